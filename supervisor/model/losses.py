@@ -42,6 +42,25 @@ def is_same_plain_data(value: Any, restored: Any) -> bool:
     )
 
 
+def has_iterator(value: Any) -> bool:
+    """Return whether *value* is or contains an iterator. Serializing uses that up, so a second pass would lose data."""
+    pending, seen = [value], {}
+    while pending:
+        part = pending.pop()
+        if type(part) in _SCALARS or id(part) in seen:
+            continue
+        seen[id(part)] = part
+        if isinstance(part, Iterator):
+            return True
+        if (fields := _fields(part)) is not None:
+            pending += [getattr(part, name, None) for name in (*fields, "__pydantic_extra__")]
+        elif isinstance(part, Mapping):
+            pending += part.values()
+        elif isinstance(part, list | tuple | deque | Set):
+            pending += part
+    return False
+
+
 def first_loss(value: object, restored: object) -> str | None:
     """Describe the first loss between *value* and its round trip *restored*, with a remedy. No data is quoted."""
     return next(_losses(value, restored, "the value"), None)

@@ -42,7 +42,7 @@ from supervisor.model.annotations import inspect_signature
 from supervisor.model.backoff import Backoff, BackoffFunction, evaluate_backoff
 from supervisor.model.compensation import Compensation
 from supervisor.model.hooks import Provided
-from supervisor.model.losses import PLAIN_DATA_HINT, first_loss, first_type_change, is_same_plain_data
+from supervisor.model.losses import PLAIN_DATA_HINT, first_loss, first_type_change, has_iterator, is_same_plain_data
 from supervisor.model.outcome import InDoubt, Outcome, is_failure
 from supervisor.model.return_values import ReturnCodec, Unfit, Unstorable
 from supervisor.model.steps import Found, Waiting, inside_step
@@ -293,14 +293,17 @@ class StepFunction:
         try:
             return self._encode_unconverted(value)
         except Unstorable:
-            with suppress(Unstorable):
-                return self._encode_unconverted(self.form.converted(value))
+            if not has_iterator(value):
+                with suppress(Unstorable):
+                    return self._encode_unconverted(self.form.converted(value))
             raise
 
     def _encode_unconverted(self, value: object) -> tuple[str, Any]:
         """Do what `_encode_result` does, for a value that needs no conversion to its declared type."""
         call, lossy = self.call, None
         for by_name in (False, True):  # a model may serialize under different field names than it parses
+            if by_name and has_iterator(value):
+                break
             try:
                 text = self.form.encode(value, field="its value", max_bytes=call.max_bytes, nul=True, by_name=by_name)
                 decoded = self.form.decode(text)
