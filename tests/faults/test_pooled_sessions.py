@@ -141,7 +141,10 @@ def test_a_wait_in_a_busy_pool_leaves_no_listen(db, pooled, library, waits_for):
 
 
 def test_an_application_knows_the_direct_hosts_without_reading_settings():
-    asks = "from supervisor.runtime.direct_hosts import has; print(has('db', 1), has('proxy', 6432), has('proxy', 1))"
+    asks = (
+        "from supervisor.runtime.direct_hosts import is_listed;"
+        "print(is_listed('db', 1), is_listed('proxy', 6432), is_listed('proxy', 1))"
+    )
     env = {**os.environ, "SUPERVISOR_DIRECT_HOSTS": "DB, proxy:6432"}
     assert subprocess.check_output([sys.executable, "-c", asks], env=env, text=True) == "True True False\n"
 

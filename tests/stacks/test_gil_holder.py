@@ -7,8 +7,8 @@ from tests.support.service import ROOT
 PATIENT_PARENT = """
 from supervisor.features.stacks import parent, worker_socket
 parent._LONGEST_KILL_DELAY_S *= 50
-worker_socket._ANSWER_S *= 50
-worker_socket._DUMP_S *= 50
+worker_socket._ANSWER_TIMEOUT_S *= 50
+worker_socket._DUMP_TIMEOUT_S *= 50
 """
 """As sitecustomize.py, this lets the stacks arrive before the kill even on an overloaded machine."""
 
