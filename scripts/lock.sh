@@ -11,8 +11,9 @@ trap 'rm -rf "$work"' EXIT
     echo "# Exact releases for reproducible environments and images: pip install -c constraints.txt ..."
     echo "# Written by 'make lock'; do not edit."
     # Newer Pythons get a newer Django: since its release 6 it has tasks of its own.
+    # The last NumPy and ContourPy for Python 3.11 have no wheels for 3.15.
     "$work/venv/bin/python" -m pip freeze --disable-pip-version-check --exclude pg-supervisor |
-        sed "s/^Django==.*/& ; python_version < '3.12'/"
+        sed -E "s/^Django==.*/& ; python_version < '3.12'/; s/^(contourpy|numpy)==.*/& ; python_version < '3.15'/"
 } > "$work/constraints.txt"
 mv "$work/constraints.txt" constraints.txt
 chmod 644 constraints.txt
