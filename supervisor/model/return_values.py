@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import inspect
 import typing
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
 from types import NoneType, SimpleNamespace, UnionType
@@ -28,7 +28,7 @@ from supervisor.errors import InvalidHandler, InvalidJob, InvalidResult
 from supervisor.model.annotations import raw_annotations_of
 from supervisor.model.conversions import has_same_data, resolve_lazy_objects, type_without_lazy_objects
 from supervisor.model.large_floats import accept_large_floats
-from supervisor.model.losses import first_loss, first_type_change, is_same_plain_data
+from supervisor.model.losses import first_loss, first_type_change, has_iterator, is_same_plain_data
 from supervisor.model.payload import SIMPLE_INT_BITS, JsonText, encode_value
 from supervisor.runtime.formatting import with_article
 
@@ -173,22 +173,25 @@ class ResultEncoder:
         if (simple := self._codec.encode_simple(value)) is not None and len(simple) <= self.max_bytes:
             return ChildResult(simple)
         text, value = self._encode_or_convert(value)
+        is_used_up = has_iterator(value)
         try:
-            exact = self._encode_exactly(value)
+            exact = self._encode_exactly(value, text if is_used_up else None)
         except Exception as error:  # comparing values runs the user's code
             with suppress(Exception):  # the first error is the one to report
-                if not isinstance(value, Iterator):  # it is used up
+                if not is_used_up:
                     return ChildResult(text, self._encode_exactly(self._codec.converted(value)))
             return ChildResult(text, None, str(error) if isinstance(error, Unstorable) else type(error).__name__)
         survives_jsonb = exact == text and "{" not in text and "-0.0" not in text
         return ChildResult(text, None if survives_jsonb else exact)
 
-    def _encode_exactly(self, value: object) -> JsonText:
-        """Return a text from which *value* is restored unchanged. Raises Unstorable."""
+    def _encode_exactly(self, value: object, only_text: JsonText | None = None) -> JsonText:
+        """Return a text from which *value* is restored unchanged. *only_text* replaces encoding. Raises Unstorable."""
         loss = None
         for by_name in (False, True):  # a model may serialize under different field names than it parses
             try:
-                text = self._codec.encode(value, field="result", max_bytes=MAX_RESULT_BYTES, nul=True, by_name=by_name)
+                text = only_text or self._codec.encode(
+                    value, field="result", max_bytes=MAX_RESULT_BYTES, nul=True, by_name=by_name
+                )
                 restored = self._codec.decode(text)
             except Unstorable as error:
                 loss = str(error)
@@ -200,12 +203,14 @@ class ResultEncoder:
         raise Unstorable(loss)
 
     def _encode_or_convert(self, value: object) -> tuple[JsonText, object]:
+        value = resolve_lazy_objects(value)  # first, because the rows of a query can be read only once
         try:
             return self._codec.encode(value, field="result", max_bytes=self.max_bytes), value
         except Unstorable as error:
-            with suppress(Unstorable):
-                converted = self._codec.converted(resolve_lazy_objects(value))
-                return self._codec.encode(converted, field="result", max_bytes=self.max_bytes), converted
+            if not has_iterator(value):
+                with suppress(Unstorable):
+                    converted = self._codec.converted(value)
+                    return self._codec.encode(converted, field="result", max_bytes=self.max_bytes), converted
             raise InvalidResult(self.kind, str(error)) from error.__cause__
 
     def decode(self, text: str) -> Any:
