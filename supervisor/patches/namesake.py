@@ -38,17 +38,26 @@ _PRODUCER_NAMES = {
 """The names that load only their own module. Any other one loads all."""
 
 
+class _HandlerDecorator:
+    """After `lazy from supervisor import handler`, Python tries the module of that name before `__getattr__`."""
+
+    def __get__(self, package: ModuleType | None, owner: type) -> object:
+        return self if package is None else _producer_name(package, "handler")
+
+
 class _LazyPackage(ModuleType):
     """The package until its public names are loaded."""
+
+    handler = _HandlerDecorator()
 
     def __getattr__(self, name: str) -> object:
         if name.startswith("__") and name not in ("__all__", "__version__"):
             raise AttributeError(f"module {self.__name__!r} has no attribute {name!r}")
         # `from supervisor import xmlrpc` asks here before it imports that module of supervisord.
-        if name != "handler" and PathFinder.find_spec(f"{self.__name__}.{name}", self.__path__):
+        if PathFinder.find_spec(f"{self.__name__}.{name}", self.__path__):
             return import_module(f"{self.__name__}.{name}")
         if name in _PRODUCER_NAMES:
-            return vars(self).setdefault(name, getattr(_import(_PRODUCER_NAMES[name]), name))
+            return _producer_name(self, name)
         _load(self)
         return getattr(self, name)
 
@@ -92,6 +101,10 @@ def is_complete(package: ModuleType) -> bool:
 def _both_names_are_ours() -> bool:
     same = import_module("pg_supervisor.errors") is import_module("supervisor.errors")
     return same and is_complete(import_module("supervisor"))
+
+
+def _producer_name(package: ModuleType, name: str) -> object:
+    return vars(package).setdefault(name, getattr(_import(_PRODUCER_NAMES[name]), name))
 
 
 def _load(package: ModuleType) -> None:

@@ -180,10 +180,13 @@ class StepCaller:
         """Return the exception of the failed *call*: the original in the run that raised it, a copy in a replay."""
         if call.error is None:
             refuse = partial(self.refuse, call.label)
-            call.error = stored_errors.decode(
-                call.stored.value or refuse(stored_errors.ONLY_ERROR_TEXT_RECORDED), refuse
-            )
+            text = call.stored.value or refuse(stored_errors.ONLY_ERROR_TEXT_RECORDED)
+            call.error = stored_errors.decode(text, refuse, handler_module=self._handler_module)
         return call.error
+
+    @property
+    def _handler_module(self) -> str | None:
+        return getattr(self.run.handler and self.run.handler.fn, "__module__", None)
 
     def forget_values(self) -> None:
         """Drop the application's objects, which reference cycles would keep alive after the run."""

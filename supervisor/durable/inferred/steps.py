@@ -160,7 +160,7 @@ class InferredSteps(WorkerSteps):
         outer = callers_variables.set(variables_in)
         try:
             if call.error is None and step.value is not None:
-                call.error = stored_errors.decode(step.value, refuse, from_text)
+                call.error = stored_errors.decode(step.value, refuse, from_text, handler_module=self._handler_module)
             elif call.error is None:
                 call.error = from_text(step.last_error or "", refuse)
             return call.error

@@ -1,6 +1,7 @@
 """Finds the classes that a recorded exception refers to by name, and gets and sets the state of their instances.
 
-Always true: nothing is imported, and no `__init__`, `__setattr__` or `__getattr__` of a module is called.
+Always true: no `__init__`, `__setattr__` or `__getattr__` of a module is called. Nothing is imported, except what the
+application has imported lazily (lazy_imports.py).
 
 Elsewhere: classes of errors that are not found (stored_errors.py).
 """
@@ -14,6 +15,8 @@ from contextlib import suppress
 from contextvars import ContextVar
 from types import BuiltinFunctionType, MemberDescriptorType
 from typing import Any, Final
+
+from supervisor.durable.values import lazy_imports
 
 MADE_UP: Final = "_supervisor_stand_in"
 """A key in the namespace of every placeholder class that replaces a real class of the same name."""
@@ -46,6 +49,7 @@ def find_class(name: str, root: type = object, bases: Sequence[str] | None = Non
 def _candidates(name: str, root: type) -> Iterator[Any]:
     """Yield the candidates for the class, most likely first."""
     module, _, path = name.partition(":")
+    lazy_imports.load(module)
     if "<locals>" in path:
         if (variables := callers_variables.get()) is not None:
             yield from (

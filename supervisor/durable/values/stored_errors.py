@@ -6,7 +6,7 @@ The first entry in "errors" is the exception that was raised. Entries refer to e
 members and attributes. An exception is rebuilt without calling `__init__`, by restoring its arguments and attributes.
 
 Always true: any use of a rebuilt exception either behaves as in the first run or calls `refuse`. Tracebacks are not
-recorded. Nothing is imported or unpickled.
+recorded. Nothing is unpickled, and a recorded name alone causes no import.
 
 Elsewhere: values (stored_values.py); finding classes (stored_classes.py).
 """
@@ -23,6 +23,7 @@ from itertools import product
 from types import FunctionType
 from typing import Any, Final
 
+from supervisor.durable.values import lazy_imports
 from supervisor.durable.values.stand_ins import NotKept, Refuse, not_kept, probing
 from supervisor.durable.values.stored_classes import (
     MADE_UP,
@@ -78,13 +79,16 @@ def _refuse_text_only(text: str, refuse: Refuse) -> BaseException:
     refuse(ONLY_ERROR_TEXT_RECORDED)
 
 
-def decode(text: str, refuse: Refuse, from_text: FromText = _refuse_text_only) -> BaseException:
+def decode(
+    text: str, refuse: Refuse, from_text: FromText = _refuse_text_only, *, handler_module: str | None = None
+) -> BaseException:
     """Rebuild the exception from the *text* that `encode` returned.
 
     Args:
         refuse: Fails the job with a reason. It is called immediately if the exception cannot be rebuilt with the same
             message, or later if the handler uses a part that was not recorded.
         from_text: Builds a cause of which only the text is known.
+        handler_module: The module whose lazy imports may provide the classes.
     """
     try:
         with probing():
@@ -93,6 +97,8 @@ def decode(text: str, refuse: Refuse, from_text: FromText = _refuse_text_only) -
                 raise NotKept("the step's error, which was recorded by a newer release,")
             if "lost" in stored:
                 raise NotKept(stored["lost"])
+            for class_info in stored["classes"]:
+                lazy_imports.load(class_info["name"].partition(":")[0], handler_module)
             return _Decoder(stored, refuse, from_text).error()
     except NotKept as lost:
         description = str(lost)
