@@ -37,7 +37,10 @@ NOT_RUN = {
         ("78 bench/", "78 unit/test_bench_", "78 e2e/test_bench.py"), ("it tests the release's benchmarks", "bench")
     ),
     "78 deploy/": ("it tests the release's deployment files", "deploy"),
-    "78 manual/": ("it tests the release's manual", "docs"),
+    **dict.fromkeys(
+        ("7 manual/", "8 manual/test_pages", "8 manual/test_re", "8 manual/test_site"),
+        ("it tests the release's manual", "docs"),
+    ),
     "78 pictures/": ("it tests the pictures of the release's manual", "pictures"),
     "78 chaos/": ("it tests the release's chaos run", "tests.chaos"),
     "78 mixer/": ("it tests the release's mixer", "tests.mixer"),

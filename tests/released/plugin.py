@@ -49,7 +49,6 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         parameters = item.callspec.params if hasattr(item, "callspec") else {}
         if _plan()["one_version"] and parameters.get("pg_version", "18") != "18":
             return False
-        item.user_properties.append(("upgraded", "db" in item.fixturenames))
         return function_of(item.nodeid) in functions and item.nodeid not in done
 
     items[:] = filter(is_planned, items)
@@ -74,6 +73,4 @@ def pytest_runtest_logreport(report: pytest.TestReport) -> None:
     outcome = "error" if worst.failed and worst.when == "setup" else worst.outcome
     result = {"id": report.nodeid, "outcome": outcome, "seconds": round(sum(one.duration for one in phases), 1)}
     with Path(_plan()["results"]).open("a") as file:
-        print(
-            json.dumps(result | dict(report.user_properties) | {"details": "" if worst.passed else details}), file=file
-        )
+        print(json.dumps(result | {"details": "" if worst.passed else details}), file=file)

@@ -4,22 +4,22 @@ import gc
 import re
 import subprocess
 import tarfile
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from io import BytesIO
 
 from supervisor.settings import Settings
 from tests.released import rewordings
 from tests.released.exceptions import EDITS, INTERNAL, NOT_RUN, expected_failures, of_release
+from tests.released.fingerprints import Fingerprint, fingerprints_of
 from tests.released.names import ROOT
 from tests.released.usage import Suite
 from tests.upgrade.releases import COMMITS
 
 RELEASES = [*COMMITS][:-3:-1]
 """The releases whose suites are run, the last one first."""
-SWITCHED = {"0.4.0": ("celery", "prepare ")}
-"""The release behaves differently from the next one (supervisor/compatibility.py) in files that have these words."""
-LEAST_SHARE = 0.9
-"""The share of the test functions without internal code that must run."""
+_EXAMPLES = (("tests.support.pages", "examples"), ("tests.manual.test_blocks", "Desk"))
+"""The definitions through which tests run the code blocks of the manual."""
+_EXAMPLE_FILES = ("tests/e2e/test_examples.py", "tests/e2e/test_handlers.py", "tests/e2e/test_tutorial.py")
 _NAMES = "|".join(name.replace("_", "[_-]") for name in Settings.model_fields)
 _SETTING = re.compile(rf"""(?:SUPERVISOR_\w+|--(?:{_NAMES})\b|\b(?:{_NAMES})(?:=|["'][]:]))\W*[\w.]*""")
 """A setting with its value: as a variable, a flag, a keyword or a key."""
@@ -34,18 +34,12 @@ class Selection:
     to_run: list[str]
     internal: dict[str, str]
     not_run: dict[str, str]
-    fingerprints: dict[str, str]
+    fingerprints: dict[str, Fingerprint]
+    examples: set[str] = field(default_factory=set)
 
     @property
     def public_count(self) -> int:
         return len(self.to_run) + len(self.not_run)
-
-    def covered_by(self, fingerprints: set[str]) -> set[str]:
-        """The tests that need not run, because a later suite with these *fingerprints* has them in the same form."""
-        words = SWITCHED.get(self.release, ())
-        switched = {path for path, text in self.sources.items() if any(one in (path + text).lower() for one in words)}
-        same = (test for test in self.to_run if self.fingerprints[test] in fingerprints)
-        return {test for test in same if test.partition("::")[0] not in switched}
 
     def wrong_entries(self) -> list[str]:
         """The entries of exceptions.py that the release's source does not confirm, and edits of settings."""
@@ -76,10 +70,12 @@ def select(release: str, commit: str) -> Selection:
     try:
         new_wording = rewordings.listed()
         suite = Suite({path: rewordings.reworded(text, new_wording) for path, text in sources.items()})
-        uses_by_test, fingerprints = suite.internal_uses(), suite.fingerprints()
+        uses_by_test, fingerprints = suite.internal_uses(), fingerprints_of(suite)
     finally:
         gc.enable()
     found, places = Selection(release, sources, [], {}, {}, fingerprints), of_release(release, NOT_RUN)
+    found.examples.update(*(suite.tests_that_use(*definition) for definition in _EXAMPLES))
+    found.examples.update(test for test in fingerprints if test.startswith(_EXAMPLE_FILES))
     for test, uses in uses_by_test.items():
         if uses:
             found.internal[test] = f"it {uses[0]}"
@@ -90,7 +86,7 @@ def select(release: str, commit: str) -> Selection:
     return found
 
 
-def of_this_tree() -> set[str]:
+def of_this_tree() -> list[Fingerprint]:
     """The fingerprints of today's test functions."""
     sources = {str(file.relative_to(ROOT)): file.read_text() for file in (ROOT / "tests").rglob("*.py")}
-    return set(Suite(sources).fingerprints().values())
+    return list(fingerprints_of(Suite(sources)).values())

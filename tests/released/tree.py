@@ -29,7 +29,6 @@ _PREPARE = (  # a test may run the fixture in the tree of a still earlier releas
     ' and __import__("released_plugin").prepare(server.conninfo(making))'
 )
 _IMPORT = re.compile(r"^( *)from (supervisor(?:\.\w+)*) import (?:\([^)]*\)|[\w, ]*\w(?=$| +#))", re.MULTILINE)
-_DROPS_SETTINGS = re.compile(r'if (not (\w+)\.startswith\(\(?"SUPERVISOR_")')
 
 
 def unpack(release: str, commit: str, root: Path, old_package: Path) -> None:
@@ -52,7 +51,6 @@ def unpack(release: str, commit: str, root: Path, old_package: Path) -> None:
         for old, new in zip(pairs[::2], pairs[1::2], strict=True):
             before, after = text.split(old)
             text = before + new + after
-        text = _DROPS_SETTINGS.sub(r'if \2 == "SUPERVISOR_AS_RELEASE" or \1', text)
         file.write_text(follow_moves(rewordings.reworded(text, new_wording)))
     for file in (root / "manual").rglob("*.py"):  # the test of the public surface imports these
         file.write_text(follow_moves(file.read_text()))

@@ -5,7 +5,6 @@ counts as one test function.
 """
 
 import ast
-import hashlib
 import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
@@ -17,6 +16,7 @@ HARNESS = {
     "tests.conftest",
     *(f"tests.support.{name}" for name in ("database", "gates", "logins", "queue", "roles", "servers", "service")),
     "tests.support.warm",
+    "tests.upgrade.releases",
 }
 """These modules start servers and processes, or send what a worker sends. A test that uses them is not internal."""
 HELPERS = {
@@ -55,14 +55,15 @@ class Module:
         self.definitions: dict[str, list[ast.AST]] = defaultdict(list)
         self.imports: dict[str, tuple[str, str]] = {}
         self.tests: dict[str, ast.AST] = {}
-        for node in ast.parse(names.with_from_imports(source)).body:
+        self.body = ast.parse(names.with_from_imports(source)).body
+        for node in self.body:
             self.imports |= _imported(node)
             if isinstance(node, (*_FUNCTIONS, ast.ClassDef)):
                 self.definitions[node.name].append(node)
                 if node.name.startswith(("test_", "Test")):
                     self.tests[node.name] = node
             elif isinstance(node, ast.Assign | ast.AnnAssign):
-                for name in _nodes(node):
+                for name in nodes_of(node):
                     if isinstance(name, ast.Name) and isinstance(name.ctx, ast.Store):
                         self.definitions[name.id].append(node)
 
@@ -71,47 +72,30 @@ class Suite:
     """The tests of a release. *sources* has the text of each Python file by its path."""
 
     def __init__(self, sources: Mapping[str, str]) -> None:
-        self._modules = {_module_name(path): Module(text) for path, text in sources.items()}
+        self.modules = {_module_name(path): Module(text) for path, text in sources.items()}
         self._files = [path for path in sources if path.rpartition("/")[2].startswith("test_")]
         self._direct: dict[ast.AST, tuple[set[str], list[tuple[str, ast.AST]]]] = {}
 
-    def internal_uses(self) -> dict[str, list[str]]:
-        """For each test function by its id, the uses that tie it to internal code, such as "calls supervisor.x.y"."""
-        found = {}
+    def tests(self) -> Iterator[tuple[str, str, ast.AST]]:
+        """The id, the module and the definition of each test function."""
         for path in self._files:
             module = _module_name(path)
-            for name, node in self._modules[module].tests.items():
-                uses = {use for one in self._reachable(module, node) for use in self._direct[one][0]}
-                found[f"{path}::{name}"] = sorted(uses)
-        return found
+            yield from ((f"{path}::{name}", module, node) for name, node in self.modules[module].tests.items())
 
-    def fingerprints(self) -> dict[str, str]:
-        """For each test function by its id, a hash of its code and of the definitions in its file that it uses."""
-        found = {}
-        for path in self._files:
-            module = self._modules[_module_name(path)]
-            for name, node in module.tests.items():
-                nodes = [node]
-                for one in nodes:
-                    used = (part.id if isinstance(part, ast.Name) else getattr(part, "arg", "") for part in _nodes(one))
-                    nodes += [
-                        it for word in dict.fromkeys(used) for it in module.definitions.get(word, ()) if it not in nodes
-                    ]
-                code = "".join(map(ast.dump, nodes)).replace(name, "", 1)  # a renamed test is the same test
-                found[f"{path}::{name}"] = hashlib.sha256(code.encode()).hexdigest()
-        return found
+    def internal_uses(self) -> dict[str, list[str]]:
+        """For each test function by its id, the uses that tie it to internal code, such as "calls supervisor.x.y"."""
+        return {
+            test: sorted({use for used in self.reachable(module, node) for use in self._direct[used][0]})
+            for test, module, node in self.tests()
+        }
 
     def tests_that_use(self, module: str, name: str) -> list[str]:
         """The ids of the test functions that use this definition of the suite, directly or not."""
-        wanted = set(self._modules[module].definitions[name])
-        return [
-            f"{path}::{test}"
-            for path in self._files
-            for test, node in self._modules[_module_name(path)].tests.items()
-            if wanted & self._reachable(_module_name(path), node)
-        ]
+        wanted = set(self.modules[module].definitions[name])
+        return [test for test, place, node in self.tests() if wanted & self.reachable(place, node)]
 
-    def _reachable(self, module: str, node: ast.AST) -> set[ast.AST]:
+    def reachable(self, module: str, node: ast.AST) -> set[ast.AST]:
+        """*node* and the definitions that it uses, directly or not, except those of HARNESS."""
         pending, seen = [(module, node)], set()
         while pending:
             module, node = pending.pop()
@@ -130,23 +114,23 @@ class Suite:
             where, name, *rest = self._resolve(*imports.get(path[0], (module, path[0])), *path[1:])
             if where.partition(".")[0] == "supervisor":
                 internal.update(_judge(how, where, name, *rest[:1]))
-            elif where in self._modules:
-                definitions += [(where, one) for one in self._modules[where].definitions.get(name, [])]
+            elif where in self.modules:
+                definitions += [(where, one) for one in self.modules[where].definitions.get(name, [])]
         for fixture in _fixtures(node):
             definitions += self._fixture(module, fixture)
         return internal, definitions
 
     def _resolve(self, module: str, name: str, *rest: str) -> tuple[str, ...]:
         """Follow a dotted name through the suite's imports."""
-        if rest and f"{module}.{name}" in self._modules:
+        if rest and f"{module}.{name}" in self.modules:
             return self._resolve(f"{module}.{name}", *rest)
-        origin = self._modules[module].imports.get(name) if module in self._modules else None
+        origin = self.modules[module].imports.get(name) if module in self.modules else None
         return self._resolve(*origin, *rest) if origin and origin != (module, name) else (module, name, *rest)
 
     def _fixture(self, module: str, name: str) -> list[tuple[str, ast.AST]]:
         for place in (module, f"{module.rpartition('.')[0]}.conftest"):
             where, own_name = self._resolve(place, name)
-            nodes = self._modules[where].definitions.get(own_name, []) if where in self._modules else []
+            nodes = self.modules[where].definitions.get(own_name, []) if where in self.modules else []
             if fixtures := [(where, node) for node in nodes if _is_fixture(node)]:
                 return fixtures
         return []
@@ -166,7 +150,7 @@ def _judge(how: str, module: str, name: str, attribute: str = "") -> Iterator[st
 def _uses(root: ast.AST) -> tuple[set[Use], dict[str, tuple[str, str]], set[str]]:
     """The global names in *root*, its own imports, and the internal uses in its strings."""
     uses, local, imports, in_strings = set(), set(), {}, set()
-    for node in _nodes(root):
+    for node in nodes_of(root):
         if isinstance(node, ast.arg):
             local.add(node.arg)
         elif isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
@@ -189,7 +173,7 @@ def _uses(root: ast.AST) -> tuple[set[Use], dict[str, tuple[str, str]], set[str]
     return {use for use in uses if use.path[0] not in local}, imports, in_strings
 
 
-def _nodes(root: ast.AST) -> list[ast.AST]:
+def nodes_of(root: ast.AST) -> list[ast.AST]:
     """Like `ast.walk`, but without annotations, and faster."""
     found = [root]
     for node in found:

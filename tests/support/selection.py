@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 TESTS = Path(__file__).parents[1]
+NEEDS = ("slow", "other_versions", "deployment")
 
 
 def entries(name: str) -> list[str]:

@@ -6,6 +6,7 @@ import json
 import pytest
 
 from tests.released import rewordings
+from tests.released.fingerprints import changed, fingerprints_of
 from tests.released.results import Results
 from tests.released.selection import Selection
 from tests.released.tree import GONE, follow_moves
@@ -59,26 +60,55 @@ def test_internal_imports_follow_their_names_and_public_ones_do_not():
     ]
 
 
-def test_a_test_keeps_its_fingerprint_unless_it_changes_or_something_of_its_file_that_it_uses():
-    def fingerprints(source, path="tests/old/test_it.py"):
-        return {test.partition("::")[2]: one for test, one in Suite({path: source}).fingerprints().items()}
+SUITE = {
+    "tests/old/test_it.py": FILE
+    + """
+def test_kind(): enqueue("t.fail")
+def test_module(service): service(handlers="tests.old.handlers")
+""",
+    "tests/old/helpers.py": HELPERS,
+    "tests/old/conftest.py": CONFTEST,
+    "tests/old/handlers.py": """
+ATTEMPTS = 3
+@handler("t.fail", max_attempts=ATTEMPTS)
+def fail(): enqueue("t.child")
+@handler("t.child")
+def child(): return "child"
+@handler("t.other")
+def other(): return "other"
+@on_worker_start
+def start(): return "hook"
+""",
+}
 
-    before = fingerprints(FILE)
-    edited = FILE.replace("return Backoff()", "return Backoff(1)").replace("assert ENCRYPTED", "assert not ENCRYPTED")
 
-    assert fingerprints(f"# moved\n{FILE}", "tests/new/test_other.py") == before
-    assert fingerprints(FILE.replace("test_constant", "test_renamed"))["test_renamed"] == before["test_constant"]
-    assert {name for name, one in fingerprints(edited).items() if one != before[name]} == {
-        "test_constant",
-        "test_fixture",
-    }
-
-
-def test_a_later_suite_covers_the_same_test_unless_a_switch_may_change_its_result():
-    sources = {"tests/test_a.py": "", "tests/test_b.py": "", "tests/test_c.py": "from celery import Celery"}
-    prints = {f"{path}::test_it": path for path in sources}
-    selection = Selection("0.4.0", sources, to_run=list(prints), internal={}, not_run={}, fingerprints=prints)
-    assert selection.covered_by({"tests/test_a.py", "tests/test_c.py"}) == {"tests/test_a.py::test_it"}
+@pytest.mark.parametrize(
+    ("old", "new", "to_run"),
+    [
+        ("tests/old/test_it", "tests/old/test_moved", ""),
+        ("test_constant", "test_renamed", ""),
+        ("def test_public():", "@pytest.mark.slow\ndef test_public(): 'A docstring.';", ""),
+        ("def test_public", "pytestmark = [pytest.mark.slow]\ndef test_public", ""),
+        ("@on_worker_start", "def added(): pass\n@on_worker_start", ""),
+        ('return "other"', "pass", ""),
+        ("def test_public", "@pytest.mark.skip\ndef test_public", "public"),
+        ("def test_public(): enqueue()", "", "public"),
+        ("assert ENCRYPTED", "assert not ENCRYPTED", "constant"),
+        ("return Backoff()", "return Backoff(1)", "fixture"),
+        ("backoff.Backoff()", "backoff.Backoff(1)", "other_module shared_fixture"),
+        ("ATTEMPTS = 3", "ATTEMPTS = 4", "kind module"),
+        ('return "child"', "pass", "kind"),
+        ('return "hook"', "pass", "module"),
+        ("def test_public", "pytestmark = pytest.mark.skip\ndef test_public", "all"),
+        ("def test_public", "@pytest.fixture(autouse=True)\ndef settings(): pass\ndef test_public", "all"),
+    ],
+)
+def test_a_released_test_runs_if_it_has_changed_or_one_of_its_helpers_or_handlers(old, new, to_run):
+    edited = {path.replace(old, new): source.replace(old, new) for path, source in SUITE.items()}
+    before, after = fingerprints_of(Suite(SUITE)), fingerprints_of(Suite(edited))
+    expected = set(before) if to_run == "all" else {f"tests/old/test_it.py::test_{name}" for name in to_run.split()}
+    assert edited != SUITE
+    assert changed(before, after.values()) == expected
 
 
 LISTED = "tests/doctor/test_command.py::test_the_page_names_every_check"
@@ -86,7 +116,7 @@ UNLISTED = "tests/doctor/test_command.py::test_other[pg18]"
 
 
 def test_entries_that_the_source_does_not_confirm_are_reported():
-    wrong = Selection("0.6.0", sources={}, to_run=[], internal={}, not_run={}, fingerprints={}).wrong_entries()
+    wrong = Selection("0.7.0", sources={}, to_run=[], internal={}, not_run={}, fingerprints={}).wrong_entries()
     assert f"{LISTED} matches no test that is run" in wrong
     assert "tests/unit/test_circles.py does not contain 'grimp'" in wrong
     assert any(line.startswith("tests/db/test_schema_script.py does not contain") for line in wrong)
@@ -105,39 +135,35 @@ def test_entries_that_the_source_does_not_confirm_are_reported():
     ],
 )
 def test_an_edit_may_not_change_a_setting(monkeypatch, old, new, is_refused):
-    monkeypatch.setattr("tests.released.selection.EDITS", {"6 test_a.py": (old, new)})
-    selection = Selection("0.6.0", {"tests/test_a.py": "service(processes=4).workers()"}, [], {}, {}, {})
+    monkeypatch.setattr("tests.released.selection.EDITS", {"7 test_a.py": (old, new)})
+    selection = Selection("0.7.0", {"tests/test_a.py": "service(processes=4).workers()"}, [], {}, {}, {})
     assert any("changes a setting" in line for line in selection.wrong_entries()) == is_refused
 
 
-def results_of(directory, case, *, uses_db=False, **outcomes):
-    results = Results("0.6.0", directory)
-    for mode, history in outcomes.items():
-        lines = (json.dumps({"id": case, "outcome": one, "upgraded": uses_db}) + "\n" for one in history)
-        results.file(mode).write_text("".join(lines))
+def results_of(directory, case, outcomes):
+    results = Results("0.7.0", directory)
+    results.file.write_text("".join(json.dumps({"id": case, "outcome": outcome}) + "\n" for outcome in outcomes))
     return results
 
 
 @pytest.mark.parametrize(("outcome", "needless"), [("passed", [LISTED]), ("failed", []), ("skipped", [])])
 def test_an_entry_whose_test_passes_is_reported(tmp_path, outcome, needless):
-    results = results_of(tmp_path, LISTED, upgraded=[outcome])
+    results = results_of(tmp_path, LISTED, [outcome])
     assert results.needless_entries([LISTED]) == needless
-    assert not results.open_failures()
+    assert not results.unexpected()
 
 
 def test_an_entry_does_not_excuse_an_error_of_a_fixture(tmp_path):
-    assert results_of(tmp_path, LISTED, upgraded=["error"]).open_failures() == {LISTED}
+    assert results_of(tmp_path, LISTED, ["error"]).unexpected() == {LISTED}
 
 
-@pytest.mark.parametrize(("uses_db", "failures"), [(True, {UNLISTED}), (False, set())])
-def test_the_setting_does_not_excuse_a_failure_on_an_upgraded_database(tmp_path, uses_db, failures):
-    results = results_of(tmp_path, UNLISTED, uses_db=uses_db, upgraded=["failed"], setting=["passed"])
-    assert results.open_failures() == failures
+def test_a_failure_without_an_entry_is_reported(tmp_path):
+    assert results_of(tmp_path, UNLISTED, ["failed", "failed"]).unexpected() == {UNLISTED}
 
 
 def test_a_case_that_passes_only_when_repeated_is_named(tmp_path):
-    results = results_of(tmp_path, UNLISTED, upgraded=["failed", "passed"])
-    assert (results.open_failures(), results.unsteady()) == (set(), {UNLISTED})
+    results = results_of(tmp_path, UNLISTED, ["failed", "passed"])
+    assert (results.unexpected(), results.unsteady()) == (set(), {UNLISTED})
 
 
 def test_a_reworded_message_is_replaced_only_in_the_function_that_was_adapted():

@@ -3,13 +3,14 @@
 import pytest
 
 from supervisor.compatibility import POINTS
-from tests.released.older import SWITCHES
-from tests.released.selection import LEAST_SHARE, RELEASES, select
+from tests.released.selection import RELEASES, select
+from tests.released.switches import SWITCHES
 from tests.support.service import ROOT
 from tests.support.tools import require
 from tests.upgrade.releases import COMMITS
 
 NEWEST, *EARLIER = RELEASES
+LEAST_SHARE = 0.9  # of the test functions without internal code
 
 
 @pytest.mark.parametrize("release", [NEWEST, *(pytest.param(one, marks=pytest.mark.release) for one in EARLIER)])

@@ -1,4 +1,4 @@
-"""The tests of this tree that guard all earlier releases, also those whose own suites are no longer run."""
+"""For each point of supervisor/compatibility.py, a test of this tree that fails if the old behaviour is lost."""
 
 SWITCHES = {
     "timeout_around_wait": "durable/test_inferred_replay.py::test_for_programs_of_0_2_a_timeout_counts_each_run",
@@ -39,8 +39,3 @@ SWITCHES = {
     "celery_atexit": "celery/test_lifecycle.py::"
     "test_an_upgraded_database_keeps_print_on_stdout_and_exit_functions_in_workers",
 }
-"""For each point of supervisor/compatibility.py, a test that fails if the old behaviour is lost."""
-
-STORED = ("upgrade/test_stored.py", "upgrade/test_pickles.py", "upgrade/test_begun_workflows.py")
-SURFACE = "upgrade/test_surface.py"
-GUARDS = [f"tests/{one}" for one in dict.fromkeys([SURFACE, *STORED, *SWITCHES.values()])]
