@@ -10,8 +10,9 @@ import typer
 from supervisor.cli.options import DatabaseUrl, Json, Schema
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable
 
+    from supervisor.cli.kinds import Declarations
     from supervisor.doctor import Level, Report
     from supervisor.settings import Settings
 
@@ -128,13 +129,13 @@ def _load_settings(database_url: str | None, schema: str | None) -> Settings:
 
 def _examiner(settings: Settings, role: Purpose, long_s: float) -> Callable[[Settings], Report]:
     """The function that examines one database. The handlers are imported once, for all."""
-    from supervisor.cli.kinds import load_declared_kinds
+    from supervisor.cli.kinds import Declarations, load_declarations
     from supervisor.db.configured_database import database
     from supervisor.doctor import Finding, Level, Report, Thresholds
     from supervisor.runtime.platform.loops import runner
 
-    known_kinds, import_error = load_declared_kinds(settings.modules) if role is Purpose.WORKER else (None, "")
-    problem = f"the handlers ({', '.join(settings.modules)}) cannot be imported here: {import_error}"
+    declared = load_declarations(settings.modules) if role is Purpose.WORKER else Declarations()
+    problem = f"the handlers ({', '.join(settings.modules)}) cannot be imported here: {declared.error}"
     variable = "SUPERVISOR_HANDLERS (or set SUPERVISOR_CELERY)" if settings.celery is None else "SUPERVISOR_CELERY"
     remedy = f"correct {variable}, or run the doctor on a machine where a supervisor runs"
 
@@ -142,10 +143,10 @@ def _examiner(settings: Settings, role: Purpose, long_s: float) -> Callable[[Set
         with database(db_settings) as url, runner() as loop_runner:
             report = loop_runner.run(
                 _connect_and_examine(
-                    db_settings, url, role, Thresholds(long_s=long_s, very_long_s=12 * long_s), known_kinds
+                    db_settings, url, role, Thresholds(long_s=long_s, very_long_s=12 * long_s), declared
                 )
             )
-        if not import_error:
+        if not declared.error:
             return report
         return Report((Finding("handlers", Level.WARNING, problem, remedy), *report.findings), report.skipped)
 
@@ -153,14 +154,14 @@ def _examiner(settings: Settings, role: Purpose, long_s: float) -> Callable[[Set
 
 
 async def _connect_and_examine(
-    settings: Settings, url: str, role: Purpose, thresholds: object, handlers: Mapping[str, str] | None
+    settings: Settings, url: str, role: Purpose, thresholds: object, declared: Declarations
 ) -> Report:
     from supervisor.db.queries.doctor import asking
     from supervisor.doctor import Thresholds, examine
     from supervisor.errors import DatabaseUnavailable
 
     assert isinstance(thresholds, Thresholds)
-    known_kinds = None if handlers is None else frozenset(handlers)
+    known_kinds = None if declared.kinds is None else frozenset(declared.kinds)
     direct_url = settings.listen_database_url
     listen_url = (direct_url.get_secret_value() if direct_url else url) if role is Purpose.WORKER else None
     try:
@@ -170,13 +171,14 @@ async def _connect_and_examine(
             patience_s=thresholds.statement_timeout_s,
             connect_timeout_s=settings.connect_timeout_s,
         ) as conn:
-            queues = frozenset((handlers or {}).values())
+            queues = frozenset((declared.kinds or {}).values())
             return await examine(
                 conn,
                 settings,
                 address=listen_url,
                 kinds=known_kinds,
                 queues=queues,
+                django_databases=declared.django_databases,
                 purpose=str(role.value),
                 limits=thresholds,
             )

@@ -3,7 +3,7 @@
 It imports the handlers in a separate process. They are the user's code: their import may take long, print, start
 threads or end the process.
 
-    load_declared_kinds(modules) --python -m supervisor.cli.kinds--> import, print the kinds as one JSON line
+    load_declarations(modules) --python -m supervisor.cli.kinds--> import, print the kinds as one JSON line
 """
 
 from __future__ import annotations
@@ -13,18 +13,36 @@ import os
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+if TYPE_CHECKING:
+    from supervisor.db.connections.demand import DjangoDatabase
 
 IMPORT_TIMEOUT_S = 30.0
 _REPLY_PREFIX = "kinds-known-here "
 
 
-def load_declared_kinds(
-    modules: Sequence[str], *, timeout_s: float = IMPORT_TIMEOUT_S
-) -> tuple[dict[str, str] | None, str]:
-    """The queue of each kind and alias that *modules* declare. If they cannot be imported: None, and the reason."""
-    reply = _import_in_subprocess(modules, timeout_s)
-    return (reply["kinds"], "") if "kinds" in reply else (None, str(reply["reason"]))
+class Declarations(NamedTuple):
+    """What importing the handlers has shown.
+
+    Attributes:
+        kinds: The queue of each kind and alias. None if they are not known.
+        error: Why the handlers cannot be imported.
+    """
+
+    kinds: dict[str, str] | None = None
+    error: str = ""
+    django_databases: Sequence[DjangoDatabase] = ()
+
+
+def load_declarations(modules: Sequence[str]) -> Declarations:
+    """Import *modules*, and return what they declare."""
+    from supervisor.db.connections.demand import DjangoDatabase
+
+    reply = _import_in_subprocess(modules, IMPORT_TIMEOUT_S)
+    if "kinds" not in reply:
+        return Declarations(error=str(reply["reason"]))
+    return Declarations(reply["kinds"], django_databases=[DjangoDatabase(*row) for row in reply["django"]])
 
 
 def import_problem(modules: Sequence[str]) -> str:
@@ -68,6 +86,18 @@ def _import_in_subprocess(modules: Sequence[str], timeout_s: float, job_json: st
     return {"reason": f"the process that imported them ended with code {process.returncode}"}
 
 
+def _django_databases() -> list[DjangoDatabase]:
+    from supervisor.errors import SettingsInvalid
+    from supervisor.model.handler import registry
+    from supervisor.settings import Settings
+    from supervisor.worker.django_demand import django_databases
+
+    try:
+        return django_databases(Settings.load(), registry().values())
+    except SettingsInvalid:  # the command reports that, unless one of its flags overrides the setting
+        return []
+
+
 def _subprocess_main(modules: Sequence[str]) -> None:
     from supervisor.control.correction import check_with_handler
     from supervisor.errors import HandlersFailed, InvalidJob
@@ -78,6 +108,7 @@ def _subprocess_main(modules: Sequence[str]) -> None:
     try:
         import_handlers(modules)
         document: dict[str, object] = {"kinds": {kind: handler.queue for kind, handler in registry().items()}}
+        document["django"] = _django_databases() if "django.db" in sys.modules else []
         if job_json:
             document["written"] = check_with_handler(*json.loads(job_json))
     except InvalidJob as error:

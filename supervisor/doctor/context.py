@@ -3,11 +3,12 @@
 Elsewhere: running the checks (runner.py).
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
+from supervisor.db.connections.demand import DjangoDatabase
 from supervisor.db.queries.database_health import TableHealth
 from supervisor.db.queries.doctor import DoctorQueries, ListenTestResult, ServerFacts, probe_listening
 from supervisor.runtime.platform.cgroup import ROOT
@@ -70,6 +71,7 @@ class Context:
         kinds: The kinds that the configured handlers declare. None if they are not known.
         purpose: The role whose rights are checked: worker, operator, reader or producer (db/schema/rights.py).
         queues: The queues that the configured handlers declare.
+        django_databases: The databases that the handlers may use through Django.
     """
 
     settings: Settings
@@ -80,6 +82,7 @@ class Context:
     limits: Thresholds = field(default_factory=Thresholds)
     cgroup: Path = ROOT
     queues: frozenset[str] = frozenset()
+    django_databases: Sequence[DjangoDatabase] = ()
     _cache: dict[str, Any] = field(default_factory=dict)
 
     @property

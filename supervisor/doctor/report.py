@@ -5,7 +5,7 @@ of the schema or a superuser, or a command of `supervisor`.
 """
 
 from collections.abc import Iterable, Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
@@ -39,6 +39,8 @@ class Verdict(NamedTuple):
     level: Level
     what: str
     remedy: str = ""
+    is_advice: bool = False
+    """Whether it is left out of the exit code."""
 
 
 def ok(message: str) -> Verdict:
@@ -69,6 +71,7 @@ class Finding:
     level: Level
     what: str
     remedy: str = ""
+    is_advice: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,8 +83,9 @@ class Report:
 
     @property
     def worst(self) -> Level:
-        """The level of the worst finding."""
-        return max((finding.level for finding in self.findings), key=lambda level: level.rank, default=Level.OK)
+        """The level of the worst finding that counts for the exit code."""
+        levels = (finding.level for finding in self.findings if not finding.is_advice)
+        return max(levels, key=lambda level: level.rank, default=Level.OK)
 
     def at_least(self, level: Level) -> tuple[Finding, ...]:
         """The findings of *level* and of worse levels, the worst first."""
@@ -97,7 +101,10 @@ class Report:
         return {
             "worst": str(self.worst),
             "counts": self.counts(),
-            "findings": [{**asdict(finding), "level": str(finding.level)} for finding in self.findings],
+            "findings": [
+                {"check": finding.check, "level": str(finding.level), "what": finding.what, "remedy": finding.remedy}
+                for finding in self.findings
+            ],
             "skipped": list(self.skipped),
         }
 

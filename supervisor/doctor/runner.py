@@ -7,11 +7,12 @@ the schema are skipped. The report names the skipped ones. If the server stops a
 what was found before.
 """
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from enum import Enum
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from supervisor.db.connections.demand import DjangoDatabase
 from supervisor.db.connections.link import TIMEOUT_SQLSTATES, DatabaseError, await_or_close, first_line
 from supervisor.db.queries.doctor import DoctorQueries
 from supervisor.db.queries.worker import Connection
@@ -117,6 +118,7 @@ async def examine(
     unreachable: str | None = None,
     cgroup: Path | None = None,
     queues: frozenset[str] = frozenset(),
+    django_databases: Sequence[DjangoDatabase] = (),
 ) -> Report:
     """Run every check that can run. What a check finds never raises an error.
 
@@ -127,19 +129,21 @@ async def examine(
         purpose: The role whose rights the role of *conn* must have: worker, operator, reader or producer.
         cgroup: The directory from which this container's limits are read.
         queues: The queues that the configured handlers declare.
+        django_databases: The databases that the handlers may use through Django.
     """
     limits = limits or Thresholds()
     queries = (
         None if conn is None else DoctorQueries(conn, settings.schema_, statement_timeout_s=limits.statement_timeout_s)
     )
-    context = Context(settings, queries, address, kinds, purpose, limits, cgroup or ROOT, queues)
+    context = Context(settings, queries, address, kinds, purpose, limits, cgroup or ROOT, queues, django_databases)
     findings: list[Finding] = []
     skipped: list[str] = []
     schema_missing = False
 
     def add(name: str, verdicts: Iterable[Verdict]) -> None:
         findings.extend(
-            Finding(name, level, clean(mask(message)), clean(mask(remedy))) for level, message, remedy in verdicts
+            Finding(name, level, clean(mask(message)), clean(mask(remedy)), is_advice)
+            for level, message, remedy, is_advice in verdicts
         )
 
     if conn is None:

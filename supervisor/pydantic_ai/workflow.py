@@ -37,6 +37,7 @@ from supervisor.model.outcome import Retry
 from supervisor.model.steps import StepName, current_step
 from supervisor.pydantic_ai.internals import with_clock
 from supervisor.pydantic_ai.recording import AgentRun, Ask, Body, Operation, Recorder, agent_run, recorder
+from supervisor.pydantic_ai.tool_threads import thread_for_tool
 from supervisor.runtime.causes import leaf_errors
 
 T = TypeVar("T")
@@ -267,8 +268,9 @@ class ToolResult:
 
 async def _await_despite_cancellation(body: Body) -> object:
     """Await a synchronous tool even if its step is cancelled. Its thread cannot be stopped, so its result counts."""
-    task = asyncio.ensure_future(body())
-    while not task.done():
-        with suppress(asyncio.CancelledError):  # the engine interrupts the branch's next call instead
-            await asyncio.wait([task])
+    async with thread_for_tool():
+        task = asyncio.ensure_future(body())
+        while not task.done():
+            with suppress(asyncio.CancelledError):  # the engine interrupts the branch's next call instead
+                await asyncio.wait([task])
     return task.result()

@@ -6,7 +6,7 @@ Django keeps a connection per thread, and closes or checks it between requests. 
     after a synchronous run    its thread returns pooled connections to Django's pool
     idle thread                releases its connections after a second, unless CONN_MAX_AGE keeps them open
     async handlers             share one thread, which releases its connections when the worker has been idle for a
-                               second, and closes broken ones before the first run after a database error
+                               second, and closes broken ones before each run
 
 Flask keeps `db.session` and `g` in an application context. A context that is open when the worker starts would be
 shared by all its threads, so each run gets its own instead.
@@ -18,6 +18,7 @@ import select
 import sys
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any, Final
 
 from supervisor.model.hooks import Hook
@@ -55,6 +56,7 @@ class AsyncConnections:
     def __init__(self) -> None:
         self.maybe_broken = False
         self._release_at: float | None = None
+        self._is_check_queued = False
 
     def note_error(self, error: BaseException) -> None:
         """Note that a handler has raised *error*: after a database error, connections may be broken."""
@@ -62,12 +64,24 @@ class AsyncConnections:
             type(cause).__module__.startswith("django.db") for cause in with_causes(error, members=True)
         )
 
-    async def close_broken(self) -> None:
-        """Close the broken connections, in the thread that uses them."""
-        self.maybe_broken = False
-        from asgiref.sync import sync_to_async  # comes with Django
+    def check(self) -> None:
+        """Have their thread close the broken connections before it runs the caller's first query.
 
-        await sync_to_async(close_stale_connections)()
+        The thread runs its calls in order, so the caller need not wait, perhaps behind another job's slow query.
+        """
+        if self._is_check_queued:
+            return
+        from asgiref.sync import SyncToAsync  # comes with Django
+
+        executor = SyncToAsync.single_thread_executor
+        if getattr(executor, "_threads", True):  # a thread that has not started has no connections
+            self._is_check_queued = True
+            executor.submit(self._close_broken)
+
+    def _close_broken(self) -> None:
+        self._is_check_queued = False
+        after_error, self.maybe_broken = self.maybe_broken, False
+        _for_each_open(partial(_close_if_broken, after_error))
 
     def tick(self, running: int) -> None:
         """Release the connections once the worker has been idle for a while. *running* is the number of
@@ -97,6 +111,19 @@ def _close_if_stale(wrapper: Any) -> None:
         wrapper.close()
     elif wrapper.errors_occurred or wrapper.settings_dict.get("CONN_MAX_AGE"):
         wrapper.close_if_unusable_or_obsolete()
+
+
+def _close_if_broken(after_error: bool, wrapper: Any) -> None:
+    """A working connection stays open at any age, because other jobs may have cursors or locks on it."""
+    wrapper.queries_log.clear()
+    if after_error and wrapper.autocommit != wrapper.settings_dict["AUTOCOMMIT"]:
+        wrapper.close()  # a failed job has left its transaction open
+    elif after_error or wrapper.errors_occurred or _may_be_closed(wrapper.connection):
+        wrapper.errors_occurred = False
+        if not wrapper.is_usable():
+            wrapper.close()
+    elif wrapper.settings_dict.get("CONN_MAX_AGE") != 0:
+        wrapper.health_check_done = False  # with CONN_HEALTH_CHECKS, the next query tests the connection first
 
 
 def release_pooled_connections() -> None:

@@ -25,6 +25,7 @@ from typing import Any, Final, TypeVar
 from supervisor.metrics import metrics
 from supervisor.model.hooks import Hook, Hooks, StartHook
 from supervisor.model.job import Job
+from supervisor.runtime.blocking_calls import BlockingCall
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.worker.frameworks import flask_middleware
 from supervisor.worker.lazy_hooks import LazyHooks, in_new_thread
@@ -243,7 +244,9 @@ class RunningHooks:
                         await (
                             hook.fn(job, error, **hook_values)
                             if hook.is_async
-                            else asyncio.to_thread(hook.fn, job, error, **hook_values)
+                            else asyncio.get_running_loop().run_in_executor(
+                                None, BlockingCall(partial(hook.fn, job, error, **hook_values))
+                            )
                         )
                 elif hook.is_async:
                     asyncio.run_coroutine_threadsafe(hook.fn(job, error, **hook_values), thread.loop).result(

@@ -66,6 +66,7 @@ from supervisor.worker.claiming.claim_order import LaneMarks
 from supervisor.worker.claiming.claim_reports import ClaimReports
 from supervisor.worker.claiming.claim_size import prefetch_of
 from supervisor.worker.claiming.session import Session
+from supervisor.worker.django_demand import warn_of_shortage
 from supervisor.worker.drain import WorkerDrain, close_quietly
 from supervisor.worker.features import WorkerFeatures, declarations
 from supervisor.worker.hooks import RunningHooks, in_one_context
@@ -87,6 +88,7 @@ from supervisor.worker.running.main_thread import MainThread, needs_main_thread
 from supervisor.worker.running.start_recorder import StartRecorder, recorded_kinds
 from supervisor.worker.running.timeouts import RunTimeouts
 from supervisor.worker.shared_services import SharedServices
+from supervisor.worker.shared_threads import SharedThreads
 from supervisor.worker.starting import gevent_check
 from supervisor.worker.starting.patch_probes import probe_patches
 from supervisor.worker.starting.start_hooks import StartHooks
@@ -235,11 +237,12 @@ class Worker:
             self._executor.calls.freezes = self._freezes
         if settings.processes == 1 and not self._is_extra and compatibility.comes_from_before_0_5():
             self._limits.defers_task_limit = self._runs_handlers
+        loop = asyncio.get_running_loop()
+        loop.set_default_executor(SharedThreads())
         if self._is_extra:
             self._become_extra()
         own_handler = self._handlers.get(config.kind)
         handler_hooks = () if own_handler is None else own_handler.signature.provided.values()
-        loop = asyncio.get_running_loop()
         self._install_sigterm_handler()
         self._channel = Channel(self._sock, on_message=self._on_message, on_eof=self._parent_gone)
         with gevent_check.around_start_hooks(), workflow_engine.around_start_hooks(self._handlers):
@@ -261,6 +264,7 @@ class Worker:
                 self._board.set_header(state=WorkerState.READY)
                 self._channel.send(self._ready())
                 self._claim_loop.wake()
+                await warn_of_shortage(link, settings, self._handlers.values(), Path(config.metrics_dir))
                 await self._until_draining()
             exit_code = await self._shut_down(claim_loop, link, pools)
             return exit_codes.SOFTWARE if drain_reason == "start_hook" else exit_code

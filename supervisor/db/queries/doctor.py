@@ -179,6 +179,11 @@ class DoctorQueries:
         self._schema = schema
         self._timeout_ms = str(int(statement_timeout_s * 1000))
 
+    @property
+    def host_and_port(self) -> tuple[str, int]:
+        """Where the connection leads."""
+        return self._conn.info.host, self._conn.info.port
+
     async def pooled(self) -> bool:
         """Whether the connection leads through a pooler. Then the session's pid differs from the reported one."""
         [[pid]] = await self._rows("doctor_pid")

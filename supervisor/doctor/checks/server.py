@@ -2,15 +2,14 @@
 
 from collections.abc import Iterable
 
+from supervisor.db.connections.demand import PARENT_CONNECTIONS, DjangoDemand, links_per_worker, own_connections
 from supervisor.db.queries.doctor import ServerFacts, identifier
 from supervisor.doctor.context import Context
-from supervisor.doctor.report import Verdict, note, ok, problem, warning
+from supervisor.doctor.report import Level, Verdict, note, ok, problem, warning
 from supervisor.runtime.address_setting import url_setting_name
 from supervisor.runtime.formatting import count, format_duration
 
 MIN_VERSION, MAX_VERSION = 15, 18
-PARENT_CONNECTIONS = 7
-"""The most connections of the parent process: four that its parts share; one each for renewals, LISTEN, a vacuum."""
 
 
 async def version(context: Context) -> Iterable[Verdict]:
@@ -157,11 +156,40 @@ async def role(context: Context) -> Iterable[Verdict]:
 
 async def connections(context: Context) -> Iterable[Verdict]:
     """Checks that the server allows as many connections as this service may open."""
+    return [*await _own_connections(context), *await _django_connections(context)]
+
+
+async def _django_connections(context: Context) -> Iterable[Verdict]:
+    """A shortage is only advice, because jobs that do not use the ORM open no connection."""
+    demand = DjangoDemand(context.settings, context.django_databases, *context.db.host_and_port)
+    verdicts = [
+        ok(
+            f"Django may open {context.settings.processes * database.per_worker} connections for "
+            f"DATABASES[{database.alias!r}], to another host or port, whose limit was not checked"
+        )
+        for database in context.django_databases
+        if database not in demand.databases
+    ]
+    if not demand.databases:
+        return verdicts
+    if await context.pooled():
+        return [ok(f"{demand}, to a pooler"), *verdicts]
+    server = await context.server()
+    limits = {
+        "the server's max_connections": server.max_connections - server.reserved,
+        "the connection limit of the role": server.role_limit,
+        "the connection limit of the database": server.database_limit,
+    }
+    allowed, name = min((limit, name) for name, limit in limits.items() if limit is not None)
+    if (shortage := demand.shortage(name, allowed)) is None:
+        return [ok(str(demand)), *verdicts]
+    return [Verdict(Level.WARNING, shortage, demand.remedy, is_advice=True), *verdicts]
+
+
+async def _own_connections(context: Context) -> Iterable[Verdict]:
     server = await context.server()
     settings = context.settings
-    per_worker = 3 if settings.keep_log_days else 2  # for claims, steps and logs
-    pool_size = settings.least_pool_size
-    needed = PARENT_CONNECTIONS + settings.processes * (per_worker + pool_size)
+    per_worker, pool_size, needed = links_per_worker(settings), settings.least_pool_size, own_connections(settings)
     formula = f"{PARENT_CONNECTIONS} + {settings.processes} workers x ({per_worker} + SUPERVISOR_POOL_SIZE={pool_size})"
     if settings.pool_size == "auto":
         max_pool_size = min(settings.concurrency, settings.pool_max or settings.concurrency)

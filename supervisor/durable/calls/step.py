@@ -16,12 +16,11 @@ Elsewhere: when the function may run, and when the handler receives the outcome 
 from __future__ import annotations
 
 import asyncio
-import contextvars
 import inspect
 import json
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from types import FunctionType
 from typing import Any, Final
@@ -47,6 +46,7 @@ from supervisor.model.outcome import InDoubt, Outcome, is_failure
 from supervisor.model.return_values import ReturnCodec, Unfit, Unstorable
 from supervisor.model.steps import Found, Waiting, inside_step
 from supervisor.runtime import encryption
+from supervisor.runtime.blocking_calls import BlockingCall
 from supervisor.runtime.causes import with_causes
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.suggestions import retry_preview_command
@@ -398,10 +398,11 @@ class Invocation:
                         return await self._in_task()
                     if self.owner.timeout_s is None:
                         return await (self._coroutine() if _is_async(function) else self._in_executor())
-                    with self._timeout_block():
-                        return await (
-                            self._await_with_timeout(self._coroutine()) if _is_async(function) else self._in_executor()
-                        )
+                    if _is_async(function):
+                        with self._timeout_block():
+                            return await self._await_with_timeout(self._coroutine())
+                    with ExitStack() as stack:  # the wait for a thread does not count towards the timeout
+                        return await self._in_executor(lambda: stack.enter_context(self._timeout_block()))
         finally:
             inside_step.reset(context_token)
             self.owner.steps.run.raise_if_subprocesses_killed()
@@ -464,14 +465,16 @@ class Invocation:
             self._track_outliving(work)
             raise
 
-    async def _in_executor(self) -> Any:
-        work = asyncio.get_running_loop().run_in_executor(
-            None, contextvars.copy_context().run, self._call_unless_cancelled
-        )
+    async def _in_executor(self, on_start: Callable[[], object] | None = None) -> Any:
+        blocking_call = BlockingCall(self._call_unless_cancelled, on_start)
+        work = asyncio.get_running_loop().run_in_executor(None, blocking_call)
         try:
             value = await asyncio.shield(work)
         except asyncio.CancelledError:
-            self._track_outliving(work)
+            if blocking_call.withdraw():
+                work.cancel()
+            else:
+                self._track_outliving(work)
             raise
         return await self._await_with_timeout(self.attempt.await_result(value)) if inspect.isawaitable(value) else value
 

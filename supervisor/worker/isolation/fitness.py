@@ -15,11 +15,12 @@ import asyncio
 import re
 import threading
 from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from typing import Any, Final, ParamSpec, TypeVar
 
 from supervisor.runtime.platform.threads import has_clocks, processor_s
 from supervisor.worker.isolation.run_leftovers import application_threads
+from supervisor.worker.shared_threads import SharedThreads
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -29,11 +30,11 @@ _POOL_THREAD: Final = re.compile(r".*_\d+|.* \(worker\)|AnyIO worker thread")
 _ERROR_REPORTER: Final = "sentry"  # starts its threads to report the timeout itself
 
 
-class _LoopExecutor(ThreadPoolExecutor):
+class _LoopExecutor(SharedThreads):
     """The pool behind `asyncio.to_thread`, with its unfinished calls."""
 
     def __init__(self) -> None:
-        super().__init__(thread_name_prefix="asyncio")
+        super().__init__()
         self.unfinished: set[Future[Any]] = set()
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:

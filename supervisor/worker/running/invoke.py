@@ -19,6 +19,7 @@ import asyncio
 import inspect
 import json
 import math
+import sys
 import time
 from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import Future
@@ -115,8 +116,8 @@ class Invoker:
             if self.hooks.lazy.pending:
                 await self.load_hooks(run, handler, in_thread=False)
             arguments = handler.signature.bind(run.job.payload, run.context, self.hooks.start_values)
-            if self._django.maybe_broken:
-                await self._django.close_broken()
+            if "django.db" in sys.modules:
+                self._django.check()
             if self.hooks.middleware and run.context is not None:
                 value = await self.hooks.call_with_middleware(run.context, partial(run.call, handler, arguments))
             else:
@@ -227,8 +228,8 @@ class Invoker:
         """Close broken connections of frameworks before a handler is called."""
         if thread is not None:
             close_stale_connections()
-        elif self._django.maybe_broken:
-            await self._django.close_broken()
+        elif "django.db" in sys.modules:
+            self._django.check()
 
     async def failed(
         self, run: Run, error: BaseException, span: RunSpan, thread: HandlerThread | None = None

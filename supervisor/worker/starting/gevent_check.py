@@ -3,13 +3,13 @@
 import asyncio
 import sys
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from importlib import import_module
 from importlib.util import find_spec
 from typing import Final
 
 from supervisor.runtime.log import get_logger
+from supervisor.worker.shared_threads import SharedThreads
 
 ADVICE: Final = "monkey.patch_all(thread=False, queue=False, subprocess=False, os=False, signal=False)"
 _HARM: Final = {
@@ -17,7 +17,7 @@ _HARM: Final = {
     "subprocess": "a synchronous handler cannot start a subprocess",
     "os": "a synchronous handler cannot fork",
 }
-_EARLY_POOL: Final = ThreadPoolExecutor()
+_EARLY_POOL: Final = SharedThreads()
 """Created before the handlers are imported, so it has a real queue. It has no threads until it is used."""
 
 
