@@ -7,7 +7,8 @@
                       render.py     makes HTML or JSON from that data, with templates/ and static/
 
 It runs alone (`supervisor dashboard`), beside the workers as a separate process of the service
-(SUPERVISOR_DASHBOARD_PORT), or mounted in an application (`dashboard_app`). docs/dashboard.md is its manual.
+(SUPERVISOR_DASHBOARD_PORT), mounted in an application (`dashboard_app`), or as a Django view (django/urls.py).
+docs/dashboard.md is its manual.
 
 Always true: the work for a page is limited, however many jobs there are. All text from the database is escaped, and the
 browser runs only the scripts and styles of this package. Only a POST with the form's token changes anything.
@@ -53,6 +54,7 @@ def dashboard_app(
     database_url: str | None = None,
     guarded_elsewhere: bool = False,
     user: UserSource | None = None,
+    require_user: bool = False,
 ) -> Dashboard:
     """Return the dashboard as an ASGI application that you can mount in Starlette or FastAPI.
 
@@ -67,6 +69,8 @@ def dashboard_app(
             the settings must contain a token, or a user and a password.
         user: A function, sync or async, that gets each authenticated Starlette `Request` and returns a `DashboardUser`,
             a name or None. It runs on the event loop. If it raises, the request is refused.
+        require_user: Refuse a visitor for whom `user` returns no name. By default, such a visitor is let in, and with
+            `guarded_elsewhere` a warning is logged.
 
     Raises:
         SettingsInvalid: A package is missing, no database is configured, or the dashboard would have no authentication.
@@ -88,4 +92,6 @@ def dashboard_app(
                 "dashboard_app(guarded_elsewhere=True) if your application handles authentication"
             ]
         )
-    return Dashboard(settings, url, guarded_elsewhere=guarded_elsewhere, user=user)
+    if require_user and user is None and not settings.dashboard_user_header:
+        raise SettingsInvalid(["dashboard_app(require_user=True) would refuse every visitor: pass `user` too"])
+    return Dashboard(settings, url, guarded_elsewhere=guarded_elsewhere, user=user, require_user=require_user)

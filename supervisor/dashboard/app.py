@@ -10,6 +10,7 @@ connections when a user opens a page, and closes them after a while without requ
 import asyncio
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import Any
 from urllib.parse import urlencode
 
@@ -26,6 +27,7 @@ from supervisor.dashboard.database_view import DatabaseView
 from supervisor.dashboard.error_pages import RequestRefused, page_for_error
 from supervisor.dashboard.headers import SecurityHeaders
 from supervisor.dashboard.navigation import DATABASES, NAV, database_path
+from supervisor.dashboard.permissions import Permissions
 from supervisor.dashboard.render import (
     DASHBOARD_ROOT_SCOPE_KEY,
     Page,
@@ -58,10 +60,15 @@ class Dashboard:
         *,
         guarded_elsewhere: bool = False,
         user: UserSource | None = None,
+        require_user: bool = False,
+        has_trials: bool = True,
     ) -> None:
         statements.preload()
         self.settings = settings
         self._user_source = user
+        self._requires_user = require_user
+        self._expects_user = guarded_elsewhere and user is not None
+        self.has_trials = has_trials
         self._views: dict[str | None, DatabaseView] = {}
         if database_url is not None:
             self._views[None] = DatabaseView(settings, database_url)
@@ -94,7 +101,8 @@ class Dashboard:
         if scope["type"] != "http":
             await self._app(scope, receive, send)
             return
-        _strip_doubled_root(scope)
+        if DASHBOARD_ROOT_SCOPE_KEY not in scope:  # Django's view knows the root for certain
+            _strip_doubled_root(scope)
         request = Request(scope, receive)
         scope[DASHBOARD_ROOT_SCOPE_KEY] = _root(request)
         refusal = self._refusal(request) or await self._identify(request)
@@ -105,17 +113,33 @@ class Dashboard:
             acting_user.reset(context_token)
 
     async def _identify(self, request: Request) -> Response | None:
-        """Find the user of an authenticated request. Returns an error page if the application's function fails."""
+        """Find the user of an authenticated request. Returns an error page if that fails, or the user is refused."""
         try:
             if self.guard.is_authenticated(request) and not _relative_path(request).startswith("/static/"):
-                request.scope[_USER_SCOPE_KEY] = await user_of(
-                    request, self._user_source, self.settings.dashboard_user_header
-                )
+                # A header must not let in a visitor whom the application does not know.
+                ignores_header = self._requires_user and self._user_source is not None
+                header = None if ignores_header else self.settings.dashboard_user_header
+                user = request.scope[_USER_SCOPE_KEY] = await user_of(request, self._user_source, header)
+                if not user.name:
+                    self._check_anonymous(request)
+                Permissions.of(request).require(_relative_path(request), request.query_params.getlist("order"))
         except Exception as error:
             if not isinstance(error, HTTPException):
                 log.error("dashboard.fault", path=_relative_path(request), exc_info=error)
             return await self._error_response(request, error)
         return None
+
+    def _check_anonymous(self, request: Request) -> None:
+        if self._requires_user:
+            self.refused(request, "a visitor without a name")
+            raise RequestRefused(403, "Log in to the application first.")
+        if self._expects_user:
+            self._log_throttle.emit(
+                log.warning,
+                "dashboard.anonymous",
+                reason="a visitor was let in although the function `user` returned no name",
+                remedy="pass require_user=True to dashboard_app",
+            )
 
     def _refusal(self, request: Request) -> Response | None:
         if not self.guard.is_allowed_host(request):
@@ -155,13 +179,15 @@ class Dashboard:
         return fields
 
     async def command_form(self, request: Request) -> list[tuple[str, str]]:
-        """The fields of a form that sends a command. Raises RequestRefused if the dashboard is read-only."""
+        """The fields of a form that sends a command. Raises RequestRefused if the user may not send it."""
         fields = await self.form(request)
         if self.settings.dashboard_read_only:
             raise RequestRefused(403, "This dashboard is read-only (SUPERVISOR_DASHBOARD_READ_ONLY).")
         if (user := _user(request)).read_only:
             self.refused(request, f"a command of the read-only user {user.name!r}")
             raise RequestRefused(403, "Your access to this dashboard is read-only.")
+        commands = [value for name, value in (*request.query_params.multi_items(), *fields) if name == "order"]
+        Permissions.of(request).require(_relative_path(request), commands or [""])
         return fields
 
     # ---- answers
@@ -186,12 +212,20 @@ class Dashboard:
             return as_json(page.data, page.status)
         result = ActionResult.from_query_params(request.query_params)
         is_authorized = self.guard.is_allowed_host(request) and self.guard.is_authenticated(request)
+        if self._requires_user and not _user(request).name:
+            is_authorized = False
+        permissions, path = Permissions.of(request), _relative_path(request)
         common: Mapping[str, Any] = {
             "here": here,
             "schema": self.settings.schema_,
             "service": self.settings.name,
             "version": VERSION,
-            "read_only": self.settings.dashboard_read_only or _user(request).read_only,
+            "read_only": self.settings.dashboard_read_only
+            or _user(request).read_only
+            or permissions.is_read_only(path),
+            "may_send": partial(permissions.may_send, path),
+            "has_trials": self.has_trials,
+            "nav": [link for link in NAV if permissions.may_view(link.path)],
             "user": _user(request).name,
             "is_authorized": is_authorized,
             "can_sign_out": self.guard.has_login and is_authorized,

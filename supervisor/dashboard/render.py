@@ -1,8 +1,8 @@
 """Renders a page as HTML or as JSON, both from the same data.
 
-Always true: templates escape all text (autoescape is on), and only the charts create markup. Control characters, and
-characters that change the direction of text, are shown as escapes such as \\u202e. JSON is sent as application/json,
-with < > & as escapes, so that no browser reads it as HTML.
+Always true: templates escape all text (autoescape is on), and only charts and `dotted` create markup. Control
+characters, and characters that change the direction of text, are shown as escapes such as \\u202e. JSON is sent as
+application/json, with < > & as escapes, so that no browser reads it as HTML.
 """
 
 import hashlib
@@ -31,6 +31,8 @@ from supervisor.runtime import formatting
 from supervisor.runtime.tracebacks import shorten_traceback
 
 _DIRECTION_CHANGES: Final = re.compile("[\u061c\u200e\u200f\u202a-\u202e\u2066-\u2069]")
+_WORD_STARTS: Final = re.compile(r"(?<=[._/])(?=[^\W_])")
+_SHORT_NAME_CHARS: Final = 16
 DASHBOARD_ROOT_SCOPE_KEY: Final = "supervisor.top"
 """The key of the ASGI scope that `dashboard_root_path` reads."""
 
@@ -147,6 +149,7 @@ def environment() -> Environment:
         duration=plots.duration,
         within=plots.within,
         ident=ident,
+        dotted=dotted,
         pretty=pretty_json,
         stamp=stamp,
         iso=lambda at: at.astimezone(UTC).isoformat(timespec="milliseconds"),
@@ -167,6 +170,13 @@ def visible(value: object) -> object:
         for char in value
     )
     return _DIRECTION_CHANGES.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
+
+
+def dotted(name: str | None) -> object:
+    """*name*, which the browser may wrap after its dots and underscores if it is long, and not within a word."""
+    if name is None or len(name) <= _SHORT_NAME_CHARS:
+        return name
+    return Markup("<wbr>").join(_WORD_STARTS.split(str(visible(name))))
 
 
 def ident(name: str) -> str:

@@ -73,6 +73,7 @@ class DashboardProtocol(Protocol):
     """What the routes need of the application (app.py). `answer` renders a page, and `refused` logs a refusal."""
 
     guard: AccessGuard
+    has_trials: bool
 
     def with_error_page(self, endpoint: Endpoint) -> Endpoint: ...
     def answer(self, request: Request, page: Page, *, here: str) -> Response: ...
@@ -254,6 +255,8 @@ def _all_queues_command(dashboard: DashboardProtocol, view: DatabaseView) -> End
 def _failure_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         fields = dict(await dashboard.command_form(request))
+        if not dashboard.has_trials and fields.get("order") != "retry":
+            raise RequestRefused(400, "For a dry run or a canary, use `manage.py supervisor jobs retry`.")
         if fields.get("ask") and (
             confirm_page := await confirmation.page_for_failure(view.answers, fields, request.url.query)
         ):

@@ -1,0 +1,110 @@
+"""Passes a Django request to the dashboard, which is an ASGI application, and waits for the response.
+
+The dashboard's pool and cache belong to one event loop, but under WSGI there is none that outlives a request. So each
+web process starts one in a thread at its first request, under ASGI too.
+
+Always true: a process has one such thread, and one dashboard for each database. Any process can answer any request, so
+there are no canaries or dry runs, whose state would be in one of them.
+
+Elsewhere: authentication and permissions (dashboard_view.py).
+"""
+
+import asyncio
+import os
+import threading
+from typing import Final
+
+from django.db import connections
+from django.http import HttpRequest, HttpResponse
+from django.utils.crypto import salted_hmac
+from django.utils.encoding import iri_to_uri
+from starlette.types import Message, Scope
+
+from supervisor.adapters.django import conninfo_of
+from supervisor.dashboard.app import Dashboard
+from supervisor.dashboard.permissions import PERMISSIONS_SCOPE_KEY, Permissions
+from supervisor.dashboard.render import DASHBOARD_ROOT_SCOPE_KEY
+from supervisor.errors import SettingsInvalid
+from supervisor.settings import Settings
+
+_USERNAME_SCOPE_KEY: Final = "supervisor.username"
+
+
+class _Dashboards:
+    """The event loop and the dashboards of one process."""
+
+    def __init__(self) -> None:
+        self.loop = asyncio.SelectorEventLoop()
+        self._by_alias: dict[str, tuple[str, Dashboard]] = {}
+        threading.Thread(target=self.loop.run_forever, name="supervisor-dashboard", daemon=True).start()
+
+    def of(self, alias: str, conninfo: str) -> Dashboard:
+        """The dashboard of a database. After a change of its password, the old dashboard's connections expire."""
+        if alias not in self._by_alias or self._by_alias[alias][0] != conninfo:
+            dashboard = Dashboard(
+                Settings.load(database_url=conninfo),
+                conninfo,
+                guarded_elsewhere=True,
+                user=lambda request: request.scope[_USERNAME_SCOPE_KEY],
+                has_trials=False,
+            )
+            dashboard.guard.key = salted_hmac(__name__, "forms", algorithm="sha256").digest()
+            self._by_alias[alias] = conninfo, dashboard
+        return self._by_alias[alias][1]
+
+
+_by_process: Final[dict[int, _Dashboards]] = {}  # a fork does not inherit the thread
+_lock: Final = threading.Lock()
+
+
+def respond(request: HttpRequest, root: str, path: str, alias: str, permissions: Permissions) -> HttpResponse:
+    """The response of the dashboard at *root* to a request for its *path*. Raises SettingsInvalid."""
+    if alias not in connections or connections[alias].vendor != "postgresql":
+        raise SettingsInvalid([f"the dashboard needs a PostgreSQL database in DATABASES[{alias!r}]"])
+    conninfo = conninfo_of(connections[alias])
+    with _lock:
+        if (dashboards := _by_process.get(os.getpid())) is None:
+            dashboards = _by_process[os.getpid()] = _Dashboards()
+        dashboard = dashboards.of(alias, conninfo)
+    # The dashboard refuses a multipart form, and a middleware may have consumed it.
+    body = b"" if request.content_type == "multipart/form-data" else request.body
+    call = _call(dashboard, _scope(request, root, path, permissions), body)
+    start, *parts = asyncio.run_coroutine_threadsafe(call, dashboards.loop).result()
+    response = HttpResponse(b"".join(part.get("body", b"") for part in parts), status=start["status"])
+    del response["content-type"]
+    for name, value in start["headers"]:
+        if name == b"set-cookie":
+            response.cookies.load(value.decode("latin-1"))
+        else:
+            response[name.decode("latin-1")] = value.decode("latin-1")
+    return response
+
+
+def _scope(request: HttpRequest, root: str, path: str, permissions: Permissions) -> Scope:
+    headers = {name.lower(): str(value) for name, value in request.headers.items()} | {"host": request.get_host()}
+    return {
+        "type": "http",
+        "http_version": "1.1",
+        "method": request.method,
+        "scheme": request.scheme,
+        "root_path": root,
+        "path": root + path,
+        "query_string": iri_to_uri(request.META.get("QUERY_STRING", "")).encode(),
+        "headers": [(name.encode(), value.encode("latin-1", "replace")) for name, value in headers.items()],
+        "client": (request.META.get("REMOTE_ADDR", ""), 0),
+        DASHBOARD_ROOT_SCOPE_KEY: root,
+        PERMISSIONS_SCOPE_KEY: permissions,
+        _USERNAME_SCOPE_KEY: str(request.user.get_username()),
+    }
+
+
+async def _call(dashboard: Dashboard, scope: Scope, body: bytes) -> list[Message]:
+    received: asyncio.Queue[Message] = asyncio.Queue()
+    received.put_nowait({"type": "http.request", "body": body})
+    sent: list[Message] = []
+
+    async def send(message: Message) -> None:
+        sent.append(message)
+
+    await dashboard(scope, received.get, send)
+    return sent

@@ -1,0 +1,88 @@
+"""The view that serves the dashboard in a Django project.
+
+    request --> the admin's login --> the user's permissions --> dashboard_bridge.py --> the dashboard's own pages
+
+Always true: the admin site checks every request, also those for static files. The dashboard is imported at the first
+request, because workers and management commands import the project's URLs too.
+
+Elsewhere: which permission a page needs (dashboard/permissions.py); forged forms (dashboard/csrf.py).
+"""
+
+from __future__ import annotations
+
+import sys
+from typing import Any
+
+from django.contrib import admin
+from django.contrib.auth.decorators import login_not_required
+from django.core.exceptions import PermissionDenied
+from django.db import connections, transaction
+from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
+from django.utils.cache import patch_cache_control
+from django.utils.encoding import escape_uri_path
+from django.views.decorators.csrf import csrf_exempt
+
+from supervisor.dashboard import require_packages
+from supervisor.django.database import LABEL, queue_alias
+from supervisor.errors import SettingsInvalid
+
+
+@csrf_exempt  # the dashboard's forms have their own token
+@login_not_required  # the admin site redirects to its own login page
+def dashboard(
+    request: HttpRequest, page: str = "", *, site: admin.AdminSite = admin.site, database: str | None = None
+) -> HttpResponse:
+    """Serve a page of the dashboard to a user who may enter the admin *site*. *database* is an alias."""
+    response = site.admin_view(_serve, cacheable=True)(request, f"/{page}", database)
+    patch_cache_control(response, private=True)
+    return response
+
+
+for _alias in connections:  # the dashboard has its own connections
+    transaction.non_atomic_requests(_alias)(dashboard)
+
+
+@csrf_exempt
+def _serve(request: HttpRequest, path: str, database: str | None) -> HttpResponse:
+    if _is_embedded_in_another_site(request):
+        raise PermissionDenied("Another site can link to the dashboard, but cannot load it.")
+    try:
+        require_packages(server=False)
+        _require_real_threads()
+        return _serve_with_permissions(request, path, database or queue_alias())
+    except SettingsInvalid as error:
+        return HttpResponse(str(error), status=503, content_type="text/plain; charset=utf-8")
+
+
+def _serve_with_permissions(request: HttpRequest, path: str, alias: str) -> HttpResponse:
+    from supervisor.dashboard.navigation import NAV
+    from supervisor.dashboard.permissions import NAMES, Permissions
+    from supervisor.django.dashboard_bridge import respond
+
+    user: Any = request.user
+    granted = frozenset(name for name in NAMES if user.has_perm(f"{LABEL}.{name}"))
+    permissions = Permissions(None if granted == NAMES and getattr(user, "is_superuser", False) else granted)
+    pages = [link.path for link in NAV if permissions.may_view(link.path)]
+    if not pages:
+        raise PermissionDenied(f"The dashboard needs a permission such as {LABEL}.view_job.")
+    if not request.path.endswith(path):
+        raise SettingsInvalid(["the dashboard's path in urls.py must end with a slash, as in 'jobs/'"])
+    root = escape_uri_path(request.path.removesuffix(path))
+    if path == "/" and path not in pages:
+        return HttpResponseRedirect(root + pages[0])
+    return respond(request, root, path, alias, permissions)
+
+
+def _is_embedded_in_another_site(request: HttpRequest) -> bool:
+    """The project's CORS settings must not let the scripts of other sites read payloads."""
+    is_foreign = request.headers.get("sec-fetch-site") in ("cross-site", "same-site")
+    return is_foreign and request.headers.get("sec-fetch-mode") != "navigate"
+
+
+def _require_real_threads() -> None:
+    """An event loop in a greenlet would make Django refuse the queries of all other requests."""
+    gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
+    if (gevent and gevent.is_module_patched("threading")) or (eventlet and eventlet.is_monkey_patched("thread")):
+        raise SettingsInvalid(
+            ["this view does not work under gevent or eventlet: run `manage.py supervisor dashboard` instead"]
+        )
