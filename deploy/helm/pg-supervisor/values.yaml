@@ -7,10 +7,12 @@ image:
   digest: ""  # sha256:...
   pullPolicy: IfNotPresent
 imagePullSecrets: []
+# Replaces the image's entry point in all pods. For Django: [python, manage.py, supervisor] (docs/django.md#deploy).
+command: []
 
 # An existing Secret that contains the database URL.
 database:
-  secret: supervisor-database
+  secret: supervisor-database  # with `command`, it may be empty: manage.py then uses the project's database
   key: url
 # To serve several databases, list their names (docs/fleet.md). Each gets its own pods and its own scaler. The Secret's
 # key above must then contain the list of named URLs, in the format of SUPERVISOR_DATABASES.
@@ -39,6 +41,7 @@ tmpSize: 256Mi
 # adds these flags to args.
 migration:
   enabled: true
+  command: []  # a different command. [python, manage.py] runs all migrations of a Django project.
   args: [migrate]
   database: {}  # a different secret or key, for example to connect as the schema's owner
   resources:

@@ -51,6 +51,9 @@ topologySpreadConstraints:
 image: {{ list $image $values.image.digest | compact | join "@" | toYaml }}
 imagePullPolicy: {{ $values.image.pullPolicy }}
 terminationMessagePolicy: FallbackToLogsOnError
+{{- with .own.command | default $values.command }}
+command: {{ toJson . }}
+{{- end }}
 args: {{ concat (.own.args | default (list .component)) (list .flag | compact) | toJson }}
 resources:
   {{- toYaml .own.resources | nindent 2 }}
@@ -65,14 +68,25 @@ envFrom:
       name: {{ . }}
   {{- end }}
 {{- end }}
+{{- if or (ne .component "migrate") $values.env .own.database.secret $values.database.secret }}
 env:
+{{- end }}
   {{- with $values.env }}{{ toYaml . | nindent 2 }}{{ end }}
   {{- with .of }}
   - name: SUPERVISOR_DATABASE_NAME
     value: {{ quote . }}
   {{- end }}
+  {{- if and $values.command (has .component (list "supervisor" "relay")) }}
+  {{- /* The image of pg-supervisor sets these two, but a project's own image does not. */}}
+  - name: SUPERVISOR_HEALTH_HOST
+    value: 0.0.0.0
+  - name: SUPERVISOR_RUN_DIR
+    value: /run/supervisor
+  {{- end }}
+  {{- if or .own.database.secret $values.database.secret }}
   - name: {{ if $values.databases }}SUPERVISOR_DATABASES_FILE{{ else }}SUPERVISOR_DATABASE_URL_FILE{{ end }}
     value: /run/secrets/supervisor/{{ .own.database.key | default $values.database.key }}
+  {{- end }}
 {{- end }}
 
 {{/* The containers and volumes of a migration's pod. Optional: "flags", with one for "check" and one for "migrate". */}}
@@ -118,7 +132,7 @@ readinessProbe:
 {{- define "pg-supervisor.volumes" -}}
 {{- $values := .root.Values -}}
 {{- $database := dict "volume" "database" "folder" "supervisor" "name" (.own.database.secret | default $values.database.secret) -}}
-{{- $secrets := list $database .secret | compact -}}
+{{- $secrets := list (and $database.name $database) .secret | compact -}}
 {{- $runs := has .component (list "supervisor" "relay") -}}
 {{ indent 4 "volumeMounts:" }}
       {{- range $secrets }}

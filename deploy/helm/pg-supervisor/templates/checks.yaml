@@ -58,6 +58,18 @@
 {{- end }}
 {{- end }}
 
+{{- if not .Values.database.secret }}
+{{- if or .Values.databases (not .Values.command) }}
+{{- fail "set database.secret. It may be empty only if command runs a Django project's manage.py, without databases" }}
+{{- end }}
+{{- if and (eq .Values.autoscaling.scaler "keda-postgres") (not (.Values.autoscaling.database).secret) }}
+{{- fail "KEDA cannot read Django's settings: set autoscaling.database.secret" }}
+{{- end }}
+{{- end }}
+{{- if and .Values.databases .Values.migration.command }}
+{{- fail "remove migration.command: with databases, the chart adds flags that only `supervisor migrate` accepts" }}
+{{- end }}
+
 {{- range .Values.env }}
 {{- if has .name (list "SUPERVISOR_DRAIN_TIMEOUT_S" "SUPERVISOR_SCHEMA") }}
 {{- fail (printf "move %s from env to settings: other objects of the chart depend on it" .name) }}
