@@ -72,4 +72,5 @@ def with_database_options(command: Callable[..., None]) -> Callable[..., None]:
     added = [option.replace(kind=own[at].kind) for option in _OPTIONS]
     run.__name__, run.__doc__ = command.__name__, command.__doc__
     vars(run)["__signature__"] = Signature([*own[:at], *added, *own[at:]])
+    run.__annotations__ = {}  # Typer would prefer them to the signature, which has the help of the options
     return run
