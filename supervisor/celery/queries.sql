@@ -81,12 +81,27 @@ select true
 
 -- celery_resume: make the running attempt of a job its last one, and read what has happened to the job.
 --
--- Returns  its last event with its error, and whether an operator has retried it. No row: the run has lost the job.
+-- Returns  its last event with its error, whether an operator has retried it, and the events of runs that may have
+--          started. No row: the run has lost the job.
 -- Index    job_pkey.
 update {schema}.job j set max_attempts = greatest(j.attempts, 1)
  where j.id = %(id)s and j.claims = %(token)s and j.lease is not null
 returning jsonb_path_query_array(j.errors, '$[*].event ? (@ != "unknown" && @ != "rescheduled")') ->> -1, j.last_error,
-          j.errors @> '[{"event": "retried"}]'
+          j.errors @> '[{"event": "retried"}]',
+          array(select e.entry ->> 'event' from jsonb_path_query(j.errors, '$[*] ? (@.began != null)') as e (entry)
+                 where e.entry ->> 'event' not in ('unknown', 'released', 'held', 'expired'))
+
+
+-- celery_requeue: record that a running task has rejected its message. A snooze alone leaves no event.
+--
+-- Index    job_pkey.
+update {schema}.job j
+   set errors = {schema}.append_event(j.errors, jsonb_build_object(
+           'at', clock_timestamp(), 'event', 'snoozed', 'attempt', j.attempts, 'claims', j.claims, 'began', j.started_at,
+           'error', 'the task raised Reject(requeue=True)'))
+ where j.id = %(id)s and j.claims = %(token)s and j.lease is not null
+   and not j.errors @> jsonb_build_array(jsonb_build_object('event', 'snoozed', 'claims', j.claims))
+returning true
 
 
 -- celery_retry: allow a running job one more attempt, with this payload.

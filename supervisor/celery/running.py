@@ -16,7 +16,7 @@ from __future__ import annotations
 import hashlib
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any, Final, NoReturn
@@ -30,7 +30,7 @@ from supervisor.celery.backend import Backend
 from supervisor.celery.message import TaskMessage, encode_stored_payload
 from supervisor.celery.sending import SentTask
 from supervisor.compatibility import keeps
-from supervisor.errors import InvalidJob
+from supervisor.errors import DatabaseUnavailable, InvalidJob
 from supervisor.model.ended import Ended
 from supervisor.model.job import Job
 from supervisor.model.outcome import CANCELLED_PREFIX, MAX_DELAY_S, TIMEOUT_PREFIX, Cancel, Retry, Snooze, Unavailable
@@ -77,7 +77,7 @@ class TaskRun:
                 self._schedule_retry(self._retry, task_error if state == states.RETRY else None)
             if state == states.REJECTED:
                 if task_error.requeue and task.acks_late:
-                    raise Snooze(0)
+                    self._requeue()
                 self._fail(task_error)
         if isinstance(task_error, Retry | Snooze | Unavailable):  # for Celery the task has failed
             raise Cancel(f"a Celery task cannot raise {type(task_error).__name__}: use self.retry")
@@ -91,14 +91,24 @@ class TaskRun:
             rows = store.execute("celery_resume", id=job.id, token=job.token)
             if not rows:
                 raise Snooze(0)  # another run has the job, so this changes nothing
-            [(event, error, self._retried_by_operator)] = rows
-            request["delivery_info"]["redelivered"] = job.token > job.attempt
+            [(event, error, self._retried_by_operator, earlier_runs)] = rows
+            # After `self.retry`, the attempt counts as failed, and the next one has a new message.
+            request["delivery_info"]["redelivered"] = any(
+                self._retried_by_operator or ending != "failed" for ending in earlier_runs
+            )
             if event in _INTERRUPTION_EVENTS and not self._task.acks_late:
                 if _has_succeeded(self._task, request):
                     raise Cancel(f"its run was interrupted just after the task had succeeded: {error}")
                 self._fail(WorkerLostError(f"it has no acks_late, and its last run was interrupted: {error}"))
         if not self._retried_by_operator and (self._message.is_expired or control.is_revoked(request, job.created_at)):
             self._cancel()
+
+    def _requeue(self) -> NoReturn:
+        """Run the task again, as a redelivered message."""
+        if self._job.services is not None and not self._job.rehearsal:
+            with suppress(DatabaseUnavailable):  # the task must be queued again, even without the flag
+                store.execute("celery_requeue", id=self._job.id, token=self._job.token)
+        raise Snooze(0)
 
     def _cancel(self) -> NoReturn:
         """End the job of a task that was revoked or has expired."""

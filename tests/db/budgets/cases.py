@@ -133,7 +133,7 @@ CASES = [
          kill=False),
     case("select enqueue('k', unique_key => 'celery:1')", "celery_revoke", keys="{celery:1}", kill=False,
          kill_after_s=0),
-    *each("celery_resume celery_retry", token=1),
+    *each("celery_resume celery_requeue celery_retry", token=1),
     *each("celery_nodes celery_revoked celery_expected_release celery_ping celery_kinds"),
     case("celery_swap", "celery_expire", key="k", old=None),
     case("celery_swap", key="k", old="1"),
