@@ -21,6 +21,7 @@ from supervisor.celery.transport import Transport, queues_on_our_transport
 from supervisor.wire.companion import READY_TIMEOUT_S
 
 if TYPE_CHECKING:
+    from supervisor.settings import Settings
     from supervisor.worker.celery_companion import Companion
 
 _STOP_TIMEOUT_S: Final = 2.0
@@ -98,13 +99,13 @@ def runs_in_supervisors(app: Any) -> bool:
 
 
 @contextmanager
-def running(app: Any, companion: Companion) -> Iterator[None]:
+def running(app: Any, companion: Companion, settings: Settings) -> Iterator[None]:
     """Fire the schedules of *app* until the stop begins, if that is the supervisors' job. The block's end waits."""
 
     def run() -> None:
         companion.ready.wait(READY_TIMEOUT_S)  # a receiver of worker_ready may add schedules
         try:
-            scheduler = scheduler_of(app) if runs_in_supervisors(app) else None
+            scheduler = scheduler_of(app) if settings.fire_schedules and runs_in_supervisors(app) else None
         except Exception:
             companion.beat_problem = lambda: "its settings cannot be read"
             raise

@@ -23,11 +23,13 @@ from supervisor.celery.check import check_application, check_repeated_signals
 from supervisor.celery.receiver_errors import send
 from supervisor.celery.worker_stand_in import worker_of
 from supervisor.errors import DatabaseUnavailable
+from supervisor.model.handler import registry
 from supervisor.model.hooks import on_worker_start
 from supervisor.runtime import this_worker
 from supervisor.runtime.log import get_logger
 from supervisor.settings import Settings
 from supervisor.worker.celery_companion import Companion, wait_until_announced
+from supervisor.worker.claiming.claim_size import prefetch_of
 from supervisor.worker.frameworks import close_all_connections
 from supervisor.worker.starting.sharing import has_only_celery_tasks
 
@@ -62,8 +64,9 @@ class _Lifecycle:
         receiver_errors.report()
         removed_log_handlers.restore_if_expected()
         removed_log_handlers.warn()
-        with logs.redirecting_print(app, only_in_tasks=False), beat.running(app, companion):
+        with logs.redirecting_print(app, only_in_tasks=False), beat.running(app, companion, settings):
             _log_findings(app, settings, repeats_signals=self._repeats_signals)
+            _warn_if_handlers_lose_prefetch(settings)
             send(signals.worker_ready, sender=worker)
             close_all_connections()  # this thread now rests until the stop
             companion.announce_ready()
@@ -84,6 +87,17 @@ def _log_findings(app: Any, settings: Settings, *, repeats_signals: bool) -> Non
             (log.info if rule == "differs" else log.warning)("celery.setting", check=rule, reason=text)
     except Exception as error:  # a setting that the check cannot read must not stop beat or `worker_ready`
         log.error("celery.check_failed", reason=repr(error), exc_info=error)
+
+
+def _warn_if_handlers_lose_prefetch(settings: Settings) -> None:
+    """A claim takes jobs of any kind, so a worker cannot prefetch for some kinds only."""
+    if settings.prefetch is None and prefetch_of(None, registry().values()) == 0 and not has_only_celery_tasks():
+        log.warning(
+            "celery.prefetch_off",
+            reason="worker_prefetch_multiplier = 1 or worker_disable_prefetch also turns off prefetching for the "
+            "handlers that are not Celery tasks, which slows down their short jobs",
+            remedy="remove that Celery setting, or set SUPERVISOR_PREFETCH, which overrides it (0 keeps it off)",
+        )
 
 
 def prepare_workers(app: Any, declare_tasks: Callable[[], None]) -> None:

@@ -60,14 +60,21 @@ def list_(
 ) -> None:
     """List schedules, with their current settings and next runs."""
     from supervisor.cli import output
+    from supervisor.db.queries import status as status_sql
     from supervisor.features.cron import queries as schedules_sql
 
     with db.connect() as conn:
         schedules = schedules_sql.list_schedules(conn, db.schema, prefix=prefix)
+        is_off = status_sql.schedules_are_off(status_sql.parents(conn, db.schema))
     if as_json:
-        output.print_json({"schedules": [_document(schedule, runs) for schedule in schedules]})
+        output.print_json(
+            {"schedules": [_document(schedule, runs) for schedule in schedules]}
+            | ({"fire_schedules": False} if is_off else {})
+        )
         return
     out = output.console()
+    if is_off:
+        out.print("no supervisor fires schedules: SUPERVISOR_FIRE_SCHEDULES is off in all of them", style="yellow")
     if not schedules:
         out.print("no schedules: none has been added, or declared by a handler that has run here", style="dim")
         return

@@ -66,7 +66,8 @@ _DATABASE_GAUGES: Final = (
     ),
     (
         "queue_oldest_seconds",
-        "How long the first due job has waited, and how long the first running job has run. 0 if there is none.",
+        "How long the first due job has waited, and how long the first running job has run. 0 if there is none. "
+        "The queue `other` leaves out the due jobs of paused queues.",
         ("queue", "status"),
     ),
     (

@@ -48,6 +48,8 @@ _NICKNAMES: Final = {
     "@midnight": "0 0 * * *",
     "@hourly": "0 * * * *",
 }
+# In the last field. A range must go upwards, so Sunday is stored as 7 there (`stored_cron` in SQL does the same).
+_RANGE_TO_SUNDAY: Final = re.compile(r"(?<=[\s,])(MON|TUE|WED|THU|FRI|SAT|[1-6])-(?:SUN|0)(?=(?:[,/]\S*)?\s*$)", re.I)
 _ZONE_PREFIX: Final = re.compile(r"""\s*(?:CRON_TZ|TZ)\s*=\s*(["']?)([^\s"']+)\1\s+(.*)""", re.DOTALL)
 
 
@@ -187,7 +189,7 @@ def read_line(line: Any, zone: str | None = None) -> tuple[Any, str | None]:
         raise InvalidSchedule(
             "cron", f"{nickname.split()[0][:20]} {reason}; known are {nicknames}, or five fields: {CRON_FIELDS_HELP}"
         )
-    return re.sub(r"(?<!\S)\?(?!\S)", "*", line), zone
+    return _RANGE_TO_SUNDAY.sub(r"\1-7", re.sub(r"(?<!\S)\?(?!\S)", "*", line)), zone
 
 
 def check_missed(missed: object) -> int:

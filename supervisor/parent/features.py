@@ -18,6 +18,7 @@ from supervisor.parent.common import Common
 from supervisor.parent.dispatch.dispatch import Dispatch
 from supervisor.parent.dispatch.small_batches import BatchLimitCheck
 from supervisor.parent.maintenance.maintenance import Maintenance
+from supervisor.parent.reporting.database_metrics import queue_gauges
 from supervisor.parent.workers.workers import Workers
 
 
@@ -77,12 +78,13 @@ class ParentFeatures:
         self._background.start("stacks", self._stacks.run)
 
     async def gauges(self, depths: Depths) -> GaugeValues:
-        """Read the features' gauges for /metrics. Raises what Link.call does."""
+        """Read the gauges that depend on features. Raises what Link.call does."""
         links, settings = self._common.links, self._common.settings
         queues = await self._queues.read()
         return {
+            **queue_gauges(depths, paused={queue.name for queue in queues if queue.paused}),
             **queue_limits.settings_gauges(queues, depths),
-            **await cron.gauges(links, settings.schema_),
+            **await cron.gauges(links, settings),
             **await needs.gauges(links, settings.schema_),
             **await self._pauses.gauges(links, settings.schema_),
             **await forecast.gauges(links, settings, queues, depths),

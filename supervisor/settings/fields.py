@@ -301,6 +301,11 @@ class Fields(BaseSettings):
         "application. Turn it off in tests, and wherever a separate `supervisor run` runs the jobs.",
         True,
     )
+    fire_schedules: bool = _setting(
+        "Enqueue the jobs of schedules, including those of Celery's beat. You can "
+        "[turn this off](cron.md#turn-off-schedules-in-staging) in staging.",
+        True,
+    )
     until_idle_s: SecondsSetting | None = _setting(
         "Exit with code 0 after being [idle](service.md#exit-when-the-queue-is-empty) for this long. Idle means "
         "that no job is running and none can be claimed.",

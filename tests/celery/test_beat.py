@@ -174,3 +174,10 @@ def test_an_entry_that_cannot_be_sent_twice_in_a_row_is_failing():
     for failing in ([], ["one"]):
         scheduler.apply_entry(scheduler.schedule["one"])
         assert sends.failing_entries() == failing
+
+
+def test_a_supervisor_that_fires_no_schedules_leaves_beat_to_the_others(db, service):
+    staging = service(fire_schedules="off", **plant("", settings=OFTEN))
+    service(**plant("", settings=OFTEN)).wait_event("celery.beat_started", PATIENCE_S)
+    fires(db)
+    assert (staging.events("celery.beat_started"), problems(db)) == ([], [None, None])

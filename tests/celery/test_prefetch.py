@@ -72,3 +72,10 @@ def test_a_purge_takes_a_prefetched_task_but_not_one_that_has_started(db):
         assert broker.default_channel.queue_purge("default") == 1
 
     assert db.rows("select id from supervisor.job") == [(started,)]
+
+
+def test_a_warning_says_that_native_handlers_lose_their_prefetching_too(service):
+    supervisor = service(
+        celery=APP, handlers="", env={"SHOP_SETTINGS": '{"worker_prefetch_multiplier": 1}'}, processes=1
+    )
+    assert "SUPERVISOR_PREFETCH" in supervisor.wait_event("celery.prefetch_off", level="warning")["remedy"]

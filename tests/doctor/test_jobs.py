@@ -137,3 +137,11 @@ def test_a_job_that_is_interrupted_again_and_again(patient: Patient, service: St
         patient.db.wait_for("select count(*) from effects", starts)
         one.stop()
     patient.finds("leases", WARNING, f"three times in a row (ids {job_id})")
+
+
+def test_the_due_jobs_of_a_paused_queue_need_no_supervisor(patient: Patient) -> None:
+    enqueue(patient.db.connect(), kind="t.noop", queue="mail")
+    patient.db.execute("select supervisor.discover()")
+    patient.finds("presence", PROBLEM, "jobs are due in mail", limits=SOON)
+    patient.db.execute("select supervisor.pause_queue('mail')")
+    patient.sees_nothing("presence", PROBLEM, limits=SOON)

@@ -128,7 +128,7 @@ _WORKERS: Final = (
     )),
     ("worker_prefetch_multiplier worker_disable_prefetch", different(
         "Workers prefetch only tasks that take a few milliseconds. A multiplier of 1 or `worker_disable_prefetch` "
-        "turns that off, unless all tasks have `acks_late` or `SUPERVISOR_PREFETCH` is set.",
+        "turns that off, also for native handlers, unless all tasks have `acks_late` or `SUPERVISOR_PREFETCH` is set.",
         NOTE, unless_set="prefetch",
     )),
     ("worker_soft_shutdown_timeout worker_enable_soft_shutdown_on_idle", unsupported(

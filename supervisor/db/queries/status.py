@@ -97,6 +97,12 @@ class ParentRow(NamedTuple):
         return {}
 
 
+def schedules_are_off(supervisors: list[ParentRow]) -> bool:
+    """Whether supervisors are running, but none of them fires schedules."""
+    firing = [supervisor.detail.get("fires_schedules", True) for supervisor in supervisors if supervisor.alive]
+    return bool(firing) and not any(firing)
+
+
 @dataclass(frozen=True, slots=True)
 class DeadJob:
     """A line of the list of the latest dead jobs."""

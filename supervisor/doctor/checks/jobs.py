@@ -17,7 +17,12 @@ async def presence(context: Context) -> Iterable[Verdict]:
     facts = await context.db.supervisor_presence(late_s=context.limits.late_s)
     due_s_by_queue = await context.db.oldest_due_s_by_queue()
     verdicts = []
-    late_queues = {queue: waited_s for queue, waited_s in due_s_by_queue.items() if waited_s > limits.waited_s}
+    paused = {queue.name for queue in await context.db.queues() if queue.paused_s is not None}
+    late_queues = {
+        queue: waited_s
+        for queue, waited_s in due_s_by_queue.items()
+        if waited_s > limits.waited_s and queue not in paused
+    }
     if not facts.live_supervisors and late_queues:
         verdicts.append(
             problem(

@@ -3,6 +3,7 @@
 import shlex
 from collections.abc import Iterable
 
+from supervisor.db.queries.status import schedules_are_off
 from supervisor.doctor.context import Context
 from supervisor.doctor.report import Verdict, note, ok, problem, warning
 from supervisor.errors import InvalidSchedule
@@ -22,7 +23,14 @@ async def schedules(context: Context) -> Iterable[Verdict]:
     overdue_entries = [
         entry for entry in active_entries if entry.overdue_s > context.limits.waited_s and entry.state == "open"
     ]
-    if overdue_entries:
+    if schedules_are_off(await context.db.supervisors()):
+        verdicts.append(
+            note(
+                "no supervisor fires schedules: SUPERVISOR_FIRE_SCHEDULES is off in all that are running",
+                "nothing, if that is intended; otherwise turn the setting on in at least one supervisor",
+            )
+        )
+    elif overdue_entries:
         max_overdue_s = max(entry.overdue_s for entry in overdue_entries)
         verdicts.append(
             problem(

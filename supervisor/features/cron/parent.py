@@ -4,7 +4,8 @@
     each second, and when the next tick is due  --> poll --> plan schedules without a next tick --> fire those due
 
 Every supervisor does this, whichever handlers it has. A firing is one statement, which locks the schedule's row or
-skips it. So there is no leader, and a frozen or disconnected supervisor delays nothing.
+skips it. So there is no leader, and a frozen or disconnected supervisor delays nothing. Without
+SUPERVISOR_FIRE_SCHEDULES, a supervisor does everything but the last step.
 
 Always true: the database's clock decides whether a schedule is due, and the local clock only how long to sleep. A
 schedule may be paused, edited or retired at any moment, so only its row is authoritative.
@@ -74,6 +75,7 @@ class CronRunner:
         self._fill_keys_at = 0.0
         self._link = link
         self._schema = settings.schema_
+        self._fires = settings.fire_schedules
         self._renew_s = settings.renew_every_s
         self._ttl_s = settings.heard_for_s
         self._periodic = periodic
@@ -127,7 +129,7 @@ class CronRunner:
         self._wait_s = _POLL_WITHOUT_ENTRIES_S if self._without_entries else _POLL_S
         defined = [entry for entry in entries if entry.can_fire]  # otherwise the handler is gone, or not declared yet
         unplanned = [entry for entry in defined if entry.next_at is None]
-        due = [entry for entry in defined if entry.next_at is not None and entry.next_at <= entry.now]
+        due = [entry for entry in defined if self._fires and entry.next_at is not None and entry.next_at <= entry.now]
         for batch in _parts(unplanned):
             await self._periodic.run(partial(self._plan, batch), "cron")
         for batch in _parts(due):
@@ -318,11 +320,11 @@ def _timetable(cron: str, zone: str) -> Timetable:
     return Timetable(cron, zone)
 
 
-async def gauges(link: AnyLink, schema: str) -> GaugeValues:
-    """Read the gauges of the schedules."""
-    counts = await link.call(lambda conn: schedules_sql.counts(conn, schema, late_s=_LATE_S))
+async def gauges(link: AnyLink, settings: Settings) -> GaugeValues:
+    """Read the gauges of the schedules. A supervisor that fires none does not report them as late."""
+    counts = await link.call(lambda conn: schedules_sql.counts(conn, settings.schema_, late_s=_LATE_S))
+    lateness: GaugeValues = {"schedule_overdue_seconds": {(): counts.overdue_s}, "schedules_late": {(): counts.late}}
     return {
         "schedules": {(state,): getattr(counts, state) for state in ("open", "paused", "broken", "retired")},
-        "schedule_overdue_seconds": {(): counts.overdue_s},
-        "schedules_late": {(): counts.late},
+        **(lateness if settings.fire_schedules else {}),
     }

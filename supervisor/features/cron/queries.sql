@@ -106,3 +106,18 @@ returning s.name
 select count(*) filter (where p.is_new)
   from (select {schema}.plan_schedule(d.name, d.revision, d.next_at, d.problem) as is_new
           from jsonb_to_recordset(%(plans)s::jsonb) as d (name text, revision bigint, next_at timestamptz, problem text)) p
+
+
+-- add_schedule: call that function with a time zone that Python has checked, and that the server need not know. See
+-- check_timing in features/cron/sql/timing.sql.
+select {schema}.add_schedule(
+           %(name)s::text, %(kind)s::text, %(cron)s::text, %(payload)s::jsonb,
+           set_config('pg_supervisor.checked_tz', %(tz)s::text, true), %(missed)s::integer, %(options)s::jsonb,
+           make_interval(secs => %(every_s)s::float8), make_interval(secs => %(jitter_s)s::float8))
+
+
+-- set_schedule: call that function, with the time zone as for add_schedule.
+select {schema}.set_schedule(
+           %(name)s::text, %(cron)s::text, nullif(set_config('pg_supervisor.checked_tz', coalesce(%(tz)s::text, ''), true), ''),
+           %(missed)s::integer, %(by)s::text,
+           make_interval(secs => %(every_s)s::float8), make_interval(secs => %(jitter_s)s::float8))

@@ -153,6 +153,7 @@ class Heartbeat:
                         **self._waits_report(),
                         "listening": self._health.listening,
                         **self._celery_beat_fields(),
+                        "fires_schedules": settings.fire_schedules,
                         "processes": settings.processes,
                         "slots": self._slots.count,
                         "slots_set": self._slots_set,

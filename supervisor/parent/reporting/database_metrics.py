@@ -7,7 +7,7 @@ Elsewhere: the queries (db/queries/database_health.py); the gauges' definitions 
 (outbox/outbox_metrics.py).
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from datetime import datetime
 from typing import Final
 
@@ -30,8 +30,11 @@ _MAX_SET_ASIDE: Final = 10
 _MAX_INDEXES: Final = 50  # ten are ours, and users may add some
 
 
-def queue_gauges(depths: Depths) -> GaugeValues:
-    """Return the gauges of the queues' depths and ages."""
+def queue_gauges(depths: Depths, paused: Collection[str] = ()) -> GaugeValues:
+    """Return the gauges of the queues' depths and ages.
+
+    The due jobs of *paused* queues do not age "other", since no query could tell them from those of its other queues.
+    """
     jobs: dict[tuple[str, ...], float] = {
         (queue, status): 0.0 for queue in known_labels("queue") for status in _STATUSES
     }
@@ -44,7 +47,8 @@ def queue_gauges(depths: Depths) -> GaugeValues:
             count = getattr(depth, status)
             if count is not None:
                 jobs[queue, status] = jobs.get((queue, status), 0.0) + count
-        for status, age in (("due", depth.oldest_due_s), ("running", depth.oldest_running_s)):
+        oldest_due_s = None if queue == OTHER_LABEL and depth.queue in paused else depth.oldest_due_s
+        for status, age in (("due", oldest_due_s), ("running", depth.oldest_running_s)):
             oldest[queue, status] = max(oldest.get((queue, status), 0.0), age or 0.0)
     for status in ("waiting", "running"):
         if any(getattr(depth, status) is None for depth in depths.queues):  # counting took too long

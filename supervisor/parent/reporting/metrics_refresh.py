@@ -41,7 +41,6 @@ from supervisor.parent.reporting.database_metrics import (
     failure_gauges,
     gate_gauges,
     held_compensation_gauges,
-    queue_gauges,
     recent_event_gauges,
     set_aside_gauges,
     stuck_job_gauges,
@@ -157,7 +156,7 @@ class MetricsRefresh:
     async def _refresh_queues(self) -> None:
         depths, age_s = await self._read_depths()
         outbox, _ = await self._figure(OUTBOX, self._every_s)
-        values = {**queue_gauges(depths), **outbox_gauges(outbox)}
+        values = {**outbox_gauges(outbox)}
         values |= recent_event_gauges(await self._link.call(lambda conn: run_stats.recent_events(conn, self._schema)))
         if self._feature_gauges is not None:
             values |= await self._feature_gauges(depths)

@@ -2,6 +2,14 @@
 --
 -- Elsewhere        the same rules in Python (features/cron/timetable.py, features/cron/intervals.py); schedules (schedules.sql).
 
+-- stored_cron: the expression with Sunday as 7 where it ends a range of weekdays, as in SAT-SUN. Internal.
+create or replace function {schema}.stored_cron(p_cron text) returns text
+language sql immutable as $fn$
+    select regexp_replace(p_cron collate "C",
+                          '(?<=[[:space:],])(MON|TUE|WED|THU|FRI|SAT|[1-6])-(?:SUN|0)(?=(?:[,/][^[:space:]]*)?[[:space:]]*$)',
+                          E'\\1-7', 'gi')
+$fn$;
+
 -- cron_problem: an error text for an invalid cron expression, otherwise null. Internal.
 --
 -- It follows supervisor/features/cron/timetable.py, but only that module detects days that never fall on the given weekdays.
@@ -117,7 +125,7 @@ $fn$;
 create or replace function {schema}.check_timing(p_cron text, p_tz text, p_missed integer) returns void
 language plpgsql as $fn$
 declare
-    v_problem text := case when p_cron is not null then {schema}.cron_problem(p_cron) end;
+    v_problem text := case when p_cron is not null then {schema}.cron_problem({schema}.stored_cron(p_cron)) end;
 begin
     if p_cron ~* '^@?every ' then
         raise exception 'cron is an interval: give it as every => ''90 minutes''' using errcode = '22023';
@@ -125,8 +133,9 @@ begin
         raise exception '%', v_problem using errcode = '22023';
     end if;
     -- pg_timezone_names reads a file per zone, which takes milliseconds. A zone that a schedule uses is known to be
-    -- valid.
-    if p_tz <> 'UTC' and not exists (select from {schema}.schedule s where s.tz = p_tz)
+    -- valid. So is one that Python has checked (queries.sql): supervisors compute the ticks, and the server never does.
+    if p_tz <> 'UTC' and p_tz is distinct from nullif(current_setting('pg_supervisor.checked_tz', true), '')
+       and not exists (select from {schema}.schedule s where s.tz = p_tz)
        and (p_tz ~ '^(posix|right)/|^(localtime|posixrules|Factory)$'
             or not exists (select from pg_timezone_names z where z.name = p_tz)) then
         raise exception 'tz is %, which is not a known time zone', quote_literal(p_tz) using errcode = '22023';
@@ -158,8 +167,9 @@ begin
     if v_problem is not null then
         raise exception '%', v_problem using errcode = '22023';
     end if;
-    return coalesce(p_cron, (select 'every ' || div(v_seconds, u.seconds) || u.unit
-                               from (values (86400, 'd'), (3600, 'h'), (60, 'm'), (1, 's')) as u (seconds, unit)
-                              where v_seconds % u.seconds = 0 order by u.seconds desc limit 1));
+    return coalesce({schema}.stored_cron(p_cron),
+                    (select 'every ' || div(v_seconds, u.seconds) || u.unit
+                       from (values (86400, 'd'), (3600, 'h'), (60, 'm'), (1, 's')) as u (seconds, unit)
+                      where v_seconds % u.seconds = 0 order by u.seconds desc limit 1));
 end
 $fn$;
