@@ -28,6 +28,7 @@ from supervisor.cli.kinds import import_problem
 from supervisor.errors import HandlersFailed
 from supervisor.runtime import exit_codes
 from supervisor.runtime.log import get_logger
+from supervisor.runtime.stop_signals import StopSignals
 
 if TYPE_CHECKING:
     from supervisor.settings import Settings
@@ -52,8 +53,13 @@ def run_reloading(settings: Settings, database_url: str) -> int:
     events, event_writer = Pipe(duplex=False)
     service = _Service(ServiceSpec(settings, database_url, os.getcwd()), events)
 
+    signals, is_first = StopSignals(), True
+
     def stop(*_: object) -> None:
-        event_writer.send_bytes(_STOP)
+        nonlocal is_first
+        if signals.note_signal() or is_first:
+            is_first = False
+            event_writer.send_bytes(_STOP)
 
     previous_handlers = [(signum, signal.signal(signum, stop)) for signum in _SIGNALS]
     threading.Thread(

@@ -26,6 +26,7 @@ from supervisor.errors import SettingsInvalid
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.platform.loops import on_stop_signals
 from supervisor.runtime.platform.windows import is_windows
+from supervisor.runtime.stop_signals import StopSignals
 from supervisor.settings import Settings
 
 _SHUTDOWN_TIMEOUT_S: Final = 2
@@ -115,9 +116,10 @@ async def serve(
 @contextlib.asynccontextmanager
 async def _stopped_by(server: uvicorn.Server, until: asyncio.Event) -> AsyncIterator[None]:
     loop = asyncio.get_running_loop()
+    signals = StopSignals()
 
     def stop() -> None:
-        server.force_exit = server.should_exit  # a second signal stops the server at once
+        server.force_exit = signals.note_signal()  # a second signal stops the server at once
         server.should_exit = True
 
     async def wait() -> None:

@@ -6,21 +6,19 @@
     drain_and_exit     as SIGTERM: the supervisor has nothing left to do, or the process that owns it is gone
     no worker can run  exit with the code for this failure
 
-Always true: a request cannot be withdrawn. If the supervisor is PID 1 of a container, a second signal within a few
-seconds is ignored, because `docker compose up` sends two when it removes a surplus replica while it replaces the
-database.
+Always true: a request cannot be withdrawn. One signal never moves the deadline, even if a drain has already begun.
+
+Elsewhere: which signals are only copies of the first (runtime/stop_signals.py).
 """
 
 import asyncio
 import os
 import signal
 import time
-from typing import Final
 
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.log import LogThrottle, get_logger
-
-_DUPLICATE_SIGNAL_S: Final = 5.0
+from supervisor.runtime.stop_signals import StopSignals
 
 log = get_logger("parent")
 
@@ -30,7 +28,7 @@ class ShutdownSignals:
 
     def __init__(self, drain_timeout_s: float) -> None:
         self._drain_timeout_s = drain_timeout_s
-        self._requested_at = float("-inf")
+        self._signals = StopSignals()
         self._log_throttle = LogThrottle()
         self.drain = asyncio.Event()
         self.exit = asyncio.Event()
@@ -56,6 +54,11 @@ class ShutdownSignals:
             self._begin_drain()
             self.exit.set()
 
+    def hurry(self, **cause: str) -> None:
+        """Stop waiting for running jobs. The drain must have begun."""
+        log.warning("supervisor.hurried", **cause, did="moved the drain deadline to now")
+        self.deadline = time.monotonic()
+
     def fail(self, code: int) -> None:
         """Exit with *code*, because no worker can run here."""
         self.failure_exit_code = code
@@ -64,16 +67,14 @@ class ShutdownSignals:
 
     def _stop(self, signum: int) -> None:
         name = signal.Signals(signum).name
-        if self.exit.is_set():
-            if os.getpid() == 1 and time.monotonic() - self._requested_at < _DUPLICATE_SIGNAL_S:
-                return
-            log.warning("supervisor.hurried", signal=name, did="moved the drain deadline to now")
-            self.deadline = time.monotonic()
-            return
-        self._requested_at = time.monotonic()
-        log.info("supervisor.stopping", signal=name, drain_timeout_s=self._drain_timeout_s)
-        self._begin_drain()
-        self.exit.set()
+        if self._signals.note_signal():
+            self.hurry(signal=name)
+        elif self.exit.is_set():
+            log.info("supervisor.still_stopping", signal=name, remedy="to interrupt running jobs, send it again")
+        else:
+            log.info("supervisor.stopping", signal=name, drain_timeout_s=self._drain_timeout_s)
+            self._begin_drain()
+            self.exit.set()
 
     def _drain_and_stay(self) -> None:
         if not self.drain.is_set():
