@@ -111,13 +111,14 @@ class NatsConnection:
                 disconnected_cb=self._on_disconnected,
                 closed_cb=self._on_disconnected,
                 pending_size=64 << 20,
-                tls=tls,
+                tls=tls if address.scheme == "tls" else None,  # from nats-py 2.17 on, a context makes TLS mandatory
                 **options,
             )
         except ERRORS as error:
             await self.close()
             cause = last_error if isinstance(error, nats.errors.NoServersError) else None
-            raise self.broker_down_error(first_line(cause or error)) from error
+            lacks_tls = isinstance(cause or error, nats.errors.SecureConnWantedError)
+            raise self.broker_down_error(_NO_TLS if lacks_tls else first_line(cause or error)) from error
         if address.scheme == "tls" and not tls.used:
             await self.close()
             raise self.broker_down_error(_NO_TLS)
