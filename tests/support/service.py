@@ -262,7 +262,9 @@ class Service:
     @property
     def health_port(self) -> int:
         """The port it chose; start it with health_port="auto"."""
-        return int(self.wait_event("supervisor.ready")["health_port"])
+        port = self.wait_event("supervisor.ready")["health_port"]
+        assert port is not None, 'this service has no /metrics or /readyz: start it with health_port="auto"'
+        return int(port)
 
     def get(self, path: str, timeout_s: float = 5.0) -> tuple[int, str]:
         """Ask its health server; the status and the page."""

@@ -69,9 +69,12 @@ def test_the_manual_has_the_table_and_one_module_asks_for_each_point():
 def test_the_changelog_asks_for_five_things_at_most_before_an_upgrade():
     _, *releases, _first = (ROOT / "CHANGELOG.md").read_text().split("\n## ")
     for release in filter(lambda text: text.strip() != "Unreleased", releases):
-        parts = release.split("\n### ")[1:]
-        assert [part.split("\n")[0] for part in parts] == ["Before you upgrade", "Changed behaviour", "New", "Fixed"]
-        assert len(re.findall(r"^ *\* ", parts[0], re.MULTILINE)) <= 5
+        parts = [part.partition("\n")[::2] for part in release.split("\n### ")[1:]]
+        headings = ["Before you upgrade", "Changed behaviour", "New", "Fixed"]
+        if release.startswith("Unreleased"):  # it gets each heading with its first entry
+            headings = [heading for heading in headings if heading in dict(parts)]
+        assert [heading for heading, _ in parts] == headings
+        assert len(re.findall(r"^ *\* ", dict(parts).get("Before you upgrade", ""), re.MULTILINE)) <= 5
 
 
 def test_a_new_database_keeps_nothing(stage):
