@@ -24,17 +24,22 @@ patch = Patch(__name__)
 
 def with_wrapped_function(function: Callable[..., Any], around: Callable[..., Any]) -> Callable[..., Any] | None:
     """If *function* is `sync_to_async(plain)`: one like it that calls `around(plain)`."""
-    if type(function).__name__ != "SyncToAsync" or not hasattr(function, "func") or not patch.on:
+    if type(function).__name__ != "SyncToAsync" or not hasattr(function, "func"):
         return None
-    patch.apply()
+    patch.use()
+    if not patch.on:
+        return None
     wrapper: Any = copy(function)
     wrapper.func = partial(around, wrapper.func)
     return cast("Callable[..., Any]", wrapper)
 
 
 @patch.probe
-async def _calls_the_wrapper() -> bool:
+def _changes_only_the_copy() -> bool:
     from asgiref.sync import sync_to_async
 
-    wrapper = with_wrapped_function(sync_to_async(object, thread_sensitive=False), repr)
-    return wrapper is not None and await wrapper() == repr(object)
+    def plain() -> None: ...
+
+    original: Any = sync_to_async(plain)
+    wrapper: Any = with_wrapped_function(original, repr)
+    return original.func is plain and wrapper is not None and wrapper.func() == repr(plain)

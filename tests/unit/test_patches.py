@@ -10,9 +10,11 @@ import types
 from pathlib import Path
 
 import pytest
+from asgiref.sync import sync_to_async
 
 from supervisor import patches
 from supervisor.errors import SettingsInvalid
+from supervisor.patches.sync_to_async import with_wrapped_function
 from supervisor.settings import Settings
 
 PACKAGE = Path(patches.__file__).parents[1]
@@ -179,3 +181,11 @@ def test_the_probe_of_sessions_calls_no_listener_of_the_application():
     finally:
         for name in names:
             event.remove(Session, name, listener)
+
+
+def test_the_probe_of_sync_to_async_passes_at_its_first_use(monkeypatch):
+    results = []
+    monkeypatch.setattr("supervisor.patches.applied", [])
+    monkeypatch.setattr("supervisor.patches.on_late_use", [lambda patch: results.append(patch.works())])
+    assert with_wrapped_function(sync_to_async(print), repr) is not None
+    assert results == [True]
