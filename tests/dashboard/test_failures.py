@@ -1,5 +1,6 @@
 """The page Failures: each failure once however many jobs have it, and one button that retries all of them."""
 
+import json
 import time
 from collections.abc import Callable
 from typing import Any
@@ -13,6 +14,7 @@ from tests.support.database import Database
 from tests.support.jobs import dead
 from tests.support.service import Service
 from tests.support.sizes import FULL
+from tests.support.waiting import wait_until
 
 DEAD = 100_000 if FULL else 2_400
 FAILURES = 60 if FULL else 6
@@ -133,3 +135,18 @@ def test_a_failure_is_rehearsed_and_retried_a_few_jobs_at_first(
     trial = page.wait_json("/failures", ended, 30)["trials"][one["id"]]
     assert (trial["what"], trial["good"]) == ("canary", False)
     assert "2 of 2 retried: 1 succeeded, 1 failed again" in trial["text"]
+
+
+def test_the_start_and_the_stop_of_a_canary_are_logged(db: Database, dashboard: Start) -> None:
+    dead(db, "r.sync", '{"n": 1}')
+    page = dashboard(log_format="json")
+    [failure] = page.json("/failures")["failures"]
+
+    def logged() -> list[tuple[str, str]]:
+        events = [json.loads(line) for line in page.log().split("\n")[:-1] if '"dashboard.order"' in line]
+        return [(event["order"], event["failure"]) for event in events]
+
+    for order in ("canary", "stop"):
+        page.order("/failures/order", order=order, failure=failure["id"])
+
+    wait_until(lambda: logged() == [("canary", failure["id"]), ("stop", failure["id"])], 10, "both are logged")
