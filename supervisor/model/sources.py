@@ -3,9 +3,11 @@
 import ast
 import inspect
 from collections.abc import Callable, Iterator
+from contextlib import suppress
+from enum import Enum, EnumType
 from functools import cache
-from types import FunctionType, ModuleType
-from typing import Any, Final
+from types import FunctionType, MemberDescriptorType, ModuleType
+from typing import Any, Final, cast
 
 from supervisor.runtime.libraries import is_library
 from supervisor.runtime.syntax_trees import parse
@@ -39,15 +41,51 @@ def sources_of(function: Callable[..., Any]) -> Iterator[tuple[FunctionType, ast
 
 @cache
 def fixed_step_names(workflow: Callable[..., Any]) -> frozenset[str]:
-    """The literals and global constants that *workflow* and its helpers pass to `step` or `step_transaction`."""
+    """The literals, constants and enum members that *workflow* and its helpers pass to `step` or `step_transaction`."""
     names = (
-        name.value if isinstance(name, ast.Constant) else resolve_global(name, function)
+        _constant_value(name, function, tree)
         for function, tree in sources_of(workflow)
         for call in ast.walk(tree)
         if isinstance(call, ast.Call) and name_of(call.func) in ("step", "step_transaction")
-        for name in call.args[:1]
+        for name in (*call.args[:1], *(keyword.value for keyword in call.keywords if keyword.arg == "name"))
     )
     return frozenset(name for name in names if isinstance(name, str))
+
+
+def _constant_value(node: ast.expr, function: FunctionType, tree: ast.AST | None) -> object:
+    """The value of *node* if it is known without running *function*, or else None. *tree* has its local variables."""
+    if isinstance(node, ast.Constant):
+        return node.value
+    if isinstance(node, ast.Attribute):
+        owner = _constant_value(node.value, function, tree)
+        if issubclass(type(owner), EnumType):  # `isinstance` would load a lazy object
+            return cast(type[Enum], owner).__members__.get(node.attr)
+        member = inspect.getattr_static(owner, node.attr, None)
+        is_enum_field = issubclass(type(owner), Enum) and node.attr in ("name", "value")
+        is_field = type(member) is MemberDescriptorType or (
+            issubclass(type(owner), tuple) and node.attr in getattr(owner, "_fields", ())
+        )
+        return getattr(owner, node.attr, None) if is_enum_field or is_field else member
+    if not isinstance(node, ast.Name):
+        return None
+    if node.id in (outer_names := function.__code__.co_freevars):
+        with suppress(ValueError):  # it has no value yet
+            return (function.__closure__ or ())[outer_names.index(node.id)].cell_contents
+    if tree is not None and (value := _only_assignment(node.id, tree)) is not None:
+        return _constant_value(value, function, None)
+    return resolve_global(node, function)
+
+
+def _only_assignment(name: str, tree: ast.AST) -> ast.expr | None:
+    """The value of a local variable that is assigned exactly once."""
+    nodes = list(ast.walk(tree))
+    stores = [node for node in nodes if isinstance(node, ast.Name) and node.id == name and type(node.ctx) is ast.Store]
+    for node in nodes:
+        if isinstance(node, ast.Assign | ast.AnnAssign) and stores == (
+            node.targets if isinstance(node, ast.Assign) else [node.target]
+        ):
+            return node.value
+    return None
 
 
 def resolve_global(node: ast.AST, function: FunctionType) -> object:
