@@ -33,6 +33,7 @@ from supervisor.handler import Handler, Job, handler
 from supervisor.model.backoff import Backoff
 from supervisor.model.batch import Batch
 from supervisor.model.branches import JobBranch
+from supervisor.model.child_job import ChildJob
 from supervisor.model.cron import Cron
 from supervisor.model.ended import Ended, EndedJob, EndedStep
 from supervisor.model.hooks import middleware, on_enqueue, on_error, on_worker_start, on_worker_stop
@@ -49,6 +50,7 @@ __all__ = [
     "Backoff",
     "Batch",
     "Cancel",
+    "ChildJob",
     "Chunk",
     "CitusNode",
     "Cron",

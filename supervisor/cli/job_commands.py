@@ -19,7 +19,14 @@ from supervisor.cli.matching_jobs import NOT_PERMITTED, confirm_and_run
 from supervisor.cli.selection import parse_duration
 from supervisor.cli.trial import MAX_REHEARSED, parse_canary_share
 from supervisor.control import retry_preview
-from supervisor.control.job_commands import DEPENDENT_WORK_CHOICES, CancelJobs, ReleaseOrder, RescheduleJobs, RetryJobs
+from supervisor.control.job_commands import (
+    DEPENDENT_WORK_CHOICES,
+    CancelJobs,
+    DeleteJobs,
+    ReleaseOrder,
+    RescheduleJobs,
+    RetryJobs,
+)
 from supervisor.control.jobs import GRACE_S, MAX_GRACE_S
 from supervisor.runtime.formatting import ago, clean, count, format_duration
 from supervisor.runtime.suggestions import quoted
@@ -45,6 +52,14 @@ _SUFFIX_BY_WAIT = {
     "resume": ", but its kind is still paused",
     "need": ", but still waits for an unavailable dependency",
 }
+
+_SkipCompensation = Annotated[
+    bool,
+    typer.Option(
+        "--skip-compensation",
+        help="Run no compensations or failure handlers for these jobs, or for the jobs that are cancelled with them.",
+    ),
+]
 
 
 class CommandForm:
@@ -203,7 +218,7 @@ class _RetryForm(CommandForm):
         self._cancelled = sum(line.jobs for line in preview.found if line.effect == "cancelled_instead")
         if any(line.effect in _NO_RUN_EFFECTS for line in preview.found):
             self._steps = {}
-        if any(line.effect in ("orphan", "duplicate") for line in preview.found):
+        if any(line.is_urgent or line.effect in ("orphan", "duplicate") for line in preview.found):
             return preview.lines  # it begins with them
         if not self._steps or any(len(steps) > _MAX_LISTED for steps in self._steps.values()):
             return preview.lines
@@ -319,11 +334,12 @@ class _CancelForm(CommandForm):
             str | None,
             typer.Option(metavar="LENGTH", help="With --force: time allowed for a handler to stop (default: 5s)."),
         ] = None,
+        skip_compensation: _SkipCompensation = False,
     ) -> None:
         if grace is not None and not force:
             raise usage_error("--grace", "needs --force: without it no worker is killed")
         grace_s = GRACE_S if grace is None else parse_duration("--grace", grace, MAX_GRACE_S)
-        super().__init__(CancelJobs(grace_s if force else None))
+        super().__init__(CancelJobs(grace_s if force else None, skip_compensation))
         self._grace_text = f" within {format_duration(grace_s)}" if force else ""
 
     def document(self, answer: JobCommandResult) -> dict[str, Any]:
@@ -338,6 +354,11 @@ class _CancelForm(CommandForm):
             else ""
         )
         return super().summary(answer) + stopping + held
+
+
+class _DeleteForm(CommandForm):
+    def __init__(self, skip_compensation: _SkipCompensation = False) -> None:
+        super().__init__(DeleteJobs(skip_compensation))
 
 
 class _RescheduleForm(CommandForm):
@@ -391,6 +412,7 @@ class _ReleaseOrderForm(CommandForm):
 FORMS: dict[type[JobCommand], type[CommandForm]] = {
     RetryJobs: _RetryForm,
     CancelJobs: _CancelForm,
+    DeleteJobs: _DeleteForm,
     RescheduleJobs: _RescheduleForm,
     ReleaseOrder: _ReleaseOrderForm,
 }

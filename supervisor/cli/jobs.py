@@ -21,7 +21,9 @@ if TYPE_CHECKING:
     from rich.console import Console
     from rich.table import Table
 
+    from supervisor.adapters.operation import Rows
     from supervisor.cli.error_report import CommandFailed
+    from supervisor.control.describe import JobDescription
     from supervisor.control.handler_steps import HandlerStep
     from supervisor.db.queries.gates import JobGate
     from supervisor.db.queries.messages import Mailbox
@@ -102,11 +104,12 @@ def no_such_job(job_id: int, db: DatabaseOptions) -> CommandFailed:
 @with_database_options
 def show(db: DatabaseOptions, job_id: JobId, decrypt: Decrypt = False, as_json: Json = False) -> None:
     """Show a job's details, including its payload, timestamps, steps and errors."""
+    from supervisor.adapters.psycopg import PsycopgAdapter
     from supervisor.cli import output
     from supervisor.control.describe import describe
-    from supervisor.control.handler_steps import steps_of
     from supervisor.db.queries import gates as gates_sql
     from supervisor.db.queries import set_aside as set_aside_sql
+    from supervisor.features.follow_ups.queries import child_counts
     from supervisor.features.forecast import queries as forecast_sql
     from supervisor.features.needs import queries as needs_sql
 
@@ -119,18 +122,24 @@ def show(db: DatabaseOptions, job_id: JobId, decrypt: Decrypt = False, as_json: 
         forecast = forecast_sql.forecast_of(conn, db.schema, job_id) if job.can_run else None
         row["need"] = needs_sql.of_job(conn, db.schema, job_id) if job.is_unfinished else None
         set_aside = set_aside_sql.of_job(conn, db.schema, row, (step["signal"] for step in steps if step["signal"]))
+        has_children = any(step["jobs"] for step in steps)
+        children = PsycopgAdapter(conn).run(child_counts(db.schema, job_id)) if has_children else []
     if decrypt:
         _decrypt(row, steps, mailbox)
     if as_json:
         details: dict[str, Any] = {"gate": gate and gate._asdict(), "forecast": forecast and forecast._asdict()}
         details["set_aside"] = [item._asdict() for item in set_aside]
+        if children:
+            details["child_jobs"] = {state: jobs for state, jobs, _ in children}
+        if job.notices:
+            details["notices"] = [notice._asdict() for notice in job.notices]
         messages = {
             "messages": [_document(message._asdict()) for message in mailbox.first],
             "messages_all": mailbox.total,
         }
         output.print_json({**row, **details, "steps": [_document(step) for step in steps], **messages})
         return
-    _show(output.console(), row, gate, steps_of({**row, "steps": steps}), forecast, set_aside, job.follow_up_label)
+    _show(output.console(), job, gate, children, forecast, set_aside)
     if mailbox.total:
         output.console().print(_messages_table(mailbox))
 
@@ -208,6 +217,12 @@ def _answer_commands(job_id: int, step: HandlerStep) -> str:
     return f"{command} --value JSON   (continue with this result)\n{command} --again        (run it a second time)"
 
 
+def _child_count(state: str, jobs: int, first_id: int) -> str:
+    """How many child jobs have a state, with an example if they have failed."""
+    example = f" ({'such as ' * (jobs > 1)}job {first_id})" if state in ("dead", "rejected", "cancelled") else ""
+    return f"{jobs:,} {state}{example}"
+
+
 def _json_lines(value: Any) -> list[str]:
     """A payload or a result as lines of JSON, or what to do if it is encrypted."""
     import json
@@ -236,21 +251,23 @@ _TIME_COLUMNS = (
 
 def _show(
     out: Console,
-    row: dict[str, Any],
+    job: JobDescription,
     gate: JobGate | None,
-    steps: list[HandlerStep],
+    children: Rows,
     forecast: Forecast | None,
     set_aside: list[SetAsideItem],
-    follow_up_label: str,
 ) -> None:
     from rich.table import Table
     from rich.text import Text
 
     from supervisor.cli import output
+    from supervisor.control.family_notices import lines_of
+    from supervisor.control.handler_steps import steps_of
     from supervisor.control.story import display_status, time_of
     from supervisor.features.forecast.estimate import format_forecast
     from supervisor.runtime.tracebacks import shorten_traceback, with_full_errors
 
+    row, steps = job.row, steps_of(job.row_with_steps)
     grid = Table.grid(padding=(0, 2))
     grid.add_column(style="dim", no_wrap=True)
     grid.add_column(overflow="fold")
@@ -260,7 +277,7 @@ def _show(
     for relation, label in (
         ("parent", "parent"),
         ("follows", "handles failure of"),
-        ("follow_up", follow_up_label.removesuffix(" job")),
+        ("follow_up", job.follow_up_label.removesuffix(" job")),
     ):
         if row[relation] is not None:
             grid.add_row(label, f"job {row[relation]}")
@@ -281,6 +298,10 @@ def _show(
     for step in steps:
         if step.waits:
             grid.add_row("waits for", output.cell(step.text))
+    if children:
+        grid.add_row("child jobs", ", ".join(_child_count(*counted) for counted in children))
+    for notice in lines_of(job.notices):
+        grid.add_row(notice.label, output.cell(notice.text, "yellow"))
     for item in set_aside:
         reason = "maintenance has failed on it, and the log event upkeep.set_aside has the error"
         grid.add_row("set aside", output.cell(f"{item.words}: {reason}", "yellow"))
@@ -343,9 +364,10 @@ def _show(
         table = output.table("Errors, oldest first", ("at", "event", "attempt", "error"), fold=("error",))
         for error in errors:
             lines = shorten_traceback(error.get("error") or "").strip().splitlines()
+            is_rejection = error.get("event") == "dead" and str(error.get("error")).partition(":")[0] == "Reject"
             table.add_row(
                 output.cell(_format_local_time(at) if (at := time_of(error.get("at"))) else error.get("at")),
-                output.cell(error.get("event")),
+                output.cell("rejected" if is_rejection else error.get("event")),
                 output.cell(error.get("attempt")),
                 Text("\n".join(map(output.clean, lines))),
             )

@@ -21,6 +21,17 @@ if TYPE_CHECKING:
     from supervisor.control.commands import JobCommand
 
 _MAX_LINES: Final = 100
+_URGENT: Final = {
+    "cleanup_dead": "this compensation of a child job is dead, cancelled or needs an answer, and the retry does not "
+    "wait for it. Finish it first, or it may later reverse the work of the retry",
+    "cleanup_held": "the compensation of this child job is held until you decide, and the retry does not wait for it. "
+    "Decide first, or it may later reverse the work of the retry",
+    "cleanup_late": "the workflow has run again since its child job failed, so this compensation may reverse the work "
+    "of the new run",
+    "in_doubt": "this child job of step {step!r} is in doubt: it was interrupted, may have taken effect, and has not "
+    "been reversed",
+}
+"""These come first."""
 _WARNINGS: Final = {
     "orphan": "its workflow has been compensated and does not resume, so nothing would use or reverse this job's work",
     "orphan_skipped": "not retried, because its workflow has been compensated",
@@ -29,9 +40,12 @@ _WARNINGS: Final = {
     "it, and nothing is compensated until then",
     "cancelled_instead": "it or its workflow was cancelled while held, so the retry cancels it before any step",
     "past_deadline": "its deadline (finish_within) passes before the new time, which makes it dead",
+    "cleanup_goes_on": "this compensation or failure handler is already enqueued, and runs unless you cancel it too",
 }
-"""These come first."""
+"""These come next."""
 _EFFECTS: Final = {
+    "not_compensated": "step {step!r} is not reversed, because compensation is skipped",
+    "handler_skipped": "the failure handler is skipped",
     "deadline_compensated": "at the deadline, step {step!r} is reversed by its compensation",
     "message_again": "the message on the topic {step!r} is received again",
     "compensated": "step {step!r} is reversed by its compensation",
@@ -77,12 +91,17 @@ class Consequence(NamedTuple):
     first: int
 
     @property
+    def is_urgent(self) -> bool:
+        """Whether it concerns work of a child job that has not been reversed."""
+        return self.effect in _URGENT
+
+    @property
     def text(self) -> str:
         """The consequence for people. It quotes the user's names, so escape it on a page."""
         subject = f"job {self.first}" if self.jobs == 1 else f"{self.jobs:,} jobs, such as job {self.first}"
         if self.effect.startswith(_CHILD_PREFIX):
             subject += ", retried with its workflow"
-        template = (_WARNINGS | _EFFECTS | _NOTES)[self.effect.removeprefix(_CHILD_PREFIX)]
+        template = (_URGENT | _WARNINGS | _EFFECTS | _NOTES)[self.effect.removeprefix(_CHILD_PREFIX)]
         return f"{self.kind} ({subject}): {template.format(step=self.step)}"
 
 
@@ -130,6 +149,11 @@ def preview(schema: str, command: JobCommand, ids: list[int], *, more: bool = Fa
     yield from paging.batches(schema, ids, read)
     consequences = (Consequence(*key, len(affected), min(affected)) for key, affected in jobs.items())
     ordered = sorted(
-        consequences, key=lambda line: (line.effect not in _WARNINGS, line.effect.removeprefix(_CHILD_PREFIX) in _NOTES)
+        consequences,
+        key=lambda line: (
+            not line.is_urgent,
+            line.effect not in _WARNINGS,
+            line.effect.removeprefix(_CHILD_PREFIX) in _NOTES,
+        ),
     )
     return Preview(ordered, len(ids) if more else None)

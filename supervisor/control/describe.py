@@ -9,9 +9,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from supervisor.adapters.psycopg import PsycopgAdapter
+from supervisor.control.family_notices import MAX_LISTED, FamilyNotice
 from supervisor.control.story import Story, follow_up_label, tell
 from supervisor.db.queries import messages as messages_sql
 from supervisor.db.queries import operator as operator_sql
+from supervisor.features.follow_ups import queries as follow_ups_sql
 
 if TYPE_CHECKING:
     from datetime import datetime
@@ -26,6 +29,13 @@ class JobDescription(NamedTuple):
     steps: list[dict[str, Any]]
     mailbox: messages_sql.Mailbox
     follow_up_kind: str | None = None
+    notices: tuple[FamilyNotice, ...] = ()
+
+    @property
+    def row_with_steps(self) -> dict[str, Any]:
+        """The argument for `steps_of`."""
+        in_doubt = {(notice.step, notice.undone_at) for notice in self.notices if notice.related == self.row["id"]}
+        return {**self.row, "steps": self.steps, "gathers_in_doubt": in_doubt}
 
     @property
     def follow_up_label(self) -> str:
@@ -44,8 +54,8 @@ class JobDescription(NamedTuple):
 
     def story(self, now: datetime) -> Story:
         """The job's event history, as of *now*."""
-        extra_fields = {"steps": self.steps, "messages": self.mailbox.first, "follow_up_kind": self.follow_up_kind}
-        return tell(self.row | extra_fields, now)
+        extra_fields = {"messages": self.mailbox.first, "follow_up_kind": self.follow_up_kind}
+        return tell(self.row_with_steps | extra_fields, now)
 
 
 def describe(
@@ -72,4 +82,8 @@ def describe(
         {} if row["follow_up"] is None else operator_sql.job_kinds_and_statuses(conn, schema, [row["follow_up"]])
     )
     kind = next((related["kind"] for related in follow_ups.values()), None)
-    return JobDescription(row, steps, messages_sql.read_mailbox(conn, schema, job_id, chars=max_chars), kind)
+    notices: tuple[FamilyNotice, ...] = ()
+    if row["waits_for"] in ("parents", "order") or row["parent"] is not None or steps:
+        notice_rows = PsycopgAdapter(conn).run(follow_ups_sql.family_notices(schema, job_id, MAX_LISTED))
+        notices = tuple(map(FamilyNotice._make, notice_rows))
+    return JobDescription(row, steps, messages_sql.read_mailbox(conn, schema, job_id, chars=max_chars), kind, notices)

@@ -42,6 +42,7 @@ class HandlerStep:
         item: The step's `item`, if it has one that is not encrypted.
         follow_up, undone_at: The failure handler job that compensated or superseded the step, and the time of the
             compensation.
+        has_child_in_doubt: Whether the compensation of this gather has skipped an interrupted child job.
     """
 
     name: str
@@ -58,6 +59,7 @@ class HandlerStep:
     item: str | None = None
     follow_up: int | None = None
     undone_at: datetime | None = None
+    has_child_in_doubt: bool = False
 
     @property
     def title(self) -> str:
@@ -67,7 +69,9 @@ class HandlerStep:
     @property
     def shown_state(self) -> str:
         """The state in the words of the manual. JSON has `state`."""
-        return "compensated" if self.state == "undone" else self.state
+        if self.state != "undone":
+            return self.state
+        return "child in doubt" if self.has_child_in_doubt else "compensated"
 
     @property
     def waits(self) -> bool:
@@ -143,8 +147,9 @@ def _handler_step(row: Mapping[str, Any], step: Mapping[str, Any]) -> HandlerSte
         jobs, job_count = [job_id for job_id, *_ in step["failed"]["jobs"]], step["failed"]["count"]
     else:
         jobs, job_count = (step["jobs"] or [])[:_MAX_LINKED_JOBS], step["jobs_all"] or 0
+    label = f"{step['name']}#{step['number']}" if step["number"] > 1 else step["name"]
     return HandlerStep(
-        name=f"{step['name']}#{step['number']}" if step["number"] > 1 else step["name"],
+        name=label,
         kind=step["kind"],
         state=state,
         began_at=began,
@@ -155,6 +160,7 @@ def _handler_step(row: Mapping[str, Any], step: Mapping[str, Any]) -> HandlerSte
         cut=step["cut"],
         jobs=tuple(jobs),
         more_jobs=job_count - len(jobs),
+        has_child_in_doubt=(label, step.get("undone_at")) in row.get("gathers_in_doubt", ()),
         **{name: step.get(name) for name in ("item", "follow_up", "undone_at")},
     )
 

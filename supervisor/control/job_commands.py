@@ -121,6 +121,10 @@ class CancelJobs(JobCommand):
     ends_jobs = affects_steps = True
 
     kill_s: float | None = None
+    skip_compensation: bool = False
+
+    def consequences(self, schema: str, batch: list[int]) -> Operation[Rows]:
+        return commands.affected_steps(schema, self.name, batch, skip_compensation=self.skip_compensation)
 
     @classmethod
     def select(cls, values: Mapping[str, Any], *, any_name: bool = False) -> Selection:
@@ -132,7 +136,9 @@ class CancelJobs(JobCommand):
         return "waiting" in selection.statuses or not {"waits_for", "need"}.isdisjoint(selection.conditions)
 
     def apply(self, schema: str, batch: list[int], answer: JobCommandResult) -> Operation[None]:
-        outcomes = yield from commands.cancel(schema, batch, kill_s=self.kill_s)
+        outcomes = yield from commands.cancel(
+            schema, batch, kill_s=self.kill_s, skip_compensation=self.skip_compensation
+        )
         answer.add_batch(batch, outcomes, asked_to_stop=sum(outcome != "cancelled" for outcome in outcomes.values()))
         answer.cancellations_recorded += sum(outcome == "recorded" for outcome in outcomes.values())
 
@@ -207,6 +213,7 @@ class ReleaseOrder(JobCommand):
         answer.add_batch(batch, [row[0] for row in (yield from commands.call(schema, "release_order", batch))])
 
 
+@dataclass(frozen=True)
 class DeleteJobs(JobCommand):
     """Permanently erase jobs with their payloads, steps, logs, results and errors, including from the history.
 
@@ -224,6 +231,11 @@ class DeleteJobs(JobCommand):
     ineligible_phrase = "not in the queue or its history"
     skip_reason = "still running; cancel first, and delete again after the run has stopped"
     final = ends_jobs = skips_running = affects_steps = True
+
+    skip_compensation: bool = False
+
+    def consequences(self, schema: str, batch: list[int]) -> Operation[Rows]:
+        return commands.affected_steps(schema, self.name, batch, skip_compensation=self.skip_compensation)
 
     def check(self, schema: str, selection: Selection) -> Operation[None]:
         if "payload_contains" not in selection.conditions:
@@ -274,7 +286,8 @@ class DeleteJobs(JobCommand):
 
     def apply(self, schema: str, batch: list[int], answer: JobCommandResult) -> Operation[None]:
         def erase(ids: list[int]) -> Operation[None]:
-            rows = yield from commands.call(schema, "delete_job", ids)
+            function = "delete_without_cleanup" if self.skip_compensation else "delete_job"
+            rows = yield from commands.call(schema, function, ids)
             answer.add_batch(ids, [row[0] for row in rows if row[1]], [row[0] for row in rows if not row[1]])
 
         ordered = yield from self.dependents_first(schema, batch)  # the Python API may pass any number of ids

@@ -136,6 +136,7 @@ def cancel_jobs(
     *,
     force: bool = False,
     grace: timedelta | float = GRACE_S,
+    skip_compensation: bool = False,
     dry_run: bool = False,
     schema: str | None = None,
     **filters: Unpack[JobFilter],
@@ -150,13 +151,17 @@ def cancel_jobs(
         jobs: One or more job ids, or values returned by `enqueue`. Pass either jobs or a filter, not both.
         force: Kill the worker process if a handler has not stopped after *grace* (seconds or a timedelta). The other
             jobs in that process are requeued, and the interruption does not count against them.
+        skip_compensation: Enqueue no compensation or failure handler for these jobs, or for the child jobs and waiting
+            jobs that are cancelled with them. Their event histories record this. Held workflows are left as they are.
         dry_run: Count the jobs that match the filter without changing them.
 
     Raises:
         InvalidJob: An argument is invalid, or you passed neither jobs nor a filter. Raised before any SQL is sent.
         SchemaMissing: The database has not been migrated.
     """
-    command = CancelJobs(check_seconds("grace", grace, MAX_GRACE_S, allow_zero=True) if force else None)
+    command = CancelJobs(
+        check_seconds("grace", grace, MAX_GRACE_S, allow_zero=True) if force else None, skip_compensation
+    )
     return _run_command(
         conn, schema, command, jobs, filters, dry_run, lambda answer: Cancelled(answer.done, answer.asked_to_stop)
     )
@@ -311,6 +316,7 @@ def delete_jobs(
     conn: UserConn | AsyncUserConn,
     jobs: JobsOrIds | None = None,
     *,
+    skip_compensation: bool = False,
     dry_run: bool = False,
     schema: str | None = None,
     **filters: Unpack[JobFilter],
@@ -337,7 +343,7 @@ def delete_jobs(
     return _run_command(
         conn,
         schema,
-        DeleteJobs(),
+        DeleteJobs(skip_compensation),
         jobs,
         filters,
         dry_run,

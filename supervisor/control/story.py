@@ -40,6 +40,7 @@ _COMMAND_TEXTS: Final = {
     "retried": "retried by an operator ({by}) after it was {status}: attempt and crash counts were reset",
     "asked": "a retry by an operator ({by}) ran nothing: choose whether to keep or repeat the dependent work",
     "cancelled": "cancelled by an operator ({by})",
+    "compensation_skipped": "an operator ({by}) chose to cancel it without its compensations and failure handlers",
     "rescheduled": "rescheduled by an operator ({by}) from {was} to {to}",
     "expired": "expired before it could run",
 }
@@ -220,7 +221,8 @@ def _step_events(step: HandlerStep, until: datetime) -> Iterator[Step]:
     value = step.line if step.state == "done" and step.kind in ("signal", "message") else None
     yield replace(_step_event(step), period=time_spent.step_period(step, until), more_jobs=step.more_jobs, value=value)
     if step.undone_at is not None:
-        yield Step(step.undone_at, "undone", f"step {step.title} was compensated by job {step.follow_up}")
+        caveat = ", except for interrupted child jobs, which are in doubt" * step.has_child_in_doubt
+        yield Step(step.undone_at, "undone", f"step {step.title} was compensated by job {step.follow_up}{caveat}")
 
 
 def _follow_up_events(row: Mapping[str, Any], past_events: list[Step]) -> Iterator[Step]:
@@ -318,7 +320,8 @@ def _step_event(step: HandlerStep) -> Step:
     elif step.state == "cancelled":
         text = f": cancelled by the handler{took}{tries}"
     elif step.follow_up is not None:
-        text = f": {step.line or ('ended' if step.ended_at else 'began')}{took}{tries}; later {step.shown_state}"
+        fate = "partly compensated" if step.has_child_in_doubt else step.shown_state
+        text = f": {step.line or ('ended' if step.ended_at else 'began')}{took}{tries}; later {fate}"
     elif step.state == "no value":
         text = f": {step.line}"
     elif step.state == "done":

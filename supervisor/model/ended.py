@@ -59,7 +59,7 @@ class EndedStep(BaseModel):
     @classmethod
     def _read(cls, data: Any) -> Any:
         if isinstance(data, dict) and data.get("identity"):
-            identity = _decrypt(data["identity"])
+            identity = decrypt_value(data["identity"])
             data = {**data, "item": identity.get("item"), "has_compensation": "compensation" in identity}
         return _decode_stored(data, "value")
 
@@ -151,7 +151,7 @@ class Ended(BaseModel):
     @field_validator("payload", mode="before")
     @classmethod
     def _read(cls, data: Any) -> Any:
-        return _decrypt(data)
+        return decrypt_value(data)
 
 
 def _decode_stored(data: Any, field: str) -> Any:
@@ -159,10 +159,11 @@ def _decode_stored(data: Any, field: str) -> Any:
     if not isinstance(data, dict) or "stored" not in data:
         return data
     stored = data["stored"]
-    return {**data, field: json.loads(stored) if isinstance(stored, str) else _decrypt(stored)}
+    return {**data, field: json.loads(stored) if isinstance(stored, str) else decrypt_value(stored)}
 
 
-def _decrypt(value: Any) -> Any:
+def decrypt_value(value: Any) -> Any:
+    """Return the plain JSON data of a *value* that may be encrypted."""
     if encryption.key_id_of(value) is None:
         return value
     return json.loads(encryption.unseal(json.dumps({name: value[name] for name in ("key_id", "encrypted")})))

@@ -59,6 +59,7 @@ class ReturnCodec:
 
     def __init__(self, fn: Callable[..., object], *, per_batch_item: bool = False) -> None:
         annotation = _entry_type(_return_annotation(fn)) if per_batch_item else _return_annotation(fn)
+        self.annotation = annotation
         try:
             try:
                 self._adapter = TypeAdapter[Any](annotation, config=_CONFIG)

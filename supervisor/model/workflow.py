@@ -1,7 +1,7 @@
 """`@workflow`: a strict handler with safe defaults, for functions that have steps.
 
 Elsewhere: its rules for steps (durable/calls/step.py) and transactions (worker/job_services.py); `compensate`
-(compensation.py); the types of `job` (job_views.py).
+(rollback.py); the types of `job` (job_views.py).
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ from collections.abc import Callable, Mapping
 from typing import Any, Unpack, cast
 
 from supervisor.errors import InvalidHandler
-from supervisor.model.compensation import declare_compensations
 from supervisor.model.handler import Handler, HandlerDecorator, HandlerOptions, handler
+from supervisor.model.rollback import declare_compensations
 
 
 def workflow(
@@ -45,8 +45,8 @@ def workflow(
         kind: The name of this type of job, such as `"order.fulfil"`. It is stored in each job, so keep it stable.
         compensate: A mapping from step names to the functions that reverse those steps. If the workflow becomes dead or
             is cancelled, a job of kind `KIND.compensate` calls these functions for the finished steps, in reverse
-            order. For a `gather`, the function is called once for each child job that succeeded. You cannot combine
-            this with `when_dead`. See docs/endings.md.
+            order. For a `gather`, the function is called once for each child job that succeeded, and with a
+            `ChildJob` parameter also for failed ones. You cannot combine this with `when_dead`. See docs/endings.md.
         keep_payload: Whether the job history keeps the arguments and step results after the workflow has finished. This
             overrides `SUPERVISOR_KEEP_PAYLOAD`.
         pass_on_priority: Give each job's priority to its child jobs (`job.gather`), and to its compensation or

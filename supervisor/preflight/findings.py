@@ -98,6 +98,12 @@ RULES: Final = {
         "would fail permanently on reaching two steps that share a name",
         "do not reuse the current or former name of another step, unless both steps have the same original name",
     ),
+    "child_result": Rule(
+        "warning",
+        "would fail permanently when the remaining child jobs have finished",
+        "make the child job's return type accept the old results until these jobs are done",
+        can_fail=False,
+    ),
     "clock": Rule("warning", "may diverge in a replay", "change the workflow as described above", can_fail=False),
     "agent": Rule(
         "warning",

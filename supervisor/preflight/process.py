@@ -18,7 +18,7 @@ import json
 import logging
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 from typing import IO, TYPE_CHECKING, Any, Final, NoReturn
@@ -27,12 +27,14 @@ from supervisor import adapters, compatibility
 from supervisor.db.queries import operator as operator_sql
 from supervisor.db.queries import preflight as preflight_sql
 from supervisor.db.schema import expected_release
+from supervisor.durable.calls.gather import result_codec
 from supervisor.durable.queries.steps import read_step
 from supervisor.errors import CannotDecrypt, HandlersFailed, PayloadInvalid, SupervisorError
 from supervisor.inline.mistakes import mistakes_in, warnings_in
 from supervisor.model.finders import find_handler, settings_checks
 from supervisor.model.handler import registry
 from supervisor.model.replay import use as use_replay
+from supervisor.model.return_values import Unstorable
 from supervisor.preflight.disconnecting import disconnect, kill_subprocesses
 from supervisor.preflight.findings import Findings, Incompatibility
 from supervisor.preflight.former_names import find_step_name_conflict
@@ -118,6 +120,8 @@ def _check(request: dict[str, Any], output: IO[str]) -> None:
             for page in preflight_sql.pages(conn, schema, share):
                 if cannot_replay is not None and any(steps for _, steps in page):
                     raise cannot_replay
+                child_results = preflight_sql.results_of_open_gathers(conn, schema, page)
+                _write_message(output, _check_child_results(page, child_results).document())
                 _write_message(output, _check_jobs(page, runner).document())
             _write_message(output, {"done": True})
             _exit()
@@ -202,6 +206,19 @@ def _check_jobs(page: Sequence[StoredJob], runner: asyncio.Runner | None) -> Fin
     for replay, misfit in zip(replays, misfits, strict=True):
         if misfit is not None:
             findings.add("jobs", replay.run.job.kind, misfit, [replay.run.job.id])
+    return findings
+
+
+def _check_child_results(page: Sequence[StoredJob], results: Iterable[tuple[Any, ...]]) -> Findings:
+    findings, handlers = Findings(), registry()
+    unreported = {job.id: job.kind for job, _ in page}
+    for job_id, step, kind, text in results:
+        if job_id in unreported and kind in handlers:
+            try:
+                result_codec(handlers[kind]).decode(encryption.unseal(text))
+            except (Unstorable, CannotDecrypt) as error:
+                misfit = Incompatibility("child_result", f"step {step!r} has a result of {kind!r}, but {error}")
+                findings.add("jobs", unreported.pop(job_id), misfit, [job_id])
     return findings
 
 

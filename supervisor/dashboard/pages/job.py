@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from supervisor.client.signals import DEFAULT_KEEP_S
 from supervisor.control.describe import JobDescription, describe
+from supervisor.control.family_notices import lines_of
 from supervisor.control.handler_steps import HandlerStep, steps_of
 from supervisor.control.signals import awaited_signals
 from supervisor.control.time_spent import Period, format_precise_duration, totals_by_activity
@@ -163,7 +164,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
     )
     stack = await _stack(answers, job_id) if row["status"] == "running" else None
     gate = await answers.pool.run_read_only(gates_sql.of_job, job_id)
-    steps = steps_of({**row, "steps": step_rows})
+    steps = steps_of(job.row_with_steps)
     logs = await answers.pool.run_read_only(logs_sql.job_logs, job_id)
     story = job.story(datetime.now(UTC))
     run_events = [event for event in story.steps if event.what not in ("step", "waiting", "undone")]
@@ -232,6 +233,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "workflow_fate": await answers.read(partial(family.replacing_or_compensated_ancestor, row=row))
             if row["parent"]
             else None,
+            "notices": [notice._asdict() for notice in job.notices],
             "messages_all": mailbox.total,
             "steps_all": step_rows[0]["steps_all"] if step_rows else 0,
             "logs": [run._asdict() | {"lines": [line._asdict() for line in run.lines]} for run in logs],
@@ -243,6 +245,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "max_runs": logs_sql.MAX_LOGGED_RUNS,
             "events": run_events,
             "chart": chart,
+            "notice_lines": list(lines_of(job.notices)),
             "is_family_cut": any(member.counts is None for member in descendants),
             "cancel_recorded": CANCEL_HEADER in headers,
             "caught_timeouts": caught_timeouts,

@@ -110,9 +110,9 @@ select case when not (g.gate in ({concurrency_gate}, {rate_gate}) and {in_step})
                       coalesce((select case when j.lease is null then 'queued' else 'running' end
                                   from {schema}.job j where j.id = l.parent),
                                (select d.status from {schema}.dead_letter d where d.id = l.parent), 'done') as status
-                 from {schema}.job_after l where l.child = g.job_id order by l.parent limit %(some)s) p) end as parents,
+                 from {schema}.job_after l where l.child = g.job_id and l.failed <> 'gather' order by l.parent limit %(some)s) p) end as parents,
        case when g.gate = {parents_gate} then (select count(*) from (
-           select from {schema}.job_after l where l.child = g.job_id limit %(most)s) x) end as parents_all,
+           select from {schema}.job_after l where l.child = g.job_id and l.failed <> 'gather' limit %(most)s) x) end as parents_all,
        array(select c.child from children c) as children
   from (select) single_row
   left join own_gate g on true

@@ -35,13 +35,16 @@ def count_retry_outcomes(schema: str, ids: Sequence[int], *, snoozes_count: bool
     return row[0], row[1]
 
 
-def cancel(schema: str, ids: Sequence[int], *, kill_s: float | None = None) -> Operation[dict[int, str]]:
+def cancel(
+    schema: str, ids: Sequence[int], *, kill_s: float | None = None, skip_compensation: bool = False
+) -> Operation[dict[int, str]]:
     """Cancel jobs. Return for each id "cancelled", or "asked" if it runs and its handler is being asked to stop.
 
     A held workflow is "recorded". An id is missing if the job had finished. If a handler still runs after *kill_s*
     seconds, its worker is killed. None: it is never killed.
     """
-    rows = yield from retry_on_deadlock(lambda: ask(schema, "cancel_job", ids=numbers(ids), kill_after_s=kill_s))
+    function = "cancel_without_cleanup" if skip_compensation else "cancel_job"
+    rows = yield from retry_on_deadlock(lambda: ask(schema, function, ids=numbers(ids), kill_after_s=kill_s))
     return {row[0]: row[1] for row in rows}
 
 
@@ -110,7 +113,13 @@ def repeated_steps(schema: str, job_id: int, start: RestartPoint) -> Operation[R
 
 def affected_steps(schema: str, command: str, ids: Sequence[int], **options: object) -> Operation[Rows]:
     """Which steps *command* would reverse, repeat or bring forward."""
-    return ask(schema, "consequences", command=command, ids=numbers(ids), options=json.dumps({**options, "all": True}))
+    return ask(
+        schema,
+        "consequences",
+        command=command,
+        ids=numbers(ids),
+        options=json.dumps({**options, "all": True, "family": True}),
+    )
 
 
 def orphaned_child_jobs(schema: str, ids: Sequence[int], start: RestartPoint) -> Operation[Rows]:

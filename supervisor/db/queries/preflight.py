@@ -8,7 +8,7 @@ Elsewhere: the check (supervisor/preflight).
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from psycopg import Connection
@@ -46,6 +46,17 @@ select s.job_id, s.name, s.number, s.place, s.kind, s.state,
        case when s.origin is null and s.state = 'begun' then s.last_error end, s.identity::text
   from (select *$journal from {schema}.step where job_id = any (%(ids)s)) s
  order by s.job_id, s.place, s.name, s.number
+"""
+_CHILD_RESULTS: Final = """
+select s.job_id, s.name, h.kind, coalesce($exact::text, r.value::text)
+  from {schema}.step s
+ cross join lateral (select * from {schema}.result x where x.job_id = any (s.jobs) offset 0) r
+ cross join lateral (select x.kind from {schema}.history x where x.id = r.job_id limit 1) h
+ where s.job_id = any (%(ids)s) and s.kind = 'jobs' and s.state <> 'done' and r.owed_by is null and r.value is not null
+   and (s.again is not null or s.state <> 'failed' and s.seen is distinct from {abandoned})
+"""
+_MAY_READ_RESULTS: Final = """
+select has_table_privilege('{schema}.result', 'select') and has_table_privilege('{schema}.history', 'select')
 """
 _LATER_COLUMNS: Final = {"origin": "text", "seen": "int", "again": "text", "identity": "json"}
 _SCHEDULES: Final = f"""
@@ -111,6 +122,18 @@ def pages(conn: Connection, schema: str, share: Share) -> Iterator[list[StoredJo
             return
         yield [StoredJob(job, steps[job.id]) for job in jobs]
         after_id = jobs[-1].id
+
+
+def results_of_open_gathers(conn: Connection, schema: str, page: Sequence[StoredJob]) -> Iterator[tuple[Any, ...]]:
+    """The workflow's id, the gather's name, the child's kind and the JSON text of each result not yet received."""
+    ids = [
+        job.id for job, steps in page if any(kind == "jobs" and state != "done" for _, _, _, kind, state, *_ in steps)
+    ]
+    if not ids or "owed_by" not in (columns := _columns(conn, schema, "result")):
+        return
+    if _rows(conn, schema, _MAY_READ_RESULTS)[0][0]:
+        text = _CHILD_RESULTS.replace("$exact", "r.exact" if "exact" in columns else "null")
+        yield from conn.cursor().stream(render(text, schema).encode(), {"ids": ids})
 
 
 def added_schedules(conn: Connection, schema: str, share: Share) -> list[tuple[str, str, str]]:

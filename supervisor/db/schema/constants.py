@@ -12,7 +12,7 @@ from supervisor.model import options
 from supervisor.model.backoff import JITTER
 from supervisor.model.claims import CLAIM_BYTES, SUSPECTS
 from supervisor.model.job_options import MAX_DELAY_S, MAX_PREREQUISITES
-from supervisor.model.outcome import DIVERGED_PREFIX, MAX_NEED_BYTES, RECYCLED_PREFIX
+from supervisor.model.outcome import DIVERGED_PREFIX, MAX_NEED_BYTES, RECYCLED_PREFIX, TIMEOUT_PREFIX
 from supervisor.model.payload import MAX_DEPTH, MAX_HEADERS_BYTES, MAX_KEY_BYTES, MAX_NAME_BYTES, MAX_PAYLOAD_BYTES
 from supervisor.model.progress_timeout import PROGRESS_HEADER
 from supervisor.model.steps import (
@@ -32,7 +32,10 @@ from supervisor.model.steps import (
     ON_FAILURE_SOURCE_JOB_HEADER,
     PARENT_HEADER,
     REPLACED_HEADER,
+    RESOLVE_CHILD_STEP,
+    RESOLVED_HEADER,
     ROUND_HEADER,
+    STARTED_HEADER,
 )
 from supervisor.model.streams import STREAM_RETENTION_HOURS
 from supervisor.model.transitions import RUN_ENDS, JobEvent
@@ -114,6 +117,7 @@ ENCRYPTED: Final = {
     "steps of finished jobs": EncryptedColumn("history", "steps", "json"),
     "results": EncryptedColumn("result", "value", "jsonb"),
     "results of child jobs": EncryptedColumn("result", "exact", "json"),
+    "arguments of child jobs": EncryptedColumn("job_after", "member", "jsonb"),
     "signals": EncryptedColumn("signal", "value", "json"),
     "messages": EncryptedColumn("message", "value", "json"),
     "jobs of messages": EncryptedColumn("message", "starts", "jsonb"),
@@ -205,6 +209,7 @@ PLACEHOLDERS: Final = {
     # The constraint name of the error for a key template that cannot be filled in from an encrypted payload.
     "encrypted_code": "'encrypted_payload'",
     "diverged_prefix": f"'{DIVERGED_PREFIX}'",
+    "timeout_prefix": f"'{TIMEOUT_PREFIX}'",
     "recycled_prefix": f"'{RECYCLED_PREFIX}'",
     **{f"{name}_prefix": f"'{prefix}'" for name, prefix in STEP_TIMER_PREFIXES.items()},
     "suspects": str(SUSPECTS),
@@ -231,6 +236,9 @@ PLACEHOLDERS: Final = {
     "follow_up_header": f"'{FOLLOW_UP_HEADER}'",
     "undone_header": f"'{COMPENSATED_STEPS_HEADER}'",
     "replaced_header": f"'{REPLACED_HEADER}'",
+    "started_header": f"'{STARTED_HEADER}'",
+    "resolved_header": f"'{RESOLVED_HEADER}'",
+    "resolve_child_step": f"'{RESOLVE_CHILD_STEP}'",
     "cancel_header": f"'{CANCEL_HEADER}'",
     "exact_separator": f"chr({ord(EXACT_RESULT_SEPARATOR)})",
     "begun_by_header": f"'{BEGUN_BY_RELEASE_HEADER}'",

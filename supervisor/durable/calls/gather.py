@@ -66,7 +66,7 @@ def check(run: HostedRun, name: str, jobs: Sequence[NewJob]) -> None:
     handlers = registry()
     for kind in {job.kind for job in jobs} & handlers.keys():
         try:
-            _result_codec(handlers[kind])
+            result_codec(handlers[kind])
         except Unstorable as error:
             raise InvalidStep(run.job.kind, name, f"the results of {kind!r} cannot be stored: {error}") from error
 
@@ -166,7 +166,7 @@ def decode_results(run: HostedRun, name: str, state: str, text: str, handlers: M
 
 
 def _decode_result(kind: str, result: object, handlers: Mapping[str, Handler[...]]) -> Any:
-    return _result_codec(handlers[kind]).decode(to_json(result).decode()) if kind in handlers else result
+    return result_codec(handlers[kind]).decode(to_json(result).decode()) if kind in handlers else result
 
 
 def _has_result(job: GatheredJob) -> bool:
@@ -223,5 +223,6 @@ def _rerun_advice(run: HostedRun, name: str) -> str:
 
 
 @lru_cache(1024)
-def _result_codec(handler: Handler[...]) -> ReturnCodec:
+def result_codec(handler: Handler[...]) -> ReturnCodec:
+    """The codec for the result of one job of *handler*. Raises Unstorable."""
     return ReturnCodec(handler.fn, per_batch_item=handler.batch is not None)

@@ -164,6 +164,7 @@ class StepFunction:
                 if name == compensation.result_name and type(value) in (str, int)
             }
         try:
+            compensation.check_fits_step()
             compensation.bind(None, payload, value, call.item)
         except InvalidStep as error:
             self.steps.refuse(call.label, error.reason)

@@ -55,6 +55,7 @@ from supervisor.model.steps import (
 from supervisor.runtime.encryption import unseal
 
 if TYPE_CHECKING:
+    from supervisor.model.child_job import ChildRecord
     from supervisor.model.ended import EndedStep
     from supervisor.model.run_services import StepTransaction
 
@@ -121,6 +122,14 @@ class WorkerSteps(Branching, TimeAndRandom):
     def outcome_of_child(self, job_id: int) -> Any:
         """Read a child job of the workflow that is being compensated, as a step. Return the data of an `EndedJob`."""
         return undo.outcome_of_child(self, job_id)
+
+    def child_records(self) -> dict[int, ChildRecord]:
+        """Return what this compensation job's payload says about child jobs, by their ids."""
+        return undo.child_records(self)
+
+    def key_of_child(self, job_id: int, record: ChildRecord, name: str, item: int | str | None, number: int) -> str:
+        """Return an idempotency key of a child job of the workflow that is being compensated."""
+        return undo.key_of_child(self, job_id, record, name, item, number)
 
     def transaction(self, name: str, timeout: Seconds | None = None, item: Item | None = None) -> StepTransaction:
         """Reject the `with` form: a replay skips the block, and could only guess what else the block did."""

@@ -12,19 +12,24 @@ from __future__ import annotations
 import inspect
 import json
 from collections.abc import Callable
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from supervisor.db.statements import DEFAULT_SCHEMA
 from supervisor.durable.calls.step import StepFunction
+from supervisor.durable.journal.keys import Keys, Use
 from supervisor.durable.values.forms import ANYTHING
 from supervisor.features.follow_ups.queries import step_undone
+from supervisor.model.child_job import ChildRecord
 from supervisor.model.ended import EndedStep
 from supervisor.model.steps import (
     FOLLOW_UP_SOURCE_JOB_HEADER,
     MAX_SERIES_STEP_BYTES,
     MAX_STEP_NAME_BYTES,
     ON_FAILURE_SOURCE_JOB_HEADER,
+    ROUND_HEADER,
 )
+from supervisor.runtime.encryption import unseal
 
 if TYPE_CHECKING:
     from supervisor.durable.calls.steps import WorkerSteps
@@ -77,7 +82,7 @@ def outcome_of_child(steps: WorkerSteps, job_id: int) -> Any:
     async def read() -> object:
         [child] = await steps.host.steps.gathered(steps.run, call.name, 1, [job_id])
         result = {} if child.value is None else {"result": json.loads(child.lossless_result_json or child.value)}
-        return {"id": job_id, "status": child.status or "gone", **result}
+        return {"id": job_id, "kind": child.kind, "status": child.status or "gone", **result}
 
     def read_in_thread() -> object:
         return steps.conductor.finish(read())
@@ -86,3 +91,25 @@ def outcome_of_child(steps: WorkerSteps, job_id: int) -> Any:
     call = steps.new_call("read child job", "step", (), function, job_id)
     call.max_bytes = MAX_SERIES_STEP_BYTES
     return StepFunction(steps, call, ANYTHING, function, (), None, 1, None).execute()
+
+
+def child_records(steps: WorkerSteps) -> dict[int, ChildRecord]:
+    """Read the records from the payload. Users pass `Ended` to steps, so a new field there would change digests."""
+    records = json.loads(unseal(steps.run.job.payload))["ended"].get("children", {})
+    return {int(job_id): ChildRecord.model_validate(record) for job_id, record in records.items()}
+
+
+def key_of_child(
+    steps: WorkerSteps, job_id: int, record: ChildRecord, name: str, item: int | str | None, number: int
+) -> str:
+    """Return the key that a child job has recorded for a step, or else the key that it derives for that step."""
+    recorded = [
+        identity.get("key")
+        for step, identity in record.steps
+        if step == name and str(identity.get("item")) == str(item)
+    ]
+    if 0 < number <= len(recorded) and recorded[number - 1]:
+        return str(recorded[number - 1])
+    headers = json.dumps({ROUND_HEADER: record.restarts or 0})
+    child = replace(steps.run.job, id=job_id, created_at=record.created_s or 0.0, headers=headers)
+    return Keys(child).upcoming_key(Use(name, number, item, "", number))

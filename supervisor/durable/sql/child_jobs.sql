@@ -237,6 +237,7 @@ begin
         perform {schema}.mark_replaced(p_id, array(select unnest(s.jobs) from {schema}.step s where s.job_id = p_id and s.origin = {forgotten_origin}));
     end if;
     perform {schema}.link_gathered(p_id, p_members);
+    perform {schema}.record_children(p_id, p_name, p_members);
     if p_found <> '{}' then
         update {schema}.job_after l set joined = true where l.parent = any (v_joined) and l.child + 0 = p_id;
         update {schema}.job j set headers = j.headers - {replaced_header} where j.id = any (p_found) and j.headers ? {replaced_header};

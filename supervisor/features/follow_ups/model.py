@@ -37,6 +37,10 @@ def declaration(handler: Handler[...]) -> dict[str, Any] | None:
         row["needs_result"] = sorted(
             name for name, compensation in handler.compensations.items() if not compensation.accepts_missing_result
         )
+        with_child = {name for name, compensation in handler.compensations.items() if compensation.child_name}
+        with_union = {name for name, compensation in handler.compensations.items() if compensation.has_union_result}
+        if with_child or with_union:
+            row |= {"wants_child": sorted(with_child), "wants_kind": sorted(with_child | with_union)}
     if handler.is_workflow and handler.when_dead is not None:
         row["asks"] = True
     if (

@@ -50,3 +50,16 @@ def replacing_or_compensated_ancestors(schema: str, job_id: int) -> Operation[Ro
         schema, "select has_function_privilege('{schema}.workflow_fate(bigint)', 'execute')"
     )
     return (yield from ask(schema, "workflow_fate", id=job_id)) if has_privilege else []
+
+
+def family_notices(schema: str, job_id: int, limit: int) -> Operation[Rows]:
+    """The rows of sql/family_notices.sql. There are none before the migration, or for a role without the right."""
+    [(has_privilege,)] = yield from send(
+        schema, "select has_function_privilege(to_regprocedure('{schema}.family_notices(bigint, integer)'), 'execute')"
+    )
+    return (yield from ask(schema, "family_notices", id=job_id, most=limit)) if has_privilege else []
+
+
+def child_counts(schema: str, job_id: int) -> Operation[Rows]:
+    """The number of a workflow's child jobs in each state, as described in queries.sql."""
+    return ask(schema, "child_counts", id=job_id)

@@ -236,6 +236,7 @@ v_waiting  bigint[];       -- the workflows that are suspended
 
 
 -- run_ended(job): a run has ended without success. job: its row in the loop of move_jobs.
+{follow_ups.note_start($job)}
 if $job.gated then
     v_gated := v_gated || $job.id;
     v_due := v_due || $job.was_due;
@@ -274,6 +275,9 @@ end if;
 if v_waiting is not null then
     perform {schema}.add_wait_timers(v_waiting);
     perform {schema}.drop_given_up(v_waiting);
+end if;
+if exists (select from {schema}.job_after l where l.parent = any (p_ids) and l.failed = 'run') then
+    perform {schema}.note_delayed_cleanups(p_ids);
 end if;
 
 
@@ -317,6 +321,7 @@ begin
     end if;
     if v_gated is not null or v_has_follow_up then
         perform {schema}.reserve_keys(v_buried);
+        perform {schema}.reserve_for_cleanups(v_buried);
     end if;
     if v_gated is not null then
         perform {schema}.buried(b.id, b.status) from unnest(v_gated, v_gated_statuses) as b (id, status);
@@ -355,6 +360,7 @@ select p.ready, p.asked into $ids, $asked from {schema}.prepare_retries($ids, nu
 perform {schema}.withdraw_held($ids);
 {keys.drop_blocked_unique_keys($ids)}
 perform {schema}.await_follow_ups($ids);
+perform {schema}.await_cleanups($ids);
 
 
 -- retried(ids, gated): an operator has requeued these jobs. The gated ones are parked.

@@ -35,6 +35,9 @@ begin
        or not exists (select from {schema}.gated g where g.job_id = p_child and g.gate = {parents_gate}) then
         return '{}';
     end if;
+    if exists (select from {schema}.job j where j.id = p_child and j.claims = 0 and j.headers ? {follows_header}) then
+        perform {schema}.skip_delayed_cleanups(p_child, p_parents);
+    end if;
     -- One statement reads both tables, because a retry moves a parent from one to the other.
     for r in
         select l.parent, l.failed, d.status

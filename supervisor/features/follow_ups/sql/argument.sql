@@ -83,7 +83,7 @@ $fn$;
 create or replace function {schema}.ended_steps(p_id bigint, p_room bigint) returns jsonb
 language plpgsql stable as $fn$
 declare
-    -- The job of `compensate=` reads from each identity whether its step had a compensation (model/compensation.py).
+    -- The job of `compensate=` reads from each identity whether its step had a compensation (model/rollback.py).
     v_is_compensation constant boolean := exists (select from {schema}.follow_up f where f.job -> 'job' ->> 'kind' like '%.compensate'
                                                      and f.kind = (select d.kind from {schema}.dead_letter d where d.id = p_id));
 begin

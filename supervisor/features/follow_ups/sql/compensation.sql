@@ -102,6 +102,16 @@ begin
 end
 $fn$;
 
+-- mark_resolved: record which failed members the compensation job p_follow_up has dealt with. Internal; called by
+-- step_undone.
+create or replace function {schema}.mark_resolved(p_follow_up bigint, p_members bigint[]) returns void
+language plpgsql {pinned_joins} as $fn$
+begin
+    update {schema}.dead_letter d set headers = d.headers || jsonb_build_object({resolved_header}, d.claims)
+     where d.id = any (p_members) and {follow_ups.has_resolved(p_follow_up, d.id)};
+end
+$fn$;
+
 -- step_undone: record that a failure handler has compensated a step of the job p_id. Internal; called in a
 -- step_transaction, which checks the fencing token.
 --
@@ -150,6 +160,7 @@ begin
     update {schema}.dead_letter d set headers = v_headers where d.id = p_id;
     update {schema}.job j set headers = v_headers where j.id = p_id;
     if v_step.jobs is not null and {schema}.is_saga(p_id) then
+        perform {schema}.mark_resolved(p_follow_up, v_step.jobs);
         delete from {schema}.unique_hold h
          where h.job_id = any (v_step.jobs) and not exists (select from {schema}.job j where j.id = h.job_id offset 0)
            and not exists (select from {schema}.job_after l where l.parent = h.job_id and l.child + 0 = p_id and l.joined offset 0);

@@ -19,7 +19,7 @@ $fn$;
 
 -- pending_compensations: the steps that the compensation job p_follow_up has yet to reverse. Internal.
 --
--- It reads the job's own argument and steps, as `_steps_to_compensate` in model/compensation.py does.
+-- It reads the job's own argument and steps, as `_steps_to_compensate` in model/rollback.py does.
 create or replace function {schema}.pending_compensations(p_follow_up bigint)
 returns table (name text, number integer, finished boolean)
 language plpgsql stable as $fn$

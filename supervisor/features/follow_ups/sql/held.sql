@@ -155,6 +155,7 @@ begin
         update {schema}.dead_letter d set headers = (d.headers - {cancel_header}) #- array[{follow_up_header}, 'held'] where d.id = v_id;
         delete from {schema}.job_after l where l.parent = v_id and l.child = v_compensation;
         perform {schema}.announce_timer({schema}.add_gate_timers(array[v_compensation]));
+        perform {schema}.reserve_for_cleanups(array[v_id]);
         perform {schema}.restart_for_messages(v_id);
         if v_id = any (p_ids) then
             return next v_id;

@@ -37,3 +37,29 @@ case when $step.kind = 'jobs' and $step.undone_at is not null then {schema}.is_s
 
 -- parent_of(job): the id of the workflow that has enqueued this job as its child, or null.
 substring($job.headers ->> {parent_header} from '^[0-9]{1,18}$')::bigint
+
+
+-- ended_of(job): the id of the failed job that this job follows up, or null.
+substring($job.headers ->> {follows_header} from '^[0-9]{1,18}$')::bigint
+
+
+-- has_gathered(id): whether this unfinished, dead or cancelled job has or had child jobs.
+exists (select from {schema}.step own where own.job_id = $id and own.jobs is not null
+         union all select from {schema}.past_step own where own.job_id = $id and own.jobs is not null offset 0)
+
+
+-- has_resolved(follow_up, id): whether this compensation job has dealt with the failed child job.
+exists (select from {schema}.step own
+         where own.job_id = $follow_up and own.name = ({resolve_child_step} || $id) collate "C" and own.state || '' = 'done' offset 0)
+
+
+-- note_start(job): mark a child job whose run leaves no other trace of having started. job: as in the seam run_ended.
+if $job.ends in ('snoozed', 'interrupted') and $job.error is null then
+    update {schema}.job j set headers = j.headers || jsonb_build_object({started_header}, 'yes')
+     where j.id = $job.id and j.headers ? {parent_header} and not j.headers ? {started_header};
+end if;
+
+
+-- is_cleanup_skipped(job): whether an operator has cancelled the job without its failure handlers (skipping.sql).
+(select (mark ->> 'event' = 'compensation_skipped' and coalesce((mark ->> 'until_claims')::bigint >= $job.claims, true)) is true
+   from (select jsonb_path_query_array($job.errors, '$[*] ? (@.event == "compensation_skipped" || @.event == "retried")') -> -1) latest (mark))

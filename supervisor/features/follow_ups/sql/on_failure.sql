@@ -17,7 +17,7 @@ declare
 begin
     select array_agg(d.id order by d.id), jsonb_agg(f.job -> 'on_failure' order by d.id) into v_dead_ids, v_alerts
       from {schema}.dead_letter d join {schema}.follow_up f on f.kind = d.kind and f.job ? 'on_failure'
-     where d.id = any (p_ids) and d.status = 'dead';
+     where d.id = any (p_ids) and d.status = 'dead' and not {follow_ups.is_cleanup_skipped(d)};
     if v_dead_ids is null then
         return;
     end if;

@@ -122,7 +122,7 @@ declare
     r record;
 begin
     for r in
-        select x.id, x.payload, substring(x.headers ->> {follows_header} from '^[0-9]{1,18}$')::bigint as ended
+        select x.id, x.payload, {follow_ups.ended_of(x)} as ended
           from (select j.id, j.payload, j.headers from {schema}.job j where j.id = any (p_ids)
                  union all select d.id, d.payload, d.headers from {schema}.dead_letter d where d.id = any (p_ids)) x
          where x.headers ? {follows_header}
@@ -308,6 +308,7 @@ $fn$;
 --
 -- Params   p_command: retry, cancel, delete, compensate or reschedule. p_options: those of retry_workflows or
 --          reschedule_job, without the prefix, and with the delay in seconds. skip_orphans: as in RetryJobs.
+--          skip_compensation: as in CancelJobs.
 -- Returns  place: orders the steps of a job as they are affected.
 -- Locks    none.
 create or replace function {schema}.all_effects(p_command text, p_ids bigint[], p_options jsonb)
@@ -317,6 +318,7 @@ language plpgsql stable {pinned_joins} as $fn$
 declare
     v_ended       bigint[];
     v_related_ids bigint[];
+    v_skips       constant boolean := (p_options -> 'skip_compensation' = 'true') is true;
     v_run_at      constant timestamptz := greatest((p_options ->> 'at')::timestamptz,
                                                    clock_timestamp() + make_interval(secs => coalesce((p_options ->> 'delay_s')::float8, 0)));
 begin
@@ -355,20 +357,17 @@ begin
         return;
     when 'cancel' then
         return query select d.id, null::text, 0, 'cancel_recorded' from {schema}.dead_letter d
-                      where d.id = any (p_ids) and d.status <> 'cancelled' and {schema}.waits_for_code(d.id);
+                      where d.id = any (p_ids) and d.status <> 'cancelled' and {schema}.waits_for_code(d.id) and not v_skips;
         v_ended := array(select j.id from {schema}.job j where j.id = any (p_ids));
     when 'delete' then  -- a queued job is cancelled first, and an open gather needs its finished jobs too
-        v_ended := array(select j.id from {schema}.job j where j.id = any (p_ids) and j.lease is null);
+        v_ended := {schema}.cancelled_by_delete(p_ids);
         v_related_ids := array(select unnest(p_ids) except select j.id from {schema}.job j where j.id = any (p_ids));
-        v_ended := array(  -- release_waiting cancels the jobs that need them, such as a retry behind its compensation
-            select l.child from {schema}.job_after l
-             where l.parent = any (v_ended || array(select d.id from {schema}.dead_letter d where d.id = any (v_related_ids)))
-               and l.failed in ('hold', 'cancel') and exists (select from {schema}.job j where j.id = l.child offset 0)
-             union select unnest(v_ended));
     end case;
     v_ended := {schema}.ending_with(v_ended);
     return query
-    select * from {schema}.cancel_effects(v_ended)
+    select * from {schema}.cancel_effects(v_ended) where not v_skips
+     union all
+    select * from {schema}.skipped_effects(v_ended) where v_skips
      union all
     select * from {schema}.reversed_steps({schema}.failing_with(v_ended || v_related_ids, '{}', v_ended), false);
 end
@@ -377,10 +376,13 @@ $fn$;
 -- command_effects: the rows of all_effects for which the caller has words. Internal.
 --
 -- Params   as in all_effects. Release 0.7.0 fails on an effect that it does not know, and does not pass the option `all`.
+--          Release 0.8.0 does not pass `family`.
 create or replace function {schema}.command_effects(p_command text, p_ids bigint[], p_options jsonb)
 returns table (id bigint, step text, place integer, effect text)
 language sql stable security definer set search_path = pg_catalog, pg_temp as $fn$
     select * from {schema}.all_effects(p_command, p_ids, p_options) e
      where p_options ? 'all' or e.effect not in ('orphan', 'duplicate', 'cancel_recorded', 'cancelled_instead', 'past_deadline',
                                                  'deadline_compensated', 'message_again', 'child_message_again')
+     union all
+    select * from {schema}.family_effects(p_command, p_ids) where p_options ? 'family'
 $fn$;

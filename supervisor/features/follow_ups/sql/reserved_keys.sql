@@ -1,5 +1,6 @@
 -- Keeping a failed job's keys until its cleanup is over. A dead or cancelled job can leave child jobs that are still
--- stopping, and a follow-up (when_dead.sql). The next job with its ordering_key or unique_key waits for them.
+-- stopping, a follow-up (when_dead.sql), and those of its descendants (descendants.sql). The next job with its
+-- ordering_key or unique_key waits for them.
 --
 -- In job_after, `child` waits for `parent`. So in a link of a gather, `child` is the workflow, and `parent` is one of
 -- its child jobs. In key_hold, job_id holds the key on behalf of the failed job `ended`.
@@ -128,7 +129,10 @@ begin
     if v_holders <> '{}' then
         perform {schema}.release_keys(v_holders, array(select g.ordering_key from {schema}.gated g where g.job_id = any (p_members)));
         with deleted as (
-            delete from {schema}.job_after l where l.parent = any (v_holders) and l.child = any (p_members) and l.failed = 'run'
+            delete from {schema}.job_after l
+             where l.child = any (p_members) and l.failed = 'run'
+               and l.parent = any (v_holders || array(  -- another holder of the key may be waiting for this one
+                       select unnest({schema}.key_holders(h.key, false)) from {schema}.key_hold h where h.job_id = any (v_holders) and not h.ordering))
             returning l.child)
         {core.add_timer({parents_gate}, g.child)} from deleted g;
     end if;
@@ -148,12 +152,29 @@ language sql as $fn$
     select {schema}.wait_behind(p_id, array_remove({schema}.key_holders(p_key, false), p_id))
 $fn$;
 
+-- yield_orders: take these ordering keys from holders whose own descendants need them. Internal.
+--
+-- The cleanup of a child job can get a workflow's key after it has begun to gather, which is too late for yield_keys.
+-- Rights   those of its owner.
+create or replace function {schema}.yield_orders(p_keys text[]) returns void
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
+begin
+    delete from {schema}.key_hold h
+     where h.key = any (p_keys) and h.ordering
+       and case when exists (select from {schema}.job_after l where l.child = h.job_id and l.failed = 'gather' offset 0)
+                 and exists (select from {schema}.job j where j.id = h.job_id and j.headers ? {follows_header} offset 0)
+                then h.key in (select g.ordering_key from {schema}.gated g where g.job_id = any ({schema}.descendants_of(array[h.job_id])) offset 0) end;
+end
+$fn$;
+
 -- unheld_orders: the given ordering keys that are not held on behalf of a failed job. Internal; called by pass_order.
 create or replace function {schema}.unheld_orders(p_keys text[]) returns text[]
 language plpgsql {pinned_scans} as $fn$
 declare
-    v_held_keys constant text[] := array(select k from unnest(p_keys) k where {schema}.key_holders(k, true) <> '{}');
+    v_held_keys text[];
 begin
+    perform {schema}.yield_orders(p_keys);
+    v_held_keys := array(select k from unnest(p_keys) k where {schema}.key_holders(k, true) <> '{}');
     -- Aligning the time makes all timers for one key coincide, so they do not multiply.
     {core.add_timer_at(date_bin('10 seconds', clock_timestamp(), 'epoch') + interval '10 seconds', {order_gate}, k)}
       from unnest(v_held_keys) k

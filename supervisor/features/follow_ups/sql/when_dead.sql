@@ -26,7 +26,8 @@ language sql as $fn$
 $fn$;
 
 -- ready_follow_up: called before a job leaves the prerequisites gate. A follow-up keeps waiting until the failed job's
--- child jobs have stopped, and then gets their outcomes in its payload. Internal; the caller has locked the job.
+-- child jobs have stopped, and then gets their outcomes in its payload. Any job may also have to wait for cleanups that
+-- were enqueued meanwhile (descendants.sql). Internal; the caller has locked the job.
 --
 -- Returns  whether the job may leave the gate.
 -- Rights   those of its owner: a worker may not add links.
@@ -35,22 +36,30 @@ language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_
 declare
     v_failed_id bigint;
     v_children  jsonb;
+    v_job       record;
 begin
-    select (j.headers ->> {follows_header})::bigint into v_failed_id from {schema}.job j
-     where j.id = p_id and j.claims = 0 and j.headers ->> {follows_header} ~ '^[0-9]{1,18}$';
-    if not found then
+    select j.claims, j.headers, {schema}.key_of(j.id, j.unique_key) as key into v_job from {schema}.job j where j.id = p_id;
+    v_failed_id := case when v_job.claims = 0 then {follow_ups.ended_of(v_job)} end;
+    if v_failed_id is null then
+        if (case when v_job.claims > 0 then {schema}.wait_behind(p_id, {schema}.ahead_of_retry(p_id, '{}'))
+                 when v_job.key is not null and not {schema}.follows_up(v_job.headers) then {schema}.wait_behind(p_id, array(
+                      select j.id from {schema}.job j where j.id = any ({schema}.key_holders(v_job.key, false)) and j.headers ? {follows_header})) end) then
+            return false;
+        end if;
         if exists (select from {schema}.past_step s where s.job_id = p_id) then
             perform {schema}.note_dependent_work(p_id);
         end if;
         return true;
-    elsif not {schema}.keeps_follow_ups({schema}.kind_of_ended(v_failed_id))
-          and {schema}.wait_behind(p_id, {schema}.unstopped(v_failed_id)) then
+    end if;
+    perform {schema}.describe_children(p_id, v_failed_id);
+    if not {schema}.keeps_follow_ups({schema}.kind_of_ended(v_failed_id)) and {schema}.wait_behind(p_id, {schema}.unstopped(v_failed_id)) then
         return false;
     end if;
     v_children := {schema}.ended_jobs(v_failed_id);
     update {schema}.job j set payload = jsonb_set(j.payload, array[(select min(k) from jsonb_object_keys(j.payload) k), 'jobs'], v_children)
      where j.id = p_id and v_children <> '[]';
-    return true;
+    return {schema}.keeps_follow_ups({schema}.kind_of_ended(v_failed_id))
+           or not {schema}.wait_behind(p_id, {schema}.ahead_of_follow_up(p_id, v_failed_id));
 end
 $fn$;
 
@@ -80,7 +89,7 @@ begin
             where g.job_id = d.id and g.concurrency_key is not null and d.claims > 0
               and f.job -> 'job' ->> 'concurrency_key' is null and not {schema}.keeps_follow_ups(d.kind) offset 0) k on true
      where d.id = any (p_ids) and (d.errors -> -1 ? 'purged') is not true
-       and not {follow_ups.is_followed_up(d)} and not {follow_ups.is_asking(d)};
+       and not {follow_ups.is_followed_up(d)} and not {follow_ups.is_asking(d)} and not {follow_ups.is_cleanup_skipped(d)};
     if v_failed_ids is null then
         return;
     end if;

@@ -1,0 +1,58 @@
+"""Tells operators which failure handlers a job waits for, and which work of its descendants has not been reversed.
+
+Elsewhere: the rows (features/follow_ups/sql/family_notices.sql); the same for previews (consequences.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import groupby
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+if TYPE_CHECKING:
+    from datetime import datetime
+
+MAX_LISTED: Final = 10
+_TEXTS: Final = {
+    "waits": ("runs after", "job {id} ({kind}), which must first clean up after job {related}"),
+    "in_doubt": (
+        "in doubt",
+        "child job {id} ({kind}) of step {step!r} was interrupted. It may have taken effect, and has not been reversed",
+    ),
+    "cleanup_dead": (
+        "not compensated",
+        "child job {related}, because job {id} ({kind}) is dead or cancelled. Run: supervisor jobs show {id}",
+    ),
+    "cleanup_held": ("not compensated", "child job {id} ({kind}), whose compensation is held until you decide"),
+}
+
+
+class FamilyNotice(NamedTuple):
+    """A row of the SQL function `family_notices`."""
+
+    what: str
+    id: int
+    kind: str
+    related: int
+    step: str | None
+    undone_at: datetime | None
+    total: int
+
+
+class NoticeLine(NamedTuple):
+    """A notice for people, about the job *job_id*. It quotes the user's names, so escape it on a page."""
+
+    label: str
+    text: str
+    job_id: int | None
+
+
+def lines_of(notices: Sequence[FamilyNotice]) -> Iterator[NoticeLine]:
+    """Describe the first notices of each sort, and count the rest."""
+    for what, group in groupby(notices, lambda notice: notice.what):
+        label, template = _TEXTS[what]
+        listed = [*group][:MAX_LISTED]
+        for notice in listed:
+            yield NoticeLine(label, template.format_map(notice._asdict()), notice.id)
+        if omitted := listed[0].total - len(listed):
+            yield NoticeLine(label, f"{omitted:,} more", None)

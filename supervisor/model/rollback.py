@@ -1,0 +1,232 @@
+"""Implements `@workflow(compensate=...)` by generating a `when_dead` handler that reverses steps and child jobs.
+
+Always true: a finished or interrupted step or child job that has a compensation is never skipped silently. A gather is
+marked as compensated only after its child jobs have been reversed.
+
+Elsewhere: calling one compensation (compensation.py); what it means for a retry (durable/calls/undo.py).
+"""
+
+from __future__ import annotations
+
+import inspect
+import math
+from collections.abc import Callable, Generator, Iterator, Mapping
+from dataclasses import replace
+from functools import partial
+from typing import Any, Final, TypeAlias, cast
+
+from supervisor.errors import InvalidHandler, InvalidStep
+from supervisor.model.annotations import inspect_signature
+from supervisor.model.child_job import ChildJob, ChildRecord
+from supervisor.model.compensation import Compensation
+from supervisor.model.ended import Ended, EndedJob, EndedStep
+from supervisor.model.handler import Handler, handler
+from supervisor.model.job import Job
+from supervisor.model.outcome import InDoubt
+from supervisor.model.steps import COMPENSATION_SUFFIX, RESOLVE_CHILD_STEP, inside_step
+from supervisor.runtime.log import get_logger
+from supervisor.runtime.suggestions import quoted
+
+_Calls: TypeAlias = Generator[Any, Any, None]
+
+_END: Final = object()
+_UNDO_CHILD: Final = "reverse child job"
+_NO_RECORD: Final = ChildRecord()
+
+
+def declare_compensations(workflow: Handler[...], functions: Mapping[str, Callable[..., Any]]) -> None:
+    """Declare the handler that calls *functions*, and make it the `when_dead` of *workflow*."""
+    if not (
+        isinstance(unchecked := cast(object, functions), Mapping) and all(isinstance(name, str) for name in unchecked)
+    ):
+        raise InvalidHandler(workflow.kind, 'compensate must map the names of steps to functions: {"charge": refund}')
+    by_name = workflow.compensations = {
+        name: Compensation(workflow, name, function) for name, function in functions.items()
+    }
+
+    def plain(job: Job, ended: Ended, **hook_values: Any) -> None:
+        calls = _Rollback(by_name, job, ended, hook_values).calls()
+        answer = None
+        while (answer := _next_call(calls, answer)) is not _END:
+            pass
+
+    async def awaited(job: Job, ended: Ended, **hook_values: Any) -> None:
+        calls = _Rollback(by_name, job, ended, hook_values).calls()
+        answer = None
+        while (call := _next_call(calls, answer)) is not _END:
+            answer = await call
+
+    function: Any = awaited if workflow.is_async else plain
+    function.__module__ = workflow.module
+    function.__qualname__ = f"{workflow.fn.__qualname__}.compensate"
+    function.__signature__ = inspect.Signature([*inspect_signature(function).parameters.values()][:2])
+    kind, *aliases = (name + COMPENSATION_SUFFIX for name in (workflow.kind, *workflow.aliases))
+    compensation_handler = handler(
+        kind, aliases=aliases, queue=workflow.queue, priority=workflow.priority, replay="strict"
+    )(function)
+    hooks = {hook.name: hook for compensation in by_name.values() for hook in compensation.signature.provided.values()}
+    compensation_handler.signature = replace(compensation_handler.signature, provided=hooks)
+    compensation_handler.keep_payload = workflow.keep_payload
+    workflow._set_when_dead(compensation_handler)
+
+
+class _Rollback:
+    """One run of a compensation job. It yields each call of `job`, for an async handler to await."""
+
+    def __init__(
+        self, by_name: Mapping[str, Compensation], job: Job, ended: Ended, hook_values: Mapping[str, Any]
+    ) -> None:
+        self._compensations = by_name
+        self._job = job
+        self._ended = ended
+        self._hook_values = hook_values
+        self._children = {child.id: child for child in ended.jobs}
+        self._records = job._steps().child_records() if ended.gathers else {}
+        self._reversed_ids: set[int] = set()
+        self._resolved_ids: set[int] = set()
+
+    def calls(self) -> _Calls:
+        """Make the calls that compensate the workflow. Questions for an operator come last."""
+        job = self._job
+        undecided: list[tuple[EndedStep, list[int]]] = []
+        for step, needs_answer in _steps_to_compensate(self._compensations, self._ended):
+            if step.members is not None:
+                in_doubt = yield from self._compensate_failed_children(step)
+                yield from self._compensate_gather(step)
+                if in_doubt:
+                    undecided.append((step, in_doubt))
+                else:
+                    yield self._finish_gather(step)
+                continue
+            value = (yield self._ask_operator(step.label)) if needs_answer else step.value
+            if not needs_answer or value is not False:
+                yield job.undo(step, *self._call(step, value))
+        for gather, in_doubt in undecided:
+            for job_id in in_doubt:
+                value = yield self._ask_operator(f"{gather.label} (child job {job_id})")
+                call = (_nothing,) if value is False else self._call(gather, value, self._child(job_id))
+                yield job.step(f"{RESOLVE_CHILD_STEP}{job_id}", *call)
+            yield self._finish_gather(gather)
+
+    def _failed_children(self, gather: EndedStep) -> Iterator[tuple[int, ChildRecord]]:
+        for job_id in dict.fromkeys(filter(None, reversed(gather.members or ()))):
+            if (record := self._records.get(job_id)) and record.failure and job_id not in self._resolved_ids:
+                yield job_id, record
+
+    def _compensate_failed_children(self, gather: EndedStep) -> Generator[Any, Any, list[int]]:
+        """Treat them as unfinished steps, if the compensation takes a ChildJob. Return those that need an operator."""
+        compensation, in_doubt = self._compensations[gather.name], []
+        for job_id, record in self._failed_children(gather):
+            if record.is_wanted and compensation.child_name is not None:
+                self._resolved_ids.add(job_id)
+                self._reversed_ids.add(job_id)
+                if compensation.accepts_missing_result:
+                    yield self._job.step(
+                        f"{RESOLVE_CHILD_STEP}{job_id}", *self._call(gather, None, self._child(job_id))
+                    )
+                elif record.failure == "interrupted":
+                    in_doubt.append(job_id)
+        return in_doubt
+
+    def _finish_gather(self, gather: EndedStep) -> Any:
+        skipped = [job_id for job_id, record in self._failed_children(gather) if record.failure == "interrupted"]
+        return self._job.undo(gather, partial(_report_in_doubt, self._ended.id, gather.label, skipped))
+
+    def _compensate_gather(self, gather: EndedStep) -> _Calls:
+        members: list[int | None] = [*(gather.members or ())]
+        recorded = gather.value if isinstance(gather.value, list) else []
+        if isinstance(gather.value, dict):  # releases before 0.8.0 kept only the first members of a finished gather
+            members += [job_id for job_id, _ in gather.value["apart"][len(members) :]]
+        for index in reversed(range(max(len(members), len(recorded)))):
+            if index < len(members):
+                if (job_id := members[index]) is None or job_id in self._reversed_ids:
+                    continue
+                self._reversed_ids.add(job_id)
+            results = [recorded[index][1]] if recorded else (yield from self._results_of(gather, members[index] or 0))
+            for result in results:
+                child = self._child(
+                    members[index] if index < len(members) else None, recorded[index][0] if recorded else None
+                )
+                yield self._job.step(_UNDO_CHILD, *self._call(gather, result, child), item=f"{gather.label}[{index}]")
+
+    def _results_of(self, gather: EndedStep, job_id: int) -> Generator[Any, Any, list[object]]:
+        """Return the child job's result in a list, which is empty unless the job has succeeded."""
+        child = self._children.get(job_id)
+        if child is None or (child.status == "done" and "result" not in child.model_fields_set):
+            child = self._children[job_id] = EndedJob.model_validate(
+                (yield self._job._steps().outcome_of_child(job_id))
+            )
+        if child.status != "done":
+            return []
+        compensation = self._compensations[gather.name]
+        if (
+            "result" in child.model_fields_set
+            or compensation.accepts_missing_result
+            or compensation.result_name is None
+        ):
+            return [child.result]
+        answer = yield self._ask_operator(f"{gather.label} (child job {job_id})")
+        return [] if answer is False else [answer]
+
+    def _ask_operator(self, label: str) -> Any:
+        return self._job.step(f"result of {label}", _ask, self._job, self._ended.id, label)
+
+    def _child(self, job_id: int | None, kind: str | None = None) -> ChildJob:
+        job_id = job_id or 0  # releases before 0.8.0 kept only the first ids
+        record, outcome = self._records.get(job_id, _NO_RECORD), self._children.get(job_id)
+        keys = None if record.created_s is None else partial(self._job._steps().key_of_child, job_id, record)
+        return ChildJob(job_id, kind or record.kind or (outcome.kind if outcome else None), record.payload, keys)
+
+    def _call(self, step: EndedStep, value: object, child: ChildJob | None = None) -> tuple[Any, ...]:
+        return self._compensations[step.name].call(self._job, self._ended, step, value, self._hook_values, child)
+
+
+def _next_call(calls: _Calls, answer: object) -> Any:
+    try:
+        return calls.send(answer)
+    except StopIteration:
+        return _END
+
+
+def _nothing() -> None:
+    """The child job has had no effect."""
+
+
+def _report_in_doubt(workflow_id: int, step: str, child_ids: list[int]) -> None:
+    for child_id in child_ids:
+        get_logger("worker").warning(
+            "child.in_doubt",
+            child_id=child_id,
+            workflow_id=workflow_id,
+            step=step,
+            reason="the child job is in doubt: it was interrupted, may have taken effect, and has not been reversed",
+            remedy="check its effect by hand. To reverse such jobs, give the compensation a ChildJob parameter",
+        )
+
+
+def _steps_to_compensate(by_name: Mapping[str, Compensation], ended: Ended) -> list[tuple[EndedStep, bool]]:
+    """Return the steps to compensate, in order. The flag is true if an operator must supply the step's result first."""
+    for step in (*ended.steps, *ended.unfinished, *ended.gathers):
+        if step.has_compensation and step.name not in by_name:
+            remedy = "If the step was renamed, list its former name too. Then retry this job"
+            raise InvalidStep(ended.kind, step.name, f"it had a compensation that `compensate` now lacks. {remedy}")
+    unfinished = [step for step in reversed(ended.unfinished) if step.name in by_name]
+    gathers = [step for step in ended.gathers if step.members is not None]
+    finished = sorted([*ended.steps, *gathers], key=lambda step: step.ended_s or math.inf)
+    return [
+        *((step, False) for step in unfinished if by_name[step.name].accepts_missing_result),
+        *((step, False) for step in reversed(finished) if step.name in by_name),
+        *((step, True) for step in unfinished if step.interrupted and not by_name[step.name].accepts_missing_result),
+    ]
+
+
+def _ask(job: Job, ended_id: int, label: str) -> Any:
+    """Raise InDoubt so that an operator supplies the step's result. Return False if the step did not take effect."""
+    if getattr(inside_step.get(), "has_not_happened", False):
+        return False
+    raise InDoubt(
+        f"step {label!r} of job {ended_id} has not recorded a result, but may have taken effect. The finished steps "
+        f"have been compensated. If it did not take effect, run: supervisor jobs answer {job.id} "
+        f"{quoted(f'result of {label}')} --again. If it did, pass its result as JSON with --value instead, and it "
+        "will be compensated too"
+    )
