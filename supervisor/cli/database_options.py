@@ -38,12 +38,14 @@ class DatabaseOptions:
         self._schema = schema
         self._settings: Settings | None = None
 
-    def load_settings(self) -> Settings:
-        """The settings of the command. The first call reads and checks them, and sets up logging."""
+    def load_settings(self, **overrides: str) -> Settings:
+        """The settings of the command. The first call reads them, applies *overrides*, and sets up logging."""
         from supervisor.cli.common import load_settings
 
         if self._settings is None:
-            self._settings = load_settings(database_url=self._database_url, schema=self._schema)
+            self._settings = load_settings(
+                {}, several=False, database_url=self._database_url, schema=self._schema, **overrides
+            )
         return self._settings
 
     @property

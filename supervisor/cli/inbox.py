@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections import Counter
 from dataclasses import dataclass, field
 from functools import partial
@@ -10,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from supervisor.cli.database_options import DatabaseOptions, with_database_options
+from supervisor.cli.error_report import print_notice, usage_error
 from supervisor.cli.options import DryRun, Json, Yes
 from supervisor.cli.outbox import All, Ids
 from supervisor.runtime import exit_codes
@@ -18,6 +20,7 @@ if TYPE_CHECKING:
     from supervisor.settings import Settings
 
 _MAX_SHOWN = 20
+_EVENTS_PER_NOTICE = 1000
 
 
 @dataclass
@@ -47,14 +50,14 @@ def replay(
     import asyncio
 
     from supervisor.cli import output
-    from supervisor.cli.error_report import usage_error
     from supervisor.db.configured_database import database
     from supervisor.db.queries.operator import translate_database_errors
     from supervisor.errors import SettingsInvalid
 
     if every == bool(ids) or (topic is not None and not every):
         raise usage_error("[ID]...", "or --all is required, but not both; --topic needs --all")
-    settings = db.load_settings()
+    # The settings accept topics only together with a broker, which this command does not contact.
+    settings = db.load_settings(consume_url="unused://") if os.environ.get("SUPERVISOR_CONSUME") else db.load_settings()
     if not settings.consume:
         raise SettingsInvalid(["SUPERVISOR_CONSUME is not set: run this command with the settings of the consumer"])
     # `connect` checks the database as for every command.
@@ -111,6 +114,8 @@ async def _replay(settings: Settings, url: str, ids: frozenset[int], topic: str 
             else:
                 report.topics[entry.topic] += 1
                 report.out_of_order += result.is_out_of_order
+            if (count := report.topics.total() + report.still_parked) % _EVENTS_PER_NOTICE == 0:
+                print_notice(f"{count:,} events {'checked' if dry_run else 'handled'} so far")
     finally:
         await link.close()
     report.missing = sorted(missing)

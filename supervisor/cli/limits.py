@@ -2,12 +2,20 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from functools import partial
+from typing import Annotated, Final
 
 import typer
 
 from supervisor.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.cli.options import DryRun, Json
+
+_OPTIONS: Final = {
+    "key": "KEY",
+    "concurrency_limit": "--concurrency",
+    "rate_limit": "--rate",
+    "rate_period": "the period of --rate",
+}
 
 
 @with_database_options
@@ -29,7 +37,8 @@ def set_(
     is safe to interrupt the command and run it again.
     """
     from supervisor.cli import output
-    from supervisor.cli.error_report import CommandFailed, usage_error
+    from supervisor.cli.error_report import CommandFailed, print_notice, usage_error
+    from supervisor.errors import InvalidJob
     from supervisor.features.keys.api import set_key_limit
     from supervisor.features.queue_limits.api import read_rate
 
@@ -37,15 +46,16 @@ def set_(
         raise usage_error("--concurrency", "or --rate is required, but not both")
     limit, period_s = (None, None) if rate is None else read_rate(rate)
     with db.connect() as conn:
-        change = set_key_limit(
-            conn,
-            key,
-            concurrency_limit=concurrency,
-            rate_limit=limit,
-            rate_period=period_s,
-            dry_run=dry_run,
-            schema=db.schema,
-        )
+        set_limit = partial(set_key_limit, conn, key, schema=db.schema)
+        try:
+            change = set_limit(concurrency_limit=concurrency, rate_limit=limit, rate_period=period_s, dry_run=dry_run)
+        except InvalidJob as error:
+            raise usage_error(_OPTIONS.get(error.field, error.field), error.reason) from None
+        if not change.jobs:
+            if rate and set_limit(concurrency_limit=1, dry_run=True).jobs:
+                print_notice(f"{key} is a concurrency key: use --concurrency to change its limit")
+            elif not rate and set_limit(rate_limit=1, rate_period=1, dry_run=True).jobs:
+                print_notice(f"{key} is a rate key: use --rate to change its limit")
     if as_json:
         output.print_json({"key": key, "dry_run": dry_run, **change._asdict()})
     else:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple
 
@@ -83,7 +85,7 @@ def _read(settings: Settings, max_dead: int, fresh: bool) -> DatabaseStatus:
     from supervisor.features.needs import queries as needs_sql
     from supervisor.features.paused_kinds import queries as paused_sql
 
-    with connection(settings) as conn:
+    with _explaining_timeout(fresh), connection(settings) as conn:
         return DatabaseStatus(
             settings.schema_,
             status_sql.depths(conn, settings.schema_, fresh=fresh),
@@ -93,6 +95,21 @@ def _read(settings: Settings, max_dead: int, fresh: bool) -> DatabaseStatus:
             status_sql.recent_dead(conn, settings.schema_, limit=max_dead),
             paused_sql.paused(conn, settings.schema_),
         )
+
+
+@contextmanager
+def _explaining_timeout(fresh: bool) -> Iterator[None]:
+    """Replace the usual advice, which names filters that this command does not have."""
+    from supervisor.cli.error_report import CommandFailed
+    from supervisor.db.queries.operator import StatementRefused
+
+    try:
+        yield
+    except StatementRefused as error:
+        if error.sqlstate != "57014":
+            raise
+        remedy = f"{'use --cached, or ' if fresh else ''}raise SUPERVISOR_STATEMENT_TIMEOUT_S"
+        raise CommandFailed(f"the statement timed out ({error.sqlstate}): {remedy}") from error
 
 
 def _document(db_status: DatabaseStatus) -> dict[str, Any]:

@@ -130,9 +130,14 @@ def discard(
     Without MESSAGE, this only lists the job's latest received and first waiting messages, with their ids.
     """
     from supervisor.cli import output
+    from supervisor.cli.jobs import no_such_job
     from supervisor.db.queries import messages as messages_sql
+    from supervisor.db.queries import operator as operator_sql
     from supervisor.runtime.suggestions import retry_preview_command
 
+    with db.connect() as conn:
+        if not operator_sql.job_kinds_and_statuses(conn, db.schema, [job_id]):
+            print_notice(str(no_such_job(job_id, db)))
     if message is None:
         with db.connect() as conn:
             rows = messages_sql.list_messages(conn, db.schema, job_id)

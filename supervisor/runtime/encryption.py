@@ -42,11 +42,16 @@ _ZLIB_PREFIX: Final = b"x"  # the first byte of zlib output, and never of JSON
 _COMPRESS_ABOVE_BYTES: Final = 1024
 
 
+def split_keys(text: str) -> list[str]:
+    """The keys in the value of a variable or in a file."""
+    return [key.strip() for key in re.split(r"[,\r\n]", text.removeprefix("\ufeff")) if key.strip()]
+
+
 class Keyring:
     """The keys of a process.
 
     Args:
-        text: The keys, separated by commas. Each one has 32 bytes, in the URL-safe form of base64.
+        text: The keys, separated by commas or line breaks. Each one has 32 bytes, in the URL-safe form of base64.
 
     Raises:
         ValueError: A key cannot be used, or the package `cryptography` is missing.
@@ -58,7 +63,7 @@ class Keyring:
         except ImportError:
             raise ValueError(f"needs the package cryptography: run {install_extra_command('encryption')}") from None
         self._keys: dict[str, Fernet] = {}
-        keys = [key.strip() for key in text.removeprefix("\ufeff").split(",") if key.strip()]
+        keys = split_keys(text)
         for number, key in enumerate(keys, 1):
             try:
                 fernet = Fernet(key.rstrip("=") + "=")  # older releases of cryptography need the padding

@@ -135,6 +135,13 @@ class Settings(Fields):
     def _lower(cls, value: object) -> object:
         return value.lower() if isinstance(value, str) else value
 
+    @field_validator("payload_keys", mode="after")
+    @classmethod
+    def _join_keys(cls, value: SecretStr | None) -> SecretStr | None:
+        if value is None or value.get_secret_value().isprintable():
+            return value
+        return SecretStr(",".join(encryption.split_keys(value.get_secret_value())))
+
     @field_validator(*PASSWORD_FIELDS, mode="after")
     @classmethod
     def _check_password(cls, value: SecretStr | None) -> SecretStr | None:
@@ -342,9 +349,7 @@ class Settings(Fields):
                 secrets.remember(secrets.CheckedAddress("", secrets=(value.get_secret_value(),)))
         if self.payload_keys is not None:
             keys = self.payload_keys.get_secret_value()
-            secrets.remember(
-                secrets.CheckedAddress("", secrets=tuple(key.strip() for key in keys.split(",") if key.strip()))
-            )
+            secrets.remember(secrets.CheckedAddress("", secrets=tuple(encryption.split_keys(keys))))
             encryption.use(keys)
         for broker_field in BROKER_URL_FIELDS:
             if value := getattr(self, broker_field):
