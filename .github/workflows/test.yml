@@ -1,0 +1,31 @@
+# This workflow is linted with actionlint, but it has never run on GitHub. The project's full CI is .ci/run.
+name: Test
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.15"]
+    env:
+      PYTHON: python${{ matrix.python }}
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: ${{ matrix.python }}
+      - run: make check
+        if: matrix.python == '3.11'
+      - run: make demo
+      # The runner lacks Debian's PostgreSQL 15. With an empty CI, the test that needs it is skipped.
+      - run: make test CI=
