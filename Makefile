@@ -2,7 +2,7 @@
 # PYTHON=/path/to/python3.12 picks the interpreter .venv is made with.
 
 .DEFAULT_GOAL := help
-.PHONY: help demo run test test-all check lowest portable chaos mixer bench docs site words lock release clean deploy-tools
+.PHONY: help help-all demo run test verify test-all check lowest portable chaos mixer bench docs site words lock release clean deploy-tools
 export PYTHON
 # The tests start thousands of processes, and each would compile the sources again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -13,17 +13,23 @@ MARKERS =
 JOBS ?= 6
 
 define HELP
-Every day
+Try it
   make demo           run 500 jobs on an embedded PostgreSQL (about a minute)
   make run            start a supervisor on SUPERVISOR_DATABASE_URL, or on the embedded PostgreSQL
-  make test           run the tests for a commit (about 5 minutes)
+
+Change it
   make check          run ruff, mypy, pyright and the import contracts
+  make test           run the tests for a commit (about 5 minutes)
+  make verify         run everything for a release (hours); it resumes after an interruption
 
-  Pass arguments in ARGS:   make test ARGS='-k drain'   make demo ARGS=--json
+Pass arguments in ARGS:   make test ARGS='-k drain'   make verify ARGS=--help
+`make help-all` lists the other targets.
+endef
 
+define MORE_HELP
 More tests (see tests/README.md)
   make test-all       all tests, except those that need a program that is missing
-  make test-release   what CI leaves out: version matrices and slow tests (40 to 90 minutes)
+  make test-release   the tests that CI leaves out
   make time-limits    the times that the manual promises; needs a quiet machine (about 5 minutes)
   make chaos          half an hour of faults under load, then the mixer; ARGS='--seconds 60 --seed 7' for less
   make contract       every guarantee for every way of running a job (about 10 minutes)
@@ -34,7 +40,8 @@ More tests (see tests/README.md)
   make chat-kills     the chat example in Chromium, while 50 workers are killed in the middle of an answer
 
 Compatibility tests
-  make released       the tests of earlier releases against this code; ARGS=--quick takes a few minutes
+  make released       the released tests that this tree has changed or removed, and the examples of the old manual
+  make newest-python  the demo and make test on Python 3.15
   make upgrades       rolling upgrades with kills, and 20 migrations per release under load; TEST_ROUNDS=2 for less
   make lowest         some tests on the oldest dependencies that pyproject.toml allows (3 minutes)
   make portable       the demo, crashes and shutdowns without Linux-only features, as on macOS
@@ -59,12 +66,13 @@ Tools and releases
   make deploy-tools   install helm, kubectl and the linters for tests/deploy
   make manifests      regenerate the kustomize files from the Helm chart
   make lock           regenerate constraints.txt
-  make release        test, then build the commit, tag, wheel, images and chart of VERSION=1.4.0; publishes nothing
+  make release        after make verify, build the commit, tag, wheel, images and chart of VERSION=1.4.0; publishes nothing
   make clean          remove the virtual environments, build output and caches
 endef
 
 help: export TEXT = $(HELP)
-help:
+help-all: export TEXT = $(MORE_HELP)
+help help-all:
 	@printf '%s\n' "$$TEXT"
 
 demo:
@@ -78,6 +86,14 @@ run:
 test:
 	@sh scripts/venv.sh dev
 	@.venv/bin/python -m pytest -n 4 --dist loadfile --no-loadscope-reorder --one-version --new-schema -m 'not release' $$(cut -d'#' -f1 tests/quick.txt) $(ARGS)
+
+verify:
+	@sh scripts/venv.sh dev
+	@exec .venv/bin/python -m tests.verify $(ARGS)
+
+.PHONY: newest-python
+newest-python:
+	@sh scripts/on-python.sh 3.15 demo test
 
 test-all:
 	@sh scripts/venv.sh dev
@@ -207,7 +223,8 @@ bench-all:
 
 # Tools that check the Dockerfile and the manifests, apart from the project's environment: tests/deploy uses them.
 deploy-tools: .venv-deploy/.installed
-	@[ -x .venv-deploy/bin/helm ] || sh tests/deploy/install-helm.sh .venv-deploy
+	@sh tests/deploy/install-tool.sh .venv-deploy helm kubernetes-helm=4.2.0
+	@sh tests/deploy/install-tool.sh .venv-deploy actionlint actionlint=1.7.12
 
 .PHONY: kubernetes
 kubernetes: deploy-tools
@@ -247,7 +264,7 @@ lock:
 
 release: deploy-tools
 	@sh scripts/venv.sh dev
-	@.venv/bin/python scripts/release.py --helm .venv-deploy/bin/helm "$(VERSION)"
+	@.venv/bin/python scripts/release.py --helm .venv-deploy/bin/helm $(ARGS) "$(VERSION)"
 
 clean:
 	rm -rf .venv .venv-deploy .venv-peers build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache

@@ -1,12 +1,13 @@
 #!/bin/sh
-# Installs the version of Python that the Dockerfile uses as FOLDER/bin/python3, from conda-forge.
+# Installs the version of Python that the Dockerfile uses, or VERSION, as FOLDER/bin/python3, from conda-forge.
 #
-#   scripts/image-python.sh FOLDER
+#   scripts/image-python.sh FOLDER [VERSION]
 #
 # Every user who can enter FOLDER can run it. The interpreters of a version manager are usually in a private home.
 set -eu
-folder=${1:?usage: scripts/image-python.sh FOLDER}
-version=$(sed -n 's/^FROM python:\([0-9][0-9.]*\).* AS runtime$/\1/p' "$(dirname "$0")/../Dockerfile")
+folder=${1:?usage: scripts/image-python.sh FOLDER [VERSION]}
+version=${2:-}
+[ -n "$version" ] || version=$(sed -n 's/^FROM python:\([0-9][0-9.]*\).* AS runtime$/\1/p' "$(dirname "$0")/../Dockerfile")
 [ -n "$version" ] || { echo "scripts/image-python.sh: the Dockerfile has no 'FROM python:... AS runtime'" >&2; exit 1; }
 [ ! -e "$folder" ] || { echo "scripts/image-python.sh: $folder exists already: name a new folder" >&2; exit 1; }
 if ! conda=$(command -v micromamba || command -v mamba || command -v conda); then

@@ -109,6 +109,14 @@ def check(version: str, helm: str) -> None:
     run("docker", "version")
 
 
+def verification() -> str:
+    """The summary that `make verify` has written for the files of the last commit (tests/verify/record.py)."""
+    record = ROOT / "build/verify" / run("git", "rev-parse", "HEAD^{tree}") / "complete"
+    if not record.exists():
+        raise Refused("`make verify` has not passed for this commit. Run it, or release without it: ARGS=--unverified")
+    return record.read_text()
+
+
 def commit_version(clone: Path, version: str) -> str:
     """Write *version* into the files of *clone*, and return the commit."""
     old = current_version()
@@ -183,9 +191,10 @@ def write_sums(made: Path) -> None:
     (made / "SHA256SUMS").write_text("".join(lines))
 
 
-def release(version: str, helm: str, work: Path) -> None:
+def release(version: str, helm: str, work: Path, *, unverified: bool = False) -> None:
     """Make the release, using the empty directory *work* for temporary files."""
     check(version, helm)
+    print("releasing without `make verify`" if unverified else verification(), flush=True)
     clone, made, notes = work / "clone", work / "made", changes(version)
     run("git", "clone", ROOT, clone)
     commit = commit_version(clone, version)
@@ -214,9 +223,10 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser(description="Make a release. See CONTRIBUTING.md.")
     parser.add_argument("version", help="three numbers, such as 1.4.0")
     parser.add_argument("--helm", default="helm", help="the program helm")
+    parser.add_argument("--unverified", action="store_true", help="do not require a complete record of `make verify`")
     given = parser.parse_args()
     try:
         with tempfile.TemporaryDirectory(prefix="release-") as temporary:
-            release(given.version, given.helm, Path(temporary))
+            release(given.version, given.helm, Path(temporary), unverified=given.unverified)
     except (Refused, OSError) as error:
         sys.exit(f"no release: {error}")

@@ -4,14 +4,14 @@
 #   scripts/test-tools.sh            Debian's packages (through sudo, unless you are root), then the downloads
 #   scripts/test-tools.sh packages   only Debian's packages
 #
-# WITHOUT_RELEASE_TOOLS=1 leaves out Debezium and the Docker engine, which only `make test-release` needs.
+# WITHOUT_RELEASE_TOOLS=1 leaves out Debezium and the Docker engine, which only `make verify` needs.
 # What is there already is left alone. What cannot be installed does not stop the rest; it is named at the end.
 set -eu
 cd "$(dirname "$0")/.."
 
 PACKAGES="ca-certificates make mount openssl passwd procps python3 python3-venv git postgresql-15 pgbouncer faketime
     chromium chromium-driver chromium-headless-shell fonts-dejavu-core default-jdk-headless prometheus nats-server
-    rabbitmq-server redis-server runsc systemd"
+    rabbitmq-server redis-server runsc systemd tini"
 POLICY=/usr/sbin/policy-rc.d
 
 absent() {

@@ -12,6 +12,8 @@ from tests.deploy.engine import docker
 from tests.deploy.shipped import tool
 from tests.support.packages import repository, run
 from tests.support.sizes import FULL
+from tests.verify.parts import Command
+from tests.verify.runner import Runner
 
 VERSION: Final = "97.1.0"
 
@@ -62,12 +64,15 @@ def test_the_newest_heading_may_already_name_the_release(clone: Path) -> None:
     assert "already" in refusal(clone, VERSION)
 
 
-def test_a_tree_that_fails_its_tests_is_refused(clone: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unverified_or_failing_tree_is_refused(clone: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "docker").symlink_to("/bin/true")
     monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
     monkeypatch.setenv("MAKEFLAGS", "--ignore-errors")
     (clone / "Makefile").write_text("test:\n\t@grep ^version pyproject.toml; false\n")
     run("git", "commit", "-am", "Break a test", cwd=clone)
+    assert "`make verify` has not passed" in refusal(clone, VERSION, "--helm=true")
+    assert "no release: `make test" in refusal(clone, VERSION, "--helm=true", "--unverified")
+    assert Runner(clone, [Command("checks", "true")]).run()
     said = refusal(clone, VERSION, "--helm=true")
     assert "no release: `make test" in said
     assert f'version = "{VERSION}"' in said
@@ -92,7 +97,7 @@ if FULL:
     def test_one_command_makes_every_part_or_nothing(clone: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         for name, value in docker.environment().items():
             monkeypatch.setenv(name, value)
-        words = (VERSION, f"--helm={tool('helm')}")
+        words = (VERSION, f"--helm={tool('helm')}", "--unverified")
         run("git", "rm", "supervisor/demo/stages.py", cwd=clone)
         run("git", "commit", "-m", "Break the demo", cwd=clone)
         assert "smoke.py` ended with code" in refusal(clone, *words)

@@ -1,0 +1,141 @@
+"""`make verify` resumes, begins with the last failures, and counts a result only for the files that it ran on."""
+
+import re
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.service import ROOT
+from tests.support.tools import require
+from tests.verify.parts import LONG_RUNS, PARTS, Command, Suite, suite_of
+
+TESTS = """
+import os, pathlib, signal, pytest
+
+@pytest.mark.parametrize("name", "abc")
+def test_it(name):
+    with open("build/ran", "a") as ran:
+        print(name, file=ran)
+    if pathlib.Path(f"build/kill-{name}").exists():
+        os.killpg(0, signal.SIGKILL)
+    if pathlib.Path(f"build/skip-{name}").exists():
+        pytest.skip("a browser is missing")
+    if pathlib.Path(f"build/edit-{name}").exists():
+        pathlib.Path("source.py").touch()
+    assert not pathlib.Path(f"build/fail-{name}").exists()
+"""
+VERIFY = """
+import pathlib, sys
+from tests.verify.parts import Command, Suite
+from tests.verify.runner import Runner
+parts = [
+    Command("checks", "sh -c 'echo checks >> build/ran'"),
+    Suite("tests", 1, ("tests/test_it.py",)),
+    Command("last", "sh -c 'echo last >> build/ran; ! test -e build/fail-last'"),
+    Command("java", "false", ("no-such-program",)),
+]
+runner = Runner(pathlib.Path.cwd(), parts)
+passed = runner.run(skipped_too="skipped" in sys.argv)
+print(runner.summary())
+sys.exit(not passed)
+"""
+EVERYTHING = "checks a b c last"
+
+
+class Project:
+    def __init__(self, root):
+        self.root = root
+        shutil.copytree(ROOT / "tests/verify", root / "tests/verify", ignore=shutil.ignore_patterns("__pycache__"))
+        (root / "build").mkdir()
+        (root / "tests/__init__.py").touch()
+        (root / "tests/test_it.py").write_text(TESTS)
+        shutil.copy(ROOT / ".gitignore", root)
+        self.git("init")
+        self.commit()
+
+    def git(self, *words):
+        identity = ("-c", "user.name=Test", "-c", "user.email=test@example.com")
+        return subprocess.check_output(["git", *identity, *words], cwd=self.root, text=True).strip()
+
+    def commit(self):
+        self.git("add", "--all")
+        self.git("commit", "--message", "Change")
+
+    def verify(self, *switches):
+        """Return the exit code, and what has run."""
+        files = [self.root / "build" / name for name in ("ran", *switches)]
+        for file in files:
+            file.touch()
+        command = [sys.executable, "-c", VERIFY, *switches]
+        done = subprocess.run(command, cwd=self.root, capture_output=True, text=True, start_new_session=True)
+        self.output, ran = done.stdout + done.stderr, " ".join(files[0].read_text().split())
+        for file in files:
+            file.unlink()
+        return done.returncode, ran
+
+    def is_complete(self):
+        return (self.root / "build/verify" / self.git("rev-parse", "HEAD^{tree}") / "complete").exists()
+
+
+@pytest.fixture
+def project(tmp_path, monkeypatch):
+    require("git", "git")
+    monkeypatch.delenv("CI", raising=False)
+    monkeypatch.setenv("PYTEST_ADDOPTS", "-k nothing")
+    return Project(tmp_path)
+
+
+def test_a_killed_run_repeats_nothing_that_has_passed_until_a_file_changes(project):
+    assert (project.verify("kill-b"), project.is_complete()) == ((-9, "checks a b"), False)
+    assert (project.verify(), project.is_complete()) == ((0, "b c last"), True)
+
+    (project.root / "source.py").touch()
+    assert project.verify() == (0, EVERYTHING)
+
+    project.commit()
+    assert (project.verify(), project.is_complete()) == ((0, ""), True)
+
+
+def test_the_last_failures_run_first_and_a_second_try_is_named(project):
+    assert (project.verify("fail-c", "fail-last"), project.is_complete()) == ((1, EVERYTHING), False)
+    assert "failed: tests/test_it.py::test_it[c]" in project.output
+
+    (project.root / "source.py").touch()
+    assert project.verify("fail-c") == (1, "c last a b checks")
+
+    assert project.verify() == (0, "c")
+    assert "passed only when repeated: tests/test_it.py::test_it[c]" in project.output
+
+
+def test_the_summary_names_what_was_skipped_and_ci_skips_nothing(project, monkeypatch):
+    assert project.verify("skip-b") == (0, EVERYTHING)
+    assert "skipped 1 in tests/test_it.py: a browser is missing" in project.output
+    assert "skipped: it needs no-such-program" in project.output
+
+    monkeypatch.setenv("CI", "true")
+    assert (project.verify("skipped"), project.is_complete()) == ((1, "b"), False)
+
+
+def test_a_part_during_which_a_file_changes_does_not_count(project):
+    assert project.verify("edit-b") == (1, "checks a b c")
+
+    (project.root / "source.py").unlink()
+    assert project.verify() == (0, "a b c last")
+
+
+@pytest.mark.timeout(400)
+def test_each_test_file_belongs_to_make_verify_or_to_a_long_run():
+    has_tests = re.compile(r"^ *(async )?def test_", re.MULTILINE).search
+    files = {str(file.relative_to(ROOT)) for file in ROOT.glob("tests/**/*.py") if has_tests(file.read_text())}
+    listing = subprocess.check_output([sys.executable, "-m", "pytest", "--collect-only", "-qq"], cwd=ROOT, text=True)
+    collected = set(re.findall(r"^(tests/\S+): \d+$", listing, re.MULTILINE))
+    recipes = dict(re.findall(r"^([\w-]+):.*\n((?:\t.*\n)+)", (ROOT / "Makefile").read_text(), re.MULTILINE))
+    targets = [target for part in PARTS if isinstance(part, Command) for target in part.command.split()[1:]]
+
+    assert files - collected - {word for target in (*targets, *LONG_RUNS) for word in recipes[target].split()} == set()
+
+    suites = {part.name: part.paths or "tests/" for part in PARTS if isinstance(part, Suite)}
+    for markers in ([], ["slow"], ["deployment"], ["other_versions"]):
+        assert [file for file in collected if not file.startswith(suites[suite_of(file, markers)])] == []
