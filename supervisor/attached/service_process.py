@@ -78,6 +78,7 @@ class AttachedProcess:
 
     def __init__(self, spec: ServiceSpec, stop_requests: Connection) -> None:
         self._spec = spec
+        self._is_ready = False
         self._stop_requests = stop_requests
         owner_end, service_end = Pipe()
         fd = service_end.fileno()
@@ -129,6 +130,7 @@ class AttachedProcess:
         if startup_error is not None:
             self.wait()
             raise startup_error
+        self._is_ready = True
         return True
 
     def _stop_and_get_reason(self) -> str:
@@ -155,12 +157,20 @@ class AttachedProcess:
     def stop(self) -> int:
         """Let running jobs finish until the drain deadline, then return the exit code."""
         if self._process.poll() is None:
-            self._process.send_signal(signal.SIGTERM)
+            self._request_stop(hurry=False)
         return self.wait()
 
     def cut_drain_short(self) -> None:
         """End the wait for running jobs, after `stop` was called."""
-        self._process.send_signal(signal.SIGTERM)
+        self._request_stop(hurry=True)
+
+    def _request_stop(self, *, hurry: bool) -> None:
+        """A platform may signal the service as well as its owner. Another signal would then count as a second stop."""
+        if self._is_ready:
+            with contextlib.suppress(OSError):  # it has exited
+                self._pipe.send(hurry)
+        else:
+            self._process.send_signal(signal.SIGTERM)
 
     def wait(self) -> int:
         """Return the exit code of a service that stops. It is killed if that takes too long."""

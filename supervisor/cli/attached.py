@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 from supervisor.cli.common import exit_now, prepare_parent_process, run_parent, set_up_log
 from supervisor.cli.error_report import exit_code, report_unexpected_error
 from supervisor.db.configured_database import database
-from supervisor.errors import DatabaseUnavailable, SupervisorError
+from supervisor.errors import DatabaseUnavailable, ServiceNotReady, SupervisorError
 from supervisor.runtime import exit_codes, log
 from supervisor.runtime.systemd import Systemd
 
@@ -44,20 +44,27 @@ class _Owner:
 
     @contextlib.contextmanager
     def watch(self, parent: Parent) -> Iterator[None]:
-        """Tell the owner when *parent* is ready, and let it leave when the owner is gone."""
+        """Tell the owner when *parent* is ready, and let it leave when the owner asks for that or is gone."""
         loop = asyncio.get_running_loop()
 
-        def on_owner_gone() -> None:  # the owner sends nothing more, so this is the end of the connection
-            loop.remove_reader(self._link.fileno())
-            parent.request_shutdown("the application that started this supervisor has exited or asked it to stop")
+        def on_stop_request() -> None:
+            try:
+                hurry = self._link.recv()
+            except (EOFError, ConnectionError):
+                loop.remove_reader(self._link.fileno())
+                hurry = False
+            parent.request_shutdown(
+                "the application that started this supervisor has exited or asked it to stop", hurry=hurry
+            )
 
-        loop.add_reader(self._link.fileno(), on_owner_gone)
+        loop.add_reader(self._link.fileno(), on_stop_request)
         parent.on_ready.add(lambda: self.report_startup(None))
         try:
             yield
         finally:
             outage = DatabaseUnavailable(parent.outage_reason) if parent.outage_reason else None
-            if refusal := parent.refusal or outage:
+            unready = ServiceNotReady(parent.unready_minimums) if parent.unready_minimums else None
+            if refusal := parent.refusal or outage or unready:
                 self.report_startup(refusal)
 
 

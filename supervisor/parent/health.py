@@ -9,7 +9,7 @@ database statistics) does not affect readiness, since it has metrics and alerts.
 No part affects liveness, because a restart would not help. A part waits either for the database, or for a worker, which
 the parent replaces anyway.
 
-Always true: no response contains a name, an address or any external text. An idle supervisor is ready.
+Always true: only `start_errors` contains names or external text. An idle supervisor is ready.
 
 Elsewhere: the HTTP server (supervisor/runtime/health_server.py); the modules of parent/ set the facts.
 """
@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Any, Final
@@ -80,6 +80,10 @@ class HealthFacts:
     degraded: frozenset[Degraded] = field(default_factory=frozenset)
     unreachable: str = ""
     """Why the database cannot be reached, if that is known."""
+    awaits_minimums: bool = False
+    """Whether the start waits only for the `min_processes` of handlers."""
+    start_errors: Mapping[str, str] = field(default_factory=dict)
+    """Why the `min_processes` of these kinds cannot start. This does not affect a supervisor that has been ready."""
 
 
 class HealthState:
@@ -107,7 +111,13 @@ class HealthState:
         return self._facts
 
     def set_state(self, state: ServiceState) -> None:
-        self._facts = replace(self._facts, state=state)
+        self._facts = replace(self._facts, state=state, awaits_minimums=False)
+
+    def set_awaits_minimums(self) -> None:
+        self._facts = replace(self._facts, awaits_minimums=True)
+
+    def set_start_errors(self, errors: Mapping[str, str]) -> None:
+        self._facts = replace(self._facts, start_errors=errors)
 
     def set_workers(self, *, ready: int, total: int) -> None:
         self._facts = replace(self._facts, workers_ready=ready, workers_total=total)
@@ -138,9 +148,29 @@ class HealthState:
         ok = tick_age_s < STALE_S
         return ok, {"status": "ok" if ok else "stuck", "pid": os.getpid(), "tick_age_s": round(tick_age_s, 3)}
 
+    def can_run_jobs(self) -> bool:
+        """Whether the supervisor is ready, or would be without the `min_processes` of its handlers."""
+        facts = self._facts
+        return not self._reasons(replace(facts, state=ServiceState.READY) if facts.awaits_minimums else facts)
+
     def ready(self) -> tuple[bool, dict[str, Any]]:
         """Return whether jobs can run, and the answer of /readyz."""
         facts = self._facts
+        reasons = self._reasons(facts)
+        if facts.awaits_minimums:
+            progress = "cannot start" if facts.start_errors else "are not ready yet"
+            reasons.append(f"the processes of a handler with min_processes {progress}")
+        return not reasons, {
+            "status": "not ready" if reasons else "ready",
+            "state": facts.state,
+            "reasons": reasons,
+            **({"start_errors": facts.start_errors} if facts.start_errors else {}),
+            "degraded": sorted(self.degraded()),
+            "workers": {"ready": facts.workers_ready, "total": facts.workers_total},
+            "pid": os.getpid(),
+        }
+
+    def _reasons(self, facts: HealthFacts) -> list[str]:
         live, _ = self.live()
         reasons = [] if live else [f"the supervisor's event loop has not run for {self._now() - self._tick:.0f} s"]
         if facts.state is not ServiceState.READY:
@@ -153,11 +183,4 @@ class HealthState:
                 reasons.append(f"{text}: {cause}" if cause else text)
         if facts.state is ServiceState.READY and Degraded.DATABASE_UNREACHABLE not in facts.degraded:
             reasons += self.lateness.reasons()  # without the database these parts fail too
-        return not reasons, {
-            "status": "not ready" if reasons else "ready",
-            "state": facts.state,
-            "reasons": reasons,
-            "degraded": sorted(self.degraded()),
-            "workers": {"ready": facts.workers_ready, "total": facts.workers_total},
-            "pid": os.getpid(),
-        }
+        return reasons

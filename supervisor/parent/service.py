@@ -76,20 +76,36 @@ class Parent:
         self._workers.fleet.on_ready.add(lambda *_: self._state_changed.set())
         self._workers.fleet.on_fatal.add(self._stop_for_failed_handlers)
         self._workers.fleet.on_give_up.add(self._stop_without_workers)
+        self._workers.fleet.on_spawner_lost.add(self._stop_for_failed_starts)
+        self._minimums = self._workers.extras.minimums
+        self._minimums.on_reached.add(self._state_changed.set)
+        self._minimums.on_impossible.add(self._stop_for_settings)
 
     @property
     def outage_reason(self) -> str:
         """Why the database cannot be reached; empty if it can."""
         return self._common.periodic.outage_reason
 
-    def request_shutdown(self, reason: str) -> None:
-        """Drain, then exit, as after SIGTERM."""
+    @property
+    def unready_minimums(self) -> str:
+        """Which handlers' `min_processes` the start waits for, and why; empty if there are none."""
+        errors = self._common.health.facts.start_errors
+        return "; ".join(
+            f"the min_processes of {kind} are not ready: {errors.get(kind, 'they are still starting')}"
+            for kind in self._minimums.pending()
+        )
+
+    def request_shutdown(self, reason: str, *, hurry: bool = False) -> None:
+        """Drain, then exit, as after SIGTERM. With *hurry*, act as after a second one."""
         self._shutdown.drain_and_exit(reason)
+        if hurry:
+            self._shutdown.hurry(reason=reason)
 
     async def run(self, systemd: Systemd | None = None) -> int:
         """Run until a signal or `request_shutdown`, reporting to *systemd*. Returns the exit code."""
         systemd = systemd or Systemd()
         self.on_ready.add(systemd.ready)
+        self._workers.on_check.add(lambda: systemd.extend_start() if self._minimums.is_loading else None)
         with systemd.reporting(self._common.health, self._shutdown.exit, self._settings.drain_timeout_s):
             return await self._run()
 
@@ -138,9 +154,10 @@ class Parent:
             group.start()
         if not self._shutdown.drain.is_set():  # a drain may have been requested while waiting for the database
             self._workers.start_processes()
-            await self._until_ready_or_drain(started_at)
+            await self._until_workers_or_drain()
         if self._settings.until_idle_s is not None:
             self._background.start("idle", self._until_idle(self._settings.until_idle_s).run)
+        await self._until_ready_or_drain(started_at)
         await self._shutdown.drain.wait()
         await self._drain()
         if not self._shutdown.exit.is_set():
@@ -148,9 +165,11 @@ class Parent:
             self._cleanup.clear_deadline()
 
     def _until_idle(self, idle_s: float) -> UntilIdle:
-        return UntilIdle(self._common, self._workers, self._dispatch, idle_s, self.request_shutdown)
+        return UntilIdle(
+            self._common, self._workers, self._dispatch, idle_s, self.request_shutdown, self._stop_for_failed_starts
+        )
 
-    async def _until_ready_or_drain(self, started_at: float) -> None:
+    async def _until_workers_or_drain(self) -> None:
         fleet, drain = self._workers.fleet, self._shutdown.drain
         while not drain.is_set() and len(fleet.ready()) < self._settings.processes:
             self._state_changed.clear()
@@ -159,6 +178,16 @@ class Parent:
         if not drain.is_set():
             await wait_at_most(self._common.kinds.stored, _KINDS_STORED_TIMEOUT_S)
         self._common.kinds.run_pending_callbacks()
+
+    async def _until_ready_or_drain(self, started_at: float) -> None:
+        fleet, drain = self._workers.fleet, self._shutdown.drain
+        if not drain.is_set() and (kinds := self._minimums.pending()):
+            log.info("isolated.starting", kinds=kinds[:20], health_port=self._reporting.port)
+            self._common.health.set_awaits_minimums()
+            while not drain.is_set() and self._minimums.pending():
+                self._state_changed.clear()
+                await self._state_changed.wait()
+            self._common.health.set_start_errors(self._workers.start_errors())
         if not drain.is_set():
             self._common.health.set_workers(ready=len(fleet.ready()), total=self._settings.processes)
             self._reporting.publish_state(ServiceState.READY)
@@ -246,6 +275,16 @@ class Parent:
                 "memory, processes (ulimit -u) or file descriptors have run out",
             )
             self._fail(exit_codes.SOFTWARE, ServiceNotReady(f"no worker can run: {reason}"))
+
+    def _stop_for_settings(self, error: SettingsInvalid) -> None:
+        if self._shutdown.failure_exit_code is None:
+            log.error("supervisor.refused", reason=str(error))
+            self._fail(exit_codes.CONFIG, error)
+
+    def _stop_for_failed_starts(self, reason: str) -> None:
+        if self._shutdown.failure_exit_code is None:
+            log.error("supervisor.failed", reason=reason, did=f"draining, and exiting with code {exit_codes.SOFTWARE}")
+            self._fail(exit_codes.SOFTWARE, ServiceNotReady(reason))
 
     def _fail(self, code: int, error: SupervisorError) -> None:
         self.refusal = error

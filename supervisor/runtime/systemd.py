@@ -1,6 +1,7 @@
 """Reports to systemd, if it has started this process with Type=notify (see sd_notify(3)).
 
     STATUS                what /readyz answers, whenever that changes
+    EXTEND_TIMEOUT_USEC   repeatedly, during a slow part of the start that has its own timeout
     READY                 once, when the process has begun its work
     WATCHDOG              from the event loop that does the work, while /livez succeeds
     STOPPING              when the process is going to exit, with the time that it may need (EXTEND_TIMEOUT_USEC)
@@ -24,6 +25,7 @@ from supervisor.runtime.log import LogThrottle, get_logger
 
 _EVERY_S: Final = 1.0
 _PINGS: Final = 4  # minimum pings per watchdog period
+_START_EXTENSION_S: Final = 15
 _US_PER_S: Final = 1_000_000
 
 log = get_logger("systemd")
@@ -67,6 +69,11 @@ class Systemd:
             for task in tasks:
                 task.cancel()
             self._send()
+
+    def extend_start(self) -> None:
+        """Keep the start from timing out during the next few seconds."""
+        if not self._stopping:
+            self._send(EXTEND_TIMEOUT_USEC=_START_EXTENSION_S * _US_PER_S)
 
     def ready(self) -> None:
         """Report that the start is complete."""

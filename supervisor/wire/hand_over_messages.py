@@ -40,6 +40,8 @@ class ProcessNeeds(NamedTuple):
     batch: int = 1
     max_memory_mb: int | None = None
     max_processes: int | None = None
+    min_processes: int = 0
+    queue: str = ""  # the handler's own queue
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +54,7 @@ class Offer:
     quarantined: tuple[str, ...] = ()  # kinds, possibly cut as on the scoreboard
     room: dict[str, int] = field(default_factory=dict)  # for how many calls of a kind there are extra workers
     seen: int = 0  # how many hand-overs of this worker *room* accounts for
-    isolates: bool = True  # whether isolated jobs get their own processes
+    isolates: bool = True  # whether isolated jobs get their own processes; with `min_processes` they always do
     coming: dict[str, int] = field(default_factory=dict)  # for how many further calls there will soon be room
     paced: tuple[str, ...] = ()  # the kinds whose coming room depends on pacing, and not on a start
     suspects_wait: tuple[str, ...] = ()  # the kinds whose suspects must not be claimed now

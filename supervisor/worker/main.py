@@ -242,11 +242,10 @@ class Worker:
         if self._is_extra:
             self._become_extra()
         own_handler = self._handlers.get(config.kind)
-        handler_hooks = () if own_handler is None else own_handler.signature.provided.values()
         self._install_sigterm_handler()
         self._channel = Channel(self._sock, on_message=self._on_message, on_eof=self._parent_gone)
         with gevent_check.around_start_hooks(), workflow_engine.around_start_hooks(self._handlers):
-            drain_reason = await self._start_hooks.call(self._channel.send, handler_hooks if self._is_extra else None)
+            drain_reason = await self._start_hooks.call(self._channel.send, own_handler, is_extra=self._is_extra)
         if drain_reason is not None:
             self._drain(drain_reason)
         # `life` lists the start and stop hooks.

@@ -77,6 +77,19 @@ def test_a_stop_waits_for_a_handlers_subprocess_beyond_the_units_limit(
     assert (manager.show(RUN, "Result"), db.statuses()) == ("success", {"done": 1})
 
 
+@pytest.mark.release
+def test_the_start_waits_for_a_slow_model_beyond_the_units_limit(manager: Manager, tmp_path: Path) -> None:
+    (tmp_path / "fault").write_text("hang")
+    edit(manager, f"Environment=SUPERVISOR_HANDLERS=tests.process.minimum_handlers MODEL={tmp_path}")
+    edit(manager, "TimeoutStartSec=15", "Restart=no")
+    manager.control("start", "--no-block", RUN).check_returncode()
+    manager.wait(RUN, "StatusText", "min_processes")
+    time.sleep(16)  # the limit passes
+    assert manager.show(RUN, "SubState") == "start"
+    (tmp_path / "fault").write_text("")
+    manager.wait(RUN, "SubState", "running")
+
+
 def test_the_watchdog_restarts_a_service_that_hangs(manager: Manager, open_dir: Path) -> None:
     edit(manager, "WatchdogSec=5", "RestartSec=100")
     manager.control("start", RUN).check_returncode()

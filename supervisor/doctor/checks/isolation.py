@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 
 from supervisor.db.queries.status import ParentRow
 from supervisor.doctor.context import Context
-from supervisor.doctor.report import Verdict, note, ok, warning
+from supervisor.doctor.report import Verdict, note, ok, problem, warning
 from supervisor.model.bottleneck import EXTRA_WORKER_SHORTAGE_TEXTS
 
 
@@ -31,13 +31,19 @@ def _isolates(parent: ParentRow, kind: str) -> bool:
 
 def _check_supervisor(parent: ParentRow) -> Iterator[Verdict]:
     subject, detail = f"supervisor {parent.name} on {parent.host}", parent.detail
+    start_errors = errors if isinstance(errors := detail.get("start_errors"), dict) else {}
+    for kind, error in start_errors.items():
+        yield problem(
+            f"{subject} cannot start the min_processes of {kind}: {error}",
+            "fix the start hook, or roll back the deploy; the jobs wait meanwhile, and use no attempt",
+        )
     if detail.get("isolation_suspended"):
         yield warning(
             f"{subject} runs isolated jobs in its regular workers, without their memory limits, because extra workers "
             f"keep failing to start: {detail.get('start_failure')}",
             "make the start hooks work in any number of processes; for example, do not bind a fixed port",
         )
-    elif failure := detail.get("start_failure"):
+    elif (failure := detail.get("start_failure")) and failure not in start_errors.values():
         yield warning(
             f"{subject} could not start an extra worker, so isolated and quarantined jobs may wait: {failure}",
             "see extra_workers.unavailable in the log of that supervisor",

@@ -49,6 +49,7 @@ from supervisor.parent.workers.watchdogs.run_memory import RunMemoryWatch
 from supervisor.parent.workers.watchdogs.timeout_watchdog import TimeoutWatchdog
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.formatting import clean
+from supervisor.runtime.secrets import mask
 from supervisor.runtime.this_worker import RunOptions
 from supervisor.wire.messages import Ready, Wake
 from supervisor.wire.worker_config import Role, WorkerConfig
@@ -109,6 +110,7 @@ class Workers:
         self.fleet.may_retire = self._may_retire
         self.fleet.recycling.has_memory = lambda: room.free_bytes() - room.reserved_bytes() > room.worker_bytes()
         self.on_check.add(self.extras.check)
+        self.on_check.add(lambda: common.health.set_start_errors(self.start_errors()))
         self.lost_claims = LostClaims(common.lease_link, settings, common.id)
         self.dashboard, self.outbox_processes = side_processes(settings, common.database_url, str(common.metrics_dir))
         self._companion = CompanionProcess(spawner, self.fleet.board_entries, common.health)
@@ -177,10 +179,16 @@ class Workers:
             "bottlenecks": [(worker.board.bottleneck or fallback).name.lower() for worker in self.fleet.ready()],
             "kinds_wait": {kind: cause.name.lower() for kind, cause in waits.items()},
             "suspects_wait": obstacle,
-            "start_failure": clean((failures.recent_reason or self.extras.processes.hook_failures.recent_reason)[:500]),
+            "start_failure": _for_report(failures.recent_reason or self.extras.processes.hook_failures.recent_reason),
+            "start_errors": self.start_errors(),
             "isolation_suspended": failures.is_isolation_suspended,
             "capacities": self._capacities(),
         }
+
+    def start_errors(self) -> dict[str, str]:
+        """The handlers that lack some of their `min_processes` because a start has failed, each with the error."""
+        reasons = {kind: self.extras.failed_starts(kind).reason for kind in self.extras.minimums.short_of_processes()}
+        return {kind: _for_report(reason) for kind, reason in reasons.items() if reason}
 
     def _capacities(self) -> dict[str, dict[str, float]]:
         """For forecasts: the kinds whose jobs do not simply use one slot each (features/forecast/estimate.py)."""
@@ -244,3 +252,7 @@ class Workers:
             # The scoreboard of a starting worker names its session before the database has it.
             if worker is holder and worker.state is not ProcessState.STARTING and worker.sessions() == [session]:
                 worker.wake(Wake())
+
+
+def _for_report(error: str) -> str:
+    return clean(mask(error)[:500])

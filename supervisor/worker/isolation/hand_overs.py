@@ -42,6 +42,8 @@ def process_needs_of(kind: str, handler: Handler[...]) -> ProcessNeeds:
         batch=handler.batch or 1,
         max_memory_mb=handler.max_memory_mb,
         max_processes=handler.max_processes,
+        min_processes=handler.min_processes or 0,
+        queue=handler.queue,
     )
 
 
@@ -77,7 +79,7 @@ class HandOvers:
         """Which extra worker *run* needs, or None if it runs here. *alone* means that no job would run next to it."""
         if self._send is None:
             return None
-        if handler.isolated and self._isolates:
+        if handler.isolated and (self._isolates or handler.min_processes):
             return Role.ISOLATED
         if alone:
             return None

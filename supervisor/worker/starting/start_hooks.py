@@ -10,10 +10,10 @@ Elsewhere: their order and values (worker/hooks.py); their timeout (parent/worke
 import asyncio
 import signal
 import traceback
-from collections.abc import Callable, Iterable
-from contextlib import suppress
+from collections.abc import Callable
 from typing import Any
 
+from supervisor.model.handler import Handler
 from supervisor.model.hooks import StartHook, hooks
 from supervisor.runtime.log import get_logger
 from supervisor.wire.messages import (
@@ -40,12 +40,12 @@ class StartHooks:
         self._is_draining = False
 
     async def call(
-        self, send: Callable[[Message], object], handler_hooks: Iterable[StartHook[Any]] | None = None
+        self, send: Callable[[Message], object], handler: Handler[...] | None = None, *, is_extra: bool = False
     ) -> str | None:
         """Call the hooks. Return a reason to drain ("start_hook" after a failure, or "signal"), or None.
 
-        An extra worker passes the *handler_hooks* that its handler needs. The lazy ones then run now, so that they
-        count towards neither the timeout nor the memory of its first job.
+        An extra worker also calls the lazy hooks that its *handler* needs, so that they count towards neither the
+        timeout nor the memory of its first job.
         """
 
         def announce(hook: StartHook[Any]) -> None:
@@ -60,11 +60,13 @@ class StartHooks:
                         on_begin=announce,
                         call=self._call_sync if self._install_sigterm_handler else None,
                     )
-                    if handler_hooks is not None:
-                        with suppress(Exception):  # it is logged, and the job asks for the value again
-                            await self._running.load(self._running.pending_lazy_hooks(handler_hooks), announce)
+                    failed_load = await self._load(handler, announce) if is_extra else None
                 finally:
                     self._timeout = None
+            # Without a minimum, the job asks for the value again, and fails an attempt.
+            if failed_load is not None and handler is not None and handler.min_processes:
+                send(BootFailed("", str(failed_load)))
+                return "start_hook"
             if declared_hooks.life:
                 send(Starting(None))
         except StartFailed as failure:
@@ -79,6 +81,23 @@ class StartHooks:
             pass  # a drain has begun
         except _HookInterrupted:
             return "signal"
+        return None
+
+    async def _load(
+        self, handler: Handler[...] | None, announce: Callable[[StartHook[Any]], None]
+    ) -> StartFailed | None:
+        """Call the lazy hooks that the jobs of *handler* need. Return the failure, which has been logged, or None."""
+        begun: list[StartHook[Any]] = []
+
+        def begin(hook: StartHook[Any]) -> None:
+            begun.append(hook)
+            announce(hook)
+
+        handler_hooks = () if handler is None else handler.signature.provided.values()
+        try:
+            await self._running.load(self._running.pending_lazy_hooks(handler_hooks), begin)
+        except Exception as error:
+            return StartFailed(begun[-1], error)
         return None
 
     def interrupt(self) -> None:

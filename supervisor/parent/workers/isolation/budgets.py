@@ -22,6 +22,7 @@ from supervisor.parent.workers.isolation.extra_policy import (
 )
 from supervisor.parent.workers.isolation.extra_processes import SMALL_BOARD_ENTRIES, Extra, ExtraProcesses, pool_kind_of
 from supervisor.parent.workers.isolation.extra_room import ExtraRoom
+from supervisor.parent.workers.isolation.warm_minimums import WarmMinimums
 from supervisor.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.settings import Settings
 from supervisor.wire.hand_over_messages import ProcessNeeds
@@ -34,7 +35,10 @@ _FORGET_SUSPECTS_S: Final = 600.0
 class Budgets:
     """The input of the policy. The scoreboard of a quarantine worker has so many *entries*."""
 
-    def __init__(self, settings: Settings, processes: ExtraProcesses, room: ExtraRoom, entries: int) -> None:
+    def __init__(
+        self, settings: Settings, processes: ExtraProcesses, room: ExtraRoom, minimums: WarmMinimums, entries: int
+    ) -> None:
+        self._minimums = minimums
         self._settings = settings
         self._processes = processes
         self._room = room
@@ -65,6 +69,7 @@ class Budgets:
         budget.assigned_indexes = frozenset(
             index for index, extra in enumerate(extras) if extra.is_starting and extra.calls
         )
+        budget.minimums = self._minimums.declared()
         if automatic:
             budget.headroom = room.headroom()
         return budget

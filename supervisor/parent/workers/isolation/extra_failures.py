@@ -13,7 +13,7 @@ Always true: each of the two states is logged once, until an extra worker has st
 """
 
 import time
-from typing import Final
+from typing import Final, NamedTuple
 
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.pauses import RetryDelays
@@ -25,16 +25,27 @@ _MAX_TRANSIENT_FAILURES: Final = 5
 log = get_logger("fleet")
 
 
+class FailureStreak(NamedTuple):
+    """So many starts have failed in a row, the last one for this *reason* and *at* this monotonic time."""
+
+    starts: int = 0
+    reason: str = ""
+    at: float = 0.0
+
+    def extended(self, reason: str) -> "FailureStreak":
+        """The streak after one more failure."""
+        return FailureStreak(self.starts + 1, reason, time.monotonic())
+
+
 class ExtraFailures:
     """The failed starts of one supervisor's extra workers, since the last one that succeeded."""
 
     def __init__(self) -> None:
         self._pauses, self._long_pauses = RetryDelays(*_PAUSE_S), RetryDelays(*_GIVEN_UP_PAUSE_S)
         self._paused_until = float("-inf")
-        self._count = 0
-        self._gave_up = False
+        self.streak = FailureStreak()
+        self._may_give_up = self._gave_up = False
         self._hooks_have_worked = False
-        self._reason = ""
 
     @property
     def paused(self) -> bool:
@@ -44,7 +55,7 @@ class ExtraFailures:
     @property
     def may_be_transient(self) -> bool:
         """Whether quarantined kinds should wait for the end of the pause."""
-        return self.paused and (self._hooks_have_worked or self._count <= _MAX_TRANSIENT_FAILURES)
+        return self.paused and (self._hooks_have_worked or self.streak.starts <= _MAX_TRANSIENT_FAILURES)
 
     @property
     def is_isolation_suspended(self) -> bool:
@@ -54,12 +65,16 @@ class ExtraFailures:
     @property
     def recent_reason(self) -> str:
         """Why the last start has failed. Empty if one has succeeded since, or none has been needed for a while."""
-        return self._reason if time.monotonic() < self._paused_until + _GIVEN_UP_PAUSE_S[0] else ""
+        return self.streak.reason if time.monotonic() < self._paused_until + _GIVEN_UP_PAUSE_S[0] else ""
+
+    def has_fallback(self, *, is_isolated: bool) -> bool:
+        """Whether isolated or else quarantined jobs will run in the regular workers, if the starts keep failing."""
+        return self._may_give_up if is_isolated else not self._hooks_have_worked
 
     def started(self, *, regular_are_ready: bool) -> None:
         """Note that an extra worker is ready."""
         self._hooks_have_worked |= regular_are_ready
-        self._count, self._gave_up, self._reason = 0, False, ""
+        self.streak, self._gave_up = FailureStreak(), False
         self._pauses.reset()
         self._long_pauses.reset()
 
@@ -71,15 +86,11 @@ class ExtraFailures:
         """Pause, because an extra worker could not start."""
         if self.paused:
             return  # several were started at once
-        self._count, self._reason = self._count + 1, reason
-        gives_up = (
-            in_application
-            and regular_are_ready
-            and not self._hooks_have_worked
-            and self._count > _MAX_TRANSIENT_FAILURES
-        )
+        self.streak = self.streak.extended(reason)
+        self._may_give_up = in_application and regular_are_ready and not self._hooks_have_worked
+        gives_up = self._may_give_up and self.streak.starts > _MAX_TRANSIENT_FAILURES
         self._paused_until = time.monotonic() + (self._long_pauses if gives_up else self._pauses).next_s()
-        if self._count == 1:
+        if self.streak.starts == 1:
             log.warning(
                 "extra_workers.unavailable",
                 reason=f"an extra worker could not start: {reason}",
@@ -102,13 +113,14 @@ class HookFailures:
     """The handlers whose extra workers have died in a lazy hook.
 
     After a timeout, the next worker does not call the hook, and the job that waits fails an attempt there. Any other
-    death charges no job, and pauses the starts for this handler.
+    death charges no job, and pauses the starts for this handler. With `min_processes`, a timeout does that too.
     """
 
     def __init__(self) -> None:
         self._timeouts: dict[str, str] = {}
         self._pauses: dict[str, RetryDelays] = {}
         self._paused_until: dict[str, float] = {}
+        self.streaks: dict[str, FailureStreak] = {}
         self._reason = ""
 
     @property
@@ -142,8 +154,9 @@ class HookFailures:
             )
         if not self.is_paused(handler):
             self._paused_until[handler], self._reason = time.monotonic() + self._pauses[handler].next_s(), reason
+            self.streaks[handler] = self.streaks.get(handler, FailureStreak()).extended(reason)
 
     def started(self, handler: str) -> None:
         """Note that a worker of *handler* is ready."""
-        for failures in (self._pauses, self._paused_until, self._timeouts):
+        for failures in (self._pauses, self._paused_until, self._timeouts, self.streaks):
             failures.pop(handler, None)

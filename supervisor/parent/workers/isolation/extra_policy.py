@@ -14,14 +14,16 @@ Always true:
 
 * This is pure.
 * A handler's last warm process is evicted only for a purpose that has no process, and cannot expect another one soon.
+* Places are reserved for the *minimum* of a pool (`min_processes`). Those processes are *kept*: they are the last to be
+  evicted, and only for a purpose that has no process.
 * If no other isolated process is left to wait for, a run gets one whatever the memory.
 
 Elsewhere: acting on the decisions (placement.py); measuring what is spare (extra_room.py).
 """
 
 import math
-from collections.abc import Callable, Iterable
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
@@ -179,6 +181,7 @@ class Budget:
         cores: How many processes may compute in lazy hooks at once.
         leaves_memory_to_automatic: Whether isolated runs must leave memory for the start of an automatic worker.
         assigned_indexes: The indexes of the processes that `assign` has given to calls.
+        minimums: How many processes each isolated pool keeps, if any.
     """
 
     processes: tuple[PoolProcess, ...]
@@ -189,6 +192,7 @@ class Budget:
     headroom: Headroom = Headroom(0, 0, 0)  # noqa: RUF009 - a tuple
     leaves_memory_to_automatic: bool = False
     assigned_indexes: frozenset[int] = frozenset()
+    minimums: Mapping[str, int] = field(default_factory=dict)
 
     def assign(self, need: CallRequirements) -> tuple[Decision, int]:
         """Decide for the next call in line. For RUN and EVICT, the number is the index of the process."""
@@ -213,6 +217,28 @@ class Budget:
         elif need.role is Role.ISOLATED and obstacle is not Decision.AWAIT_RETRY:
             return self._replace(need, pool, own_index, obstacle)
         return decision, 0
+
+    def fill_minimum(self, need: CallRequirements) -> tuple[Decision, int] | None:
+        """Decide, like `assign`, for the next process that the pool's minimum lacks. None if it lacks none."""
+        pool = self._pool(need)
+        if sum(not self.processes[index].is_closed for index in pool) >= self.minimums[need.pool]:
+            return None
+        decision = self._obstacle(need, pool, None) or self._turn_to_start(need, pool)
+        if decision in (Decision.AWAIT_PLACE, Decision.AWAIT_MEMORY):
+            isolated = self._with_role(Role.ISOLATED)
+            if self._unpromised(isolated, Activity.EXITING):
+                return Decision.AWAIT_EXIT, 0
+            if idle := self._unpromised(self._not_kept(isolated), Activity.IDLE):
+                self._mark_exiting(idle[-1])
+                return Decision.EVICT, idle[-1]
+        elif decision is Decision.START:
+            self.count_prestarted([need])
+        return decision, 0
+
+    @property
+    def has_only_idle_minimums(self) -> bool:
+        """Whether no extra worker is going to free memory."""
+        return all(process.activity is Activity.IDLE and self._is_kept(process) for process in self.processes)
 
     def count_prestarted(self, needs: Iterable[CallRequirements]) -> None:
         """Count new processes that no call has been promised yet."""
@@ -250,6 +276,8 @@ class Budget:
             coming = 1 + trial._further_runs(need) if decision in _PROCESS_COMES_SOON else 0
         if not is_paced and any(process.loading in _SLOW_LOADING for process in pool):
             coming = 0
+        if decision is Decision.AWAIT_PROCESS and len(pool) < self.minimums.get(need.pool, 0):
+            is_starting = True  # its start needs no claim, and other supervisors may have a process for the job
         if not calls and not is_starting and decision in _PROCESS_COMES_SOON and decision is not Decision.AWAIT_EXIT:
             return KindRoom(1, max(0, coming - 1), decision, is_paced)
         return KindRoom(calls, coming, decision, is_paced)
@@ -260,11 +288,12 @@ class Budget:
         if any(self.processes[index].is_closed and self.processes[index].for_s < _LONG_CALL_S for index in indexes):
             return None
 
-        def cost(index: int) -> tuple[bool, bool, bool, int]:
+        def cost(index: int) -> tuple[bool, bool, bool, bool, int]:
             process = self.processes[index]
             is_busy = process.activity is not Activity.IDLE
             return (
                 is_busy and process.for_s >= _LONG_CALL_S,
+                self._is_kept(process),
                 self._is_last_warm(process),
                 is_busy,
                 -self._pool_size(process),
@@ -286,7 +315,7 @@ class Budget:
                 return None
             return Decision.AWAIT_MEMORY if reason == LACKS_MEMORY else Decision.AWAIT_PLACE
         others = len(self._with_role(Role.ISOLATED)) - (own_index is not None)
-        if own_index is None and others >= self.limit:
+        if own_index is None and others + self._reserved_places(need, pool) >= self.limit:
             return Decision.AWAIT_PLACE
         cost = need.run_bytes + (need.process_bytes if own_index is None else 0)
         return Decision.AWAIT_MEMORY if cost > self.free_bytes and (others or self.leaves_memory_to_automatic) else None
@@ -305,7 +334,10 @@ class Budget:
         awaits_previous_start = one_at_a_time and any(
             self.processes[index].activity is Activity.STARTING for index in pool
         )
-        if awaits_previous_start or len(loading) >= self.cores:
+        awaits_first_load = 0 < self.minimums.get(need.pool, 0) <= len(pool) and all(
+            self.processes[index].activity is Activity.STARTING for index in pool
+        )
+        if awaits_previous_start or awaits_first_load or len(loading) >= self.cores:
             return Decision.AWAIT_HOOK if any(state in _SLOW_LOADING for state in loading) else Decision.AWAIT_PROCESS
         return Decision.START if self.starts_left > 0 else Decision.AWAIT_PROCESS
 
@@ -326,14 +358,19 @@ class Budget:
         else:
             self.free_bytes -= need.run_bytes
         self.assigned_indexes |= {victim} if own_index is None else {victim, own_index}
-        leaving = self.processes[victim]._replace(activity=Activity.EXITING, is_closed=True)
-        self.processes = (*self.processes[:victim], leaving, *self.processes[victim + 1 :])
+        self._mark_exiting(victim)
         return Decision.AWAIT_EXIT if exiting else Decision.EVICT, victim
+
+    def _mark_exiting(self, index: int) -> None:
+        leaving = self.processes[index]._replace(activity=Activity.EXITING, is_closed=True)
+        self.processes = (*self.processes[:index], leaving, *self.processes[index + 1 :])
 
     def _victim(self, need: CallRequirements, pool: list[int], others: list[int]) -> int | None:
         is_served = any(
             self.processes[index].activity is Activity.BUSY or index in self.assigned_indexes for index in pool
         )
+        if (not_kept := self._not_kept(others)) or is_served:
+            others = not_kept
         idle = self._unpromised(others, Activity.IDLE)[::-1]
         for index in idle:
             process = self.processes[index]
@@ -358,7 +395,13 @@ class Budget:
             if self.processes[index].activity is Activity.BUSY
             or (index in self.assigned_indexes and self.processes[index].activity is not Activity.EXITING)
         }
-        runs = min(self.limit - len(taken), (need.max_processes or self.limit) - len(taken.intersection(pool)))
+        kept_for_others = self._reserved_places(need, pool) + sum(
+            self._is_kept(process)
+            for index, process in enumerate(self.processes)
+            if index not in taken and index not in pool
+        )
+        places = self.limit - len(taken) - kept_for_others
+        runs = min(places, (need.max_processes or self.limit) - len(taken.intersection(pool)))
         if self.free_bytes < math.inf:
             runs = min(runs, int(self.free_bytes // max(1, need.run_bytes + need.process_bytes)))
         return max(0, runs)
@@ -391,6 +434,23 @@ class Budget:
 
     def _is_last_warm(self, process: PoolProcess) -> bool:
         return process.is_warm and not process.is_closed and self._pool_size(process) == 1
+
+    def _is_kept(self, process: PoolProcess) -> bool:
+        has_minimum = process.role is Role.ISOLATED and process.pool in self.minimums
+        return has_minimum and not process.is_closed and self._pool_size(process) <= self.minimums[process.pool]
+
+    def _not_kept(self, indexes: list[int]) -> list[int]:
+        return [index for index in indexes if not self._is_kept(self.processes[index])]
+
+    def _reserved_places(self, need: CallRequirements, pool: list[int]) -> int:
+        """How many processes the minimums of other pools lack. They cannot reserve the only place for this one."""
+        if not self.minimums or (not pool and sum(self.minimums.values()) >= self.limit):
+            return 0
+        return sum(
+            max(0, minimum - len(self._pool(CallRequirements(other))))
+            for other, minimum in self.minimums.items()
+            if other != need.pool
+        )
 
     def _unpromised(self, candidates: Iterable[int], activity: Activity) -> list[int]:
         indexes = [

@@ -10,6 +10,7 @@ Elsewhere: which worker gets a call (placement.py).
 
 import asyncio
 import time
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -107,6 +108,11 @@ class ExtraProcesses:
         """The workers with *role* that exist or are being started, the oldest first."""
         return [extra for extra in self.all if extra.role is role]
 
+    def count_ready(self, pool: str) -> int:
+        """How many isolated processes of *pool* have started, and may get further calls."""
+        extras = self.with_role(Role.ISOLATED)
+        return sum(extra.pool == pool and extra.accepts_calls and not extra.is_starting for extra in extras)
+
     def find(self, worker: WorkerProcess) -> Extra | None:
         """The entry of *worker*, or None if it is a regular or retired worker."""
         return next((extra for extra in self.all if extra.worker is worker), None)
@@ -167,14 +173,14 @@ class ExtraProcesses:
         if not extra.calls and extra.worker is not None and extra.worker.state is ProcessState.READY:
             extra.worker.drain(time.monotonic() + self._settings.drain_timeout_s, "done")
 
-    def close_idle(self) -> None:
-        """Close the workers that have had no call for long, and reused ones that have grown too old meanwhile."""
+    def close_idle(self, minimums: Mapping[str, int]) -> None:
+        """Close the workers beyond the *minimums* that have long been idle, and reused ones that have grown too old."""
         for extra in self.all:
             if extra.worker is not None and extra.accepts_calls and not extra.calls and not extra.is_starting:
                 idle_s = time.monotonic() - extra.used_at
-                if idle_s > (_REUSED_IDLE_S if extra.reuses else _IDLE_S[extra.role]) or (
-                    extra.reuses and extra.jobs and self._needs_recycling(extra, extra.worker)
-                ):
+                is_kept = extra.pool in minimums and self.count_ready(extra.pool) <= minimums[extra.pool]
+                is_unwanted = not is_kept and idle_s > (_REUSED_IDLE_S if extra.reuses else _IDLE_S[extra.role])
+                if is_unwanted or (extra.reuses and extra.jobs and self._needs_recycling(extra, extra.worker)):
                     self.close(extra)
 
     def watch_hooks(self) -> None:

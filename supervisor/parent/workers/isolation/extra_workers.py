@@ -20,6 +20,7 @@ from typing import Final
 from supervisor.metrics import metrics
 from supervisor.model.bottleneck import Bottleneck
 from supervisor.parent.workers.isolation.budgets import Budgets
+from supervisor.parent.workers.isolation.extra_failures import FailureStreak
 from supervisor.parent.workers.isolation.extra_policy import LACKS_MEMORY, Decision
 from supervisor.parent.workers.isolation.extra_processes import Extra, ExtraProcesses, Request
 from supervisor.parent.workers.isolation.extra_room import ExtraRoom
@@ -28,6 +29,7 @@ from supervisor.parent.workers.isolation.offers import Offers
 from supervisor.parent.workers.isolation.placement import CallPlacement
 from supervisor.parent.workers.isolation.quarantine import Quarantine
 from supervisor.parent.workers.isolation.waiting_line import WaitingLine
+from supervisor.parent.workers.isolation.warm_minimums import WarmMinimums
 from supervisor.parent.workers.processes.concurrency import WorkerSlots
 from supervisor.parent.workers.processes.fleet import Fleet
 from supervisor.parent.workers.processes.worker_process import WorkerProcess
@@ -80,7 +82,9 @@ class ExtraWorkers:
         """Called when there may be room for another suspect."""
         self.on_suspects_turn: Callbacks[[]] = Callbacks()
         """Called when the suspects of a kind may be claimed again."""
-        self.placement = CallPlacement(processes, room, Budgets(settings, processes, room, fleet.board_entries))
+        self.minimums = WarmMinimums(settings, processes)
+        budgets = Budgets(settings, processes, room, self.minimums, fleet.board_entries)
+        self.placement = CallPlacement(processes, room, budgets, self.minimums)
         self._offers = Offers(fleet, self.loans, self._update)
         self._waiting_requests: list[Request] = []
         self._quarantined_kinds: tuple[str, ...] = ()
@@ -119,6 +123,14 @@ class ExtraWorkers:
         without_room = {kind for kind, room in self.placement.offers.items() if not room.calls}
         return {kind: self.placement.bottleneck(kind) for kind, *_ in self._waiting_line.kinds if kind in without_room}
 
+    def failed_starts(self, kind: str) -> FailureStreak:
+        """The failed starts that keep the jobs of *kind* waiting, unless the regular workers are going to run them."""
+        needs, failures = self.placement.isolated.get(kind), self._room.failures
+        in_lazy_hook = self.processes.hook_failures.streaks.get(needs.handler if needs else kind, FailureStreak())
+        if not (needs and needs.min_processes) and failures.has_fallback(is_isolated=needs is not None):
+            return in_lazy_hook
+        return max(in_lazy_hook, failures.streak, key=lambda streak: streak.at)
+
     def make_room(self) -> bool:
         """Evict a worker, so that a suspect gets its turn. Return False if there is none to wait for."""
         return self.placement.make_room("a job that must run alone after a crash")
@@ -126,7 +138,7 @@ class ExtraWorkers:
     def check(self) -> None:
         """Do what depends on time, or on memory and connections. Call it twice a second."""
         self.quarantine.release_recovered_kinds(time.monotonic(), observed=bool(self._quarantined_kinds))
-        self.processes.close_idle()
+        self.processes.close_idle(self.minimums.declared())
         self.processes.watch_hooks()
         self._update()
         if self.count(Role.SUSPECT):
@@ -250,6 +262,7 @@ class ExtraWorkers:
     def _regular_ready(self, worker: WorkerProcess, message: Ready) -> None:
         self.quarantine.declare(message.kinds)
         self.placement.isolated.update((needs.kind, needs) for needs in message.isolated)
+        self.minimums.declare(message.isolated)
         self._update()  # at once, because the offer must arrive before the lanes
 
     def _handle_message(self, worker: WorkerProcess, message: HandOverMessage) -> None:
@@ -303,8 +316,12 @@ class ExtraWorkers:
         is_awaited = extra.calls or any(
             request.hand_over.needs.handler == extra.handler for request in self._waiting_requests
         )
-        if has_timed_out and is_awaited:
-            self.processes.hook_failures.timed_out(extra.handler, worker.start_hook.hook or "")
+        hook, needs = worker.start_hook, self.placement.isolated.get(extra.handler)
+        if has_timed_out and needs is not None and needs.min_processes:
+            reason = f"the start hook {hook.hook} has not returned within its timeout of {hook.limit_s:g} s"
+            self.processes.hook_failures.failed(extra.handler, reason)
+        elif has_timed_out and is_awaited:
+            self.processes.hook_failures.timed_out(extra.handler, hook.hook or "")
         else:
             self.processes.hook_failures.failed(extra.handler, reason)
 

@@ -2,6 +2,7 @@
 
 An automatic worker gets its first call when it is started. An isolated run gets the first process that becomes ready.
 Processes for the isolated jobs in the queue are started in advance, and so is one after each run with `isolated=True`.
+Those for `min_processes` are started after the claimed calls are placed, and before any room is offered.
 
 Always true: while a job in the queue waits for memory, no isolated job behind it is offered to the workers.
 
@@ -20,6 +21,7 @@ from supervisor.parent.workers.isolation.budgets import Budgets
 from supervisor.parent.workers.isolation.extra_policy import LACKS_MEMORY, Budget, CallRequirements, Decision, KindRoom
 from supervisor.parent.workers.isolation.extra_processes import Extra, ExtraProcesses, Request, pool_kind_of
 from supervisor.parent.workers.isolation.extra_room import ExtraRoom
+from supervisor.parent.workers.isolation.warm_minimums import WarmMinimums
 from supervisor.runtime.log import get_logger
 from supervisor.wire.hand_over_messages import ProcessNeeds
 from supervisor.wire.worker_config import Role
@@ -38,7 +40,8 @@ log = get_logger("fleet")
 class CallPlacement:
     """Places the calls of one supervisor."""
 
-    def __init__(self, processes: ExtraProcesses, room: ExtraRoom, budgets: Budgets) -> None:
+    def __init__(self, processes: ExtraProcesses, room: ExtraRoom, budgets: Budgets, minimums: WarmMinimums) -> None:
+        self._minimums = minimums
         self._processes = processes
         self._room = room
         self._budgets = budgets
@@ -135,6 +138,7 @@ class CallPlacement:
             reason=f"its place or its memory is needed for {purpose}",
         )
         self._processes.close(extra)
+        self._minimums.note_evicted(extra)
 
     def _place_automatic(self, request: Request, quarantined: Collection[str]) -> bool:
         budget = self._budgets.current({}, automatic=True)
@@ -182,12 +186,26 @@ class CallPlacement:
                 self._evict(self._processes.all[index], f"a job of kind {hand_over.needs.kind}")
             # A suspect waits here for the next process, or else its handler's backlog would always be first.
             unplaced[request] = decision not in _SHORTAGES or (hand_over.suspect and not need.is_paused)
-        if not self._room.failures.is_isolation_suspended:
+        if not is_blocked:
+            self._fill_minimums(budget)
+        self._offer(budget, line, slots, is_blocked=is_blocked)
+        is_suspended = self._room.failures.is_isolation_suspended
+        if not is_suspended and (started := self._start_ahead(replace(budget), line, free_slots)):
+            budget.count_prestarted(started)
             self._offer(budget, line, slots, is_blocked=is_blocked)
-            if started := self._start_ahead(replace(budget), line, free_slots):
-                budget.count_prestarted(started)
-                self._offer(budget, line, slots, is_blocked=is_blocked)
         return unplaced
+
+    def _fill_minimums(self, budget: Budget) -> None:
+        for needs in self._minimums.to_fill():
+            need, decision = self._budgets.requirements_for(Role.ISOLATED, needs), Decision.START
+            while decision is Decision.START and (step := budget.fill_minimum(need)) is not None:
+                decision, index = step
+                if decision is Decision.START:
+                    self._processes.start(Role.ISOLATED, needs)
+                elif decision is Decision.EVICT:
+                    self._evict(self._processes.all[index], f"the min_processes of {needs.handler}")
+            is_lacking = decision is Decision.AWAIT_MEMORY and budget.has_only_idle_minimums
+            self._minimums.note_memory(needs.handler, is_lacking=is_lacking)
 
     def _offer(self, budget: Budget, line: Sequence[WaitingKind], slots: int, *, is_blocked: bool) -> None:
         waiting = {entry.kind: entry for entry in line}
@@ -197,6 +215,8 @@ class CallPlacement:
             for hand_over in extra.calls.values()
         }
         for kind in dict.fromkeys((*waiting, *self.isolated)):
+            if self._room.failures.is_isolation_suspended and not self.isolated[kind].min_processes:
+                continue
             need = self._budgets.requirements_for(
                 Role.ISOLATED, self.isolated[kind], waiting[kind].priority if kind in waiting else 0
             )

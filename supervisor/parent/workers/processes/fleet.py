@@ -36,7 +36,7 @@ from supervisor.model.batch import MAX_BATCH
 from supervisor.parent.workers.processes.failed_starts import FailedStarts
 from supervisor.parent.workers.processes.fleet_events import FleetEvents
 from supervisor.parent.workers.processes.restart_backoff import RestartBudget
-from supervisor.parent.workers.processes.spawning import Spawner, SpawnFailed
+from supervisor.parent.workers.processes.spawning import Spawner, SpawnerLost, SpawnFailed
 from supervisor.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.parent.workers.processes.worker_states import ProcessEvent, ProcessState, Restart, restart
 from supervisor.parent.workers.recovery.crash_policy import Death, crashing_kind
@@ -253,6 +253,11 @@ class Fleet(FleetEvents):
         self._forking_since = self._forking_since or time.monotonic()
         try:
             spawned = await self._spawner.spawn(config, entries)
+        except SpawnerLost as error:
+            if not self.stopping:
+                self.stopping = True
+                self.on_spawner_lost(str(error))
+            raise
         finally:
             self._forking_since = None
             del self._forking[config.identity]

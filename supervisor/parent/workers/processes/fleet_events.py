@@ -45,5 +45,7 @@ class FleetEvents:
         """Called when the handlers cannot be imported, so that no worker can run."""
         self.on_give_up: Callbacks[[str]] = Callbacks()
         """Called with the reason if no worker has ever become ready and the fleet gives up."""
+        self.on_spawner_lost: Callbacks[[str]] = Callbacks()
+        """Called with the reason if no further worker can ever start."""
         self.on_companion_wanted: Callbacks[[]] = Callbacks()
         """Called by each new worker whose handlers need a companion process."""

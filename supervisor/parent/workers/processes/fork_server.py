@@ -21,6 +21,7 @@ on which a fork is not safe (spare.py); starting the first fork server early (he
 import contextlib
 import json
 import multiprocessing
+import multiprocessing.util
 import os
 import signal
 from pathlib import Path
@@ -28,7 +29,7 @@ from typing import Any
 
 from supervisor import metrics
 from supervisor.parent.workers.processes import head_start
-from supervisor.parent.workers.processes.spawning import SpawnedProcess, Spawner, start
+from supervisor.parent.workers.processes.spawning import SpawnedProcess, Spawner, SpawnerLost, start
 from supervisor.patches.worker_processes import fork_server_pid
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.platform import processes
@@ -60,7 +61,6 @@ class ForkServer(Spawner):
         super().__init__(handlers, metrics_dir, libraries, options)
         self._context = multiprocessing.get_context("forkserver")
         self._context.set_forkserver_preload([PRELOAD])
-        self._metrics_dir = metrics_dir
         self._children: list[ProcessHandle] = []  # what a Celery application has started in the fork server
         self._report = Path(metrics_dir, REPORT_FILE_NAME)
         processes.adopt_orphans()  # workers of a dead fork server, and processes that handlers have left
@@ -102,9 +102,15 @@ class ForkServer(Spawner):
 
     def _fork(self, config: WorkerConfig, entries: int) -> SpawnedProcess:
         name = COMPANION if config.is_companion else f"worker-{config.number}"
-        return start(
-            lambda *ends: self._context.Process(target=become_worker, args=(config, *ends), name=name), entries
-        )
+        try:
+            return start(
+                lambda *ends: self._context.Process(target=become_worker, args=(config, *ends), name=name), entries
+            )
+        except FileNotFoundError as error:
+            directory = multiprocessing.util.get_temp_dir()
+            if any(path.is_socket() for path in Path(directory).glob("*")):
+                raise
+            raise SpawnerLost("the fork server's socket", directory) from error
 
     @property
     def pid(self) -> int | None:

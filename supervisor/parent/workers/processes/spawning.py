@@ -49,6 +49,16 @@ class SpawnFailed(Exception):
     """No worker could be started. The text says why."""
 
 
+class SpawnerLost(SpawnFailed):
+    """No worker can ever be started again, because a file in *directory* has been removed."""
+
+    def __init__(self, what: str, directory: str) -> None:
+        super().__init__(
+            f"no worker can start any more, because {what} has been removed. Restart the supervisor, and exclude "
+            f"{os.path.dirname(directory)} from cleanups"
+        )
+
+
 class SpawnedProcess:
     """A started worker: its pid, the parent's ends of its sockets, its scoreboard, and its process handle."""
 
@@ -150,6 +160,7 @@ class Spawner(abc.ABC):
             }
         )
         self._directory = WorkingDirectory()
+        self._metrics_dir = metrics_dir
         self._spawn_lock = asyncio.Lock()
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="spawn")
         self._warm_server_pid: int | None = None  # the pid of a fork server that has forked a worker
@@ -161,9 +172,11 @@ class Spawner(abc.ABC):
 
         Raises:
             SpawnFailed: there was none within SPAWN_TIMEOUT_S, or FIRST_TIMEOUT_S for the first of a fork server.
+            SpawnerLost: there never will be one.
         """
         async with self._spawn_lock:  # each spawn has a time limit of its own
             self._directory.repair()
+            self._check_run_directory()
             # Before its first fork, a fork server may still be importing handlers, which may take long.
             timeout_s = (
                 SPAWN_TIMEOUT_S if self.pid is not None and self.pid == self._warm_server_pid else FIRST_TIMEOUT_S
@@ -180,6 +193,8 @@ class Spawner(abc.ABC):
             except asyncio.CancelledError:
                 future.add_done_callback(_discard)
                 raise
+            except SpawnerLost:
+                raise
             except BrokenPipeError as error:  # multiprocessing then gives neither a pid nor an exit code
                 raise SpawnFailed(
                     f"the new worker or {self._PROCESS_NAME} ended before it had read the settings"
@@ -188,6 +203,10 @@ class Spawner(abc.ABC):
                 raise SpawnFailed(f"{self._PROCESS_NAME} failed: {error!r}") from error
             self._warm_server_pid = self.pid
             return spawned
+
+    def _check_run_directory(self) -> None:
+        if not os.path.isdir(self._metrics_dir):
+            raise SpawnerLost("the supervisor's folder in SUPERVISOR_RUN_DIR", self._metrics_dir)
 
     def kill(self) -> None:
         """Kill the fork server or spare, because it is unresponsive."""
