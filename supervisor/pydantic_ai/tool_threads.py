@@ -21,6 +21,8 @@ from supervisor.runtime import log
 from supervisor.runtime.blocking_calls import CHECK_EVERY_S, ThreadWait, runs_with_own_thread
 
 _ANYIO_THREADS: Final = 40
+_MAX_IDLE_CHECKS: Final = 3
+"""If AnyIO has free threads at this many checks in a row, the admitted tools run in the application's executor."""
 
 
 class _ToolThreads:
@@ -52,14 +54,14 @@ class _ToolThreads:
 
     async def _needs_own_thread(self, turn: asyncio.Task[None], run: object) -> bool:
         """Wait until the tool may start, and return whether a thread must be added for it."""
-        wait = ThreadWait(self._finished)
+        wait, idle_checks = ThreadWait(self._finished), 0
         while True:
             await asyncio.wait([turn], timeout=CHECK_EVERY_S)
-            uses_other_executor = self._threads.available_tokens > self._added
-            if turn.done() or uses_other_executor:
+            idle_checks = idle_checks + 1 if self._threads.available_tokens > self._added else 0
+            if turn.done() or idle_checks == _MAX_IDLE_CHECKS:
                 return False
             may_add = self._admitted.total_tokens == _ANYIO_THREADS and run not in runs_with_own_thread
-            if may_add and wait.needs_own_thread(self._finished, _ANYIO_THREADS):
+            if may_add and not idle_checks and wait.needs_own_thread(self._finished, _ANYIO_THREADS):
                 return True
 
     def _add_threads(self, count: int) -> None:

@@ -234,6 +234,11 @@ class RunningHooks:
         finally:
             del error  # break the reference cycle with this frame
 
+    @property
+    def max_thread_wait_s(self) -> float:
+        """For how long the error hooks of an async handler may wait for threads."""
+        return _ERROR_HOOK_TIMEOUT_S * sum(not hook.is_async for hook in self.error_hooks)
+
     async def call_error_hooks(self, job: Job, error: BaseException, thread: HandlerThread | None = None) -> None:
         """Call the error hooks for a failed attempt. Synchronous hooks run in a thread, so they may block."""
         for hook in self.error_hooks:

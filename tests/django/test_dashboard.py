@@ -23,6 +23,8 @@ from tests.support.waiting import wait_until
 
 __all__ = ["browser", "chromium"]
 
+pytestmark = pytest.mark.timeout(300)
+
 SERVERS = {
     "runserver": "django runserver --noreload 127.0.0.1:{port}",
     "gunicorn": "gunicorn -b 127.0.0.1:{port} -w 2 --threads 4 --preload django.core.wsgi:get_wsgi_application()",
@@ -35,6 +37,7 @@ each_web_server = pytest.mark.parametrize(
 )
 SETTINGS = """
 ROOT_URLCONF = "urls"
+DATABASES["default"]["OPTIONS"] = {}
 DATABASES["default"]["ATOMIC_REQUESTS"] = True
 MIDDLEWARE += ["django.middleware.csrf.CsrfViewMiddleware", "django.contrib.auth.middleware.LoginRequiredMiddleware"]
 """
@@ -152,7 +155,7 @@ def every_route(db):
 
 @each_web_server
 def test_an_operator_repairs_an_incident_in_the_browser(web, db, browser):
-    ids = enqueue(db, KIND, count=3)
+    ids = enqueue(db, KIND, count=3, max_attempts=1)
     web.project.run()
     web.user("ann", "change_job")
 
@@ -258,7 +261,6 @@ def test_each_page_and_action_needs_its_own_permission(web, db):
     [("runserver", 100), *(pytest.param(name, 1000, marks=pytest.mark.release) for name in SERVERS)],
     indirect=["web"],
 )
-@pytest.mark.timeout(300)
 def test_connections_and_threads_do_not_grow_with_requests(web, db, requests, report):
     enqueue(db, KIND)
     root = web.user("root", is_superuser=True)
@@ -275,4 +277,4 @@ def test_connections_and_threads_do_not_grow_with_requests(web, db, requests, re
     processes = len(web.pids())
     assert 0 < after[0] <= 4 * processes
     wait_until(lambda: web.threads() <= 16 * processes, what="the threads of requests have ended")
-    wait_until(lambda: len(db.server_sessions("orm")) <= 1, what="only the test has a Django connection")
+    wait_until(lambda: not db.server_sessions(""), what="Django has closed its connections")

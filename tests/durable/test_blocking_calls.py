@@ -1,11 +1,16 @@
 """Blocking calls of async jobs do not starve each other, and a call that never started gets no worker killed."""
 
+import asyncio
 import os
+import threading
 from functools import partial
 
 import pytest
+from anyio import to_thread
 
+from supervisor.pydantic_ai.workflow import _await_despite_cancellation
 from tests.support.jobs import enqueue, job, wait_done
+from tests.support.waiting import wait_until_async
 
 SHARED = min(32, getattr(os, "process_cpu_count", os.cpu_count)() + 4)
 BLOCKED = "select count(*) from effects where note = 'blocked'"
@@ -58,13 +63,13 @@ def test_calls_wait_for_the_executor_of_the_application_without_a_kill(db, start
     db.wait_for(BLOCKED, 2)
 
     [patient] = enqueue(db, "b.quick", {"step_timeout": 0.5})
-    late = [enqueue(db, kind, timeout_s=3, max_attempts=1)[0] for kind in ("b.quick", "b.handler", "b.block")]
+    late = [enqueue(db, kind, timeout=3, max_attempts=1)[0] for kind in ("b.quick", "b.handler", "b.block")]
     db.wait_for("select count(*) from supervisor.jobs where status = 'dead'", 3)
 
     assert db.value(BLOCKED) == 2
     release.touch()
     wait_done(db, 4)
-    assert all("timed out" in job(db, job_id)["last_error"] for job_id in late)
+    assert all("still running after" in job(db, job_id)["last_error"] for job_id in late)
     assert (db.effects("quick"), db.value(BLOCKED)) == ({patient: 1}, 3)
     assert not running.events("worker.recovered")
 
@@ -78,3 +83,23 @@ def test_more_agents_run_a_blocking_tool_than_anyio_has_threads(db, start, relea
     release.touch()
     wait_done(db, 43)
     assert db.value(BLOCKED) == 43
+
+
+async def test_a_tool_waits_within_the_limit_of_the_application_and_can_be_cancelled_there():
+    limiter, release, called = to_thread.current_default_thread_limiter(), threading.Event(), []
+    limiter.total_tokens = 1
+
+    def tool(*call):
+        return asyncio.create_task(_await_despite_cancellation(partial(to_thread.run_sync, *call)))
+
+    blocking = tool(release.wait, 30)
+    await wait_until_async(lambda: limiter.borrowed_tokens)
+    cancelled, patient = tool(called.append, "cancelled"), tool(called.append, "patient")
+    await asyncio.sleep(1.5)  # longer than a tool would wait for a thread of its own
+    cancelled.cancel()
+    await asyncio.wait([cancelled])
+
+    assert called == []
+    release.set()
+    await asyncio.gather(blocking, patient)
+    assert called == ["patient"]

@@ -246,6 +246,8 @@ class Invoker:
             outcome = outcome_of_error(run, error)
         span.raised(error)
         if self.hooks.error_hooks and (failure := failure_of(run, outcome, error)) is not None:
+            if thread is None and (wait_s := self.hooks.max_thread_wait_s):
+                self._shared.time_limits.postpone_kill(run, wait_s)
             await self.hooks.call_error_hooks(self.job_of(run), failure, thread)
         return outcome
 

@@ -163,12 +163,20 @@ class RunTimeouts:
         with self._lock:
             run.progress_extension = None
 
-    def _publish_deadline(self, run: Run) -> None:
+    def postpone_kill(self, member: Run, seconds: float) -> None:
+        """Do not have the worker killed for *member* or its batch, whose handler has ended, within *seconds*."""
+        with self._lock:
+            for run in member.batch_runs or (member,):
+                self._publish_deadline(run, time.monotonic() + seconds)
+
+    def _publish_deadline(self, run: Run, earliest: float = 0.0) -> None:
         if self._board is None or run.handler is None or run.outcome is not None:  # the entry may have been reused
             return
         deadline = min([run.deadline, *self._step_deadlines.get(run, ())])
         kill_after_s = run.handler.own_kill_after
-        kill_at = deadline + (self._kill_after_s if kill_after_s is None else kill_after_s)
+        kill_at = (deadline if deadline > earliest else earliest) + (
+            self._kill_after_s if kill_after_s is None else kill_after_s
+        )
         self._board.set_deadline(run.entry, 0 if kill_at == math.inf else to_ns(kill_at))
 
 
