@@ -191,6 +191,7 @@ def _show(findings: Findings) -> None:
     out = output.console()
 
     def print_line(label: tuple[str, str], text: str) -> None:
+        text = output.as_typed(text)
         text = (
             output.wrap_with_hanging_indent(output.clean(text), 9, out.width)
             if output.has_width_limit()

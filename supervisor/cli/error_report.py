@@ -29,6 +29,7 @@ from supervisor.runtime import driver_support, exit_codes
 from supervisor.runtime.address_setting import url_setting_name
 from supervisor.runtime.formatting import clean
 from supervisor.runtime.secrets import mask
+from supervisor.runtime.suggestions import as_typed
 
 
 class CommandFailed(SupervisorError):
@@ -103,7 +104,7 @@ def report_unexpected_error() -> int:
 
 def print_notice(line: str) -> None:
     """Print a line on stderr that starts with the program's name."""
-    sys.stderr.write(f"supervisor: {clean(line)}\n")
+    sys.stderr.write(f"supervisor: {clean(as_typed(line))}\n")
     sys.stderr.flush()
 
 

@@ -25,7 +25,7 @@ from supervisor.adapters.operation import sqlstate
 from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.cli import plan
 from supervisor.cli.error_report import CommandFailed, print_notice
-from supervisor.control import consequences, paging
+from supervisor.control import consequences, missed_tasks, paging
 from supervisor.control.job_commands import RetryJobs
 from supervisor.runtime import exit_codes
 from supervisor.runtime.formatting import clean, count, count_with_noun
@@ -184,6 +184,8 @@ def _print_skipped(
             else adapter.run(paging.count(schema, wider_selection, start, max_count=MAX_COUNTED)).total - matches.total
         )
 
+    if notice := adapter.run(missed_tasks.notice(schema, selection)):
+        print_notice(notice)
     if selection.no_follow_ups and (skipped := extra_matches(replace(selection, no_follow_ups=False))) > 0:
         print_notice(
             f"skipping {count(skipped)} failure handler jobs (when_dead handlers and their child jobs), which may be "

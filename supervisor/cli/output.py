@@ -23,9 +23,11 @@ from rich.text import Text
 
 from supervisor.cli.fitted_table import FittedTable
 from supervisor.runtime.formatting import ago, clean, count, first_line, format_duration, rate
+from supervisor.runtime.suggestions import as_typed
 
 __all__ = [
     "ago",
+    "as_typed",
     "cell",
     "clean",
     "console",
@@ -57,7 +59,7 @@ _PIPE_WIDTH = 200
 
 class _Console(Console):
     def render_str(self, text: str, **options: Any) -> Text:
-        return super().render_str("\n".join(map(clean, text.split("\n"))), **options)
+        return super().render_str("\n".join(map(clean, as_typed(text).split("\n"))), **options)
 
     def print(self, *objects: Any, **options: Any) -> None:
         try:

@@ -55,10 +55,10 @@ def _show(out: Console, story: Story, status: str) -> None:
     for step in story.steps:
         at = "-" if step.at is None else step.at.astimezone().isoformat(" ", "milliseconds")
         after = "" if step.after_s is None else f"+{format_duration(step.after_s)}"
-        text = Text(clean(step.text), style=output.STYLES.get(step.what, ""))
+        text = Text(clean(output.as_typed(step.text)), style=output.STYLES.get(step.what, ""))
         if step.to_come and step.at is not None:
             text.append(f" (in {format_duration((step.at - datetime.now(UTC)).total_seconds())})", style="dim")
-        for line in (shorten_traceback(step.error or "") or step.value or "").strip().splitlines():
+        for line in (output.as_typed(shorten_traceback(step.error or "")) or step.value or "").strip().splitlines():
             text.append("\n  " + clean(line), style="dim")
         table.add_row(at, after, text)
     out.print(table)

@@ -21,7 +21,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, Literal, Unpack
 
 from supervisor import adapters
-from supervisor.control import paging
+from supervisor.control import missed_tasks, paging
 from supervisor.control.handler_steps import steps_of
 from supervisor.control.jobs import ids_of
 from supervisor.control.selection import JobFilter, select, with_filter
@@ -30,6 +30,7 @@ from supervisor.db.sending import parse_timestamp
 from supervisor.db.statements import queue_schema
 from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.model.job_options import Enqueued, check_int
+from supervisor.runtime.advice import warn
 from supervisor.runtime.encryption import unseal
 
 if TYPE_CHECKING:
@@ -253,6 +254,8 @@ def list_jobs(
 
     def operation() -> Operation[JobList]:
         page = yield from paging.page(schema_name, selection, before=before, limit=limit)
+        if notice := (yield from missed_tasks.notice(schema_name, selection, before=before, down_to=page.older)):
+            warn(notice)
         status_by_id = {row.id: row.status for row in page.rows}
         jobs = map(_job_info, (yield from fetch_job_details(schema_name, list(status_by_id))))
         # A job's status may have changed between the two statements.

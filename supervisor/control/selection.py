@@ -22,10 +22,12 @@ from supervisor.control.text_search import build_search
 from supervisor.db.queries.failures import check_failure_id
 from supervisor.db.schema.constants import GATES
 from supervisor.errors import InvalidJob
+from supervisor.model.handler import registry
 from supervisor.model.job_options import check_seconds
 from supervisor.model.options import check_tags
-from supervisor.model.payload import check_key, check_name, check_text, encode_value
+from supervisor.model.payload import check_key, check_name, check_text, encode_value, parse_json
 from supervisor.model.steps import WAIT_STEP_KINDS
+from supervisor.model.task_signature import TaskSignature
 from supervisor.runtime.durations import parse_seconds
 
 StatusWord: TypeAlias = Literal["queued", "scheduled", "waiting", "running", "done", "dead", "cancelled"]
@@ -114,6 +116,26 @@ def _payload_search(name: str, value: object) -> dict[str, object]:
     return build_search([text, escaped])
 
 
+def argument_search(wanted: str) -> dict[str, object]:
+    """Build the search for the arguments in the JSON object *wanted*, with the parameters of the imported tasks."""
+    tasks = {
+        kind: handler.signature.parameters.document()
+        for kind, handler in registry().items()
+        if isinstance(handler.signature, TaskSignature)
+    }
+    return {"json": wanted, "tasks": tasks}
+
+
+def _check_arguments(name: str, value: object) -> dict[str, object]:
+    try:
+        wanted = parse_json(_check_search_text(name, value), name) if isinstance(value, str) else value
+        if not (isinstance(wanted, Mapping) and wanted):
+            raise InvalidJob(name, 'must be a JSON object with at least one argument, such as {"user_id": 7}')
+        return argument_search(str(encode_value(wanted, field=name, max_bytes=_MAX_BYTES)))
+    except InvalidJob as error:  # its field may be a path into the value
+        raise InvalidJob(name, error.reason) from None
+
+
 class JobFilter(TypedDict, total=False):
     """The keyword arguments that select jobs.
 
@@ -196,6 +218,16 @@ class JobFilter(TypedDict, total=False):
             address="error_text",
         ),
     ]
+    arguments: Annotated[
+        str | Mapping[str, Any] | None,
+        Condition(
+            'Only jobs with these arguments, by name: {"user_id": 7}. This also finds Django and Celery tasks. Payloads '
+            "that are encrypted or not kept are not searched.",
+            _check_arguments,
+            "JSON",
+            slow=True,
+        ),
+    ]
 
 
 CONDITIONS: Final[Mapping[str, Condition]] = {
@@ -236,7 +268,8 @@ class Selection:
 
     def encrypted_only(self) -> "Selection":
         """The jobs that meet the other conditions, but whose payloads cannot be searched because they are encrypted."""
-        return replace(self, conditions={**self.conditions, "payload_contains": {"encrypted": True}})
+        others = {name: value for name, value in self.conditions.items() if name != "arguments"}
+        return replace(self, conditions={**others, "payload_contains": {"encrypted": True}})
 
     def document(self, at: int | None = None) -> dict[str, object]:
         """The filter as JSON data for the SQL. *at* is when the operator was asked to confirm, in epoch seconds."""

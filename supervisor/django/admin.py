@@ -34,7 +34,7 @@ from django.utils.html import format_html
 from django.views.decorators.csrf import csrf_protect
 
 from supervisor import adapters
-from supervisor.control import consequences, filter_choices, paging
+from supervisor.control import consequences, filter_choices, missed_tasks, paging
 from supervisor.control.commands import JobCommand
 from supervisor.control.describe import describe
 from supervisor.control.job_commands import COMMANDS, DEPENDENT_WORK_CHOICES, RetryJobs
@@ -49,6 +49,7 @@ from supervisor.django.models import Job, Queue, Schedule
 from supervisor.errors import InvalidJob, SupervisorError
 from supervisor.features.cron import api as schedule_commands
 from supervisor.features.queue_limits import api as queue_commands
+from supervisor.model.outcome import REJECTED
 from supervisor.runtime.encryption import key_id_of
 from supervisor.runtime.formatting import clean, first_line, format_duration, rate
 from supervisor.runtime.tracebacks import shorten_traceback
@@ -192,6 +193,11 @@ class JobListFilter(admin.ListFilter):
         ids: Any = adapters.of(queue_connection()).run(
             paging.latest_ids(queue_schema(None), selection, MOST_COUNTED + 1)
         )
+        oldest_id = ids[-1] if len(ids) > MOST_COUNTED else None
+        if notice := adapters.of(queue_connection()).run(
+            missed_tasks.notice(queue_schema(None), selection, down_to=oldest_id)
+        ):
+            messages.warning(request, f"Note: {notice}.")
         if len(ids) > MOST_COUNTED:
             messages.warning(
                 request,
@@ -283,7 +289,7 @@ class JobAdmin(QueueAdminBase):
         }
 
     def give(self, request: HttpRequest, jobs: Iterable[Any], kind: type[JobCommand]) -> HttpResponse | None:
-        """Give a command for *jobs*. If it is final, or reverses or repeats steps, first ask on a page."""
+        """Give a command for *jobs*. Ask first if it is final, affects steps, or retries rejected jobs in bulk."""
         max_id = request.POST.get("_sure", "")
         if isinstance(jobs, QuerySet):
             # Leave out jobs that were added after the question, and those beyond the last page of the list.
@@ -292,7 +298,7 @@ class JobAdmin(QueueAdminBase):
             return confirmation_page
 
         # All in one command: if they went one by one, the end of one could start another.
-        selected_jobs = list(jobs)
+        selected_jobs = [job for job in jobs if job.reason != REJECTED or "_skip_rejected" not in request.POST]
         changed_counts = [0]
         operation = _build_command(request, kind).carry_out(
             queue_schema(None),
@@ -322,12 +328,16 @@ class JobAdmin(QueueAdminBase):
         except SupervisorError as error:
             self.message_user(request, f"Nothing was changed: {clean(error)}", messages.ERROR)
             return HttpResponseRedirect(request.get_full_path())
-        if not (kind.final or preview.lines):
+        rejected = 0
+        if kind is RetryJobs and (len(ids) > 1 or request.POST.get("select_across") == "1"):
+            rejected = Job.objects.using(queue_alias()).filter(pk__in=ids, status="cancelled", reason=REJECTED).count()
+        if not (kind.final or preview.lines or rejected):
             return None
         context = self.admin_site.each_context(request) | {
             "title": f"{kind.verb.capitalize()} {len(ids):,} of the jobs?",
             "effect": kind.effect,
             "final": kind.final,
+            "rejected": rejected,
             "choices": DEPENDENT_WORK_CHOICES
             if preview.has_dependent_work_choice and request.POST.get("_dependent") not in DEPENDENT_WORK_CHOICES
             else {},
@@ -362,7 +372,7 @@ class JobAdmin(QueueAdminBase):
 
     @admin.display(description="headers")
     def headers_(self, job: Job) -> str:
-        """The headers as JSON."""
+        """The headers as JSON, without the internal ones."""
         return _format_json(job, "headers")
 
     @method_decorator(csrf_protect)
@@ -442,6 +452,8 @@ def _format_json(job: Job, column: str) -> str:
         value = json.loads(text)
         if (key_id := key_id_of(value)) is not None:
             return f"encrypted with key {clean(key_id)}"
+        if column == "headers" and isinstance(value, dict):
+            value = {name: header for name, header in value.items() if not name.startswith("supervisor-")}
         text = json.dumps(value, indent=2, ensure_ascii=False, allow_nan=False)
     if len(text) > _MAX_JSON_BYTES:
         encrypted = _ENCRYPTED.match(text)

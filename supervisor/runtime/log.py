@@ -46,6 +46,7 @@ from supervisor.runtime.log_throttle import LogThrottle, Outage
 from supervisor.runtime.log_writer import LogWriter
 from supervisor.runtime.secrets import HIDDEN, SECRET_KEYWORDS, mask, may_hold_password
 from supervisor.runtime.short_line import ShortLine
+from supervisor.runtime.suggestions import as_typed
 from supervisor.runtime.tracebacks import shorten_traceback
 
 __all__ = [
@@ -274,6 +275,8 @@ def _render(fields: MutableMapping[str, Any]) -> str:
         fields["timestamp"] = _timestamp()
         if "exc_info" in fields:
             fields = structlog.processors.format_exc_info(None, "", fields)
+        if "remedy" in fields and isinstance(fields["remedy"], str):
+            fields["remedy"] = as_typed(fields["remedy"])
         # Duplicate keys keep their first position and their last value.
         clean = {"timestamp": None, "level": None, "event": None, **fields, **_bound_fields(), **fields}
         if "event" not in fields:

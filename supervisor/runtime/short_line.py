@@ -4,8 +4,8 @@
     09:14:02 job 7 email.welcome done in 12 ms            the end of a run
     09:14:03 warning worker.exited slot=1 code=-9         any other event
 
-Always true: only the events in ROUTINE are omitted, and only at the level info. Warnings, errors and anything that a
-handler logs are always shown. Control characters are escaped.
+Always true: only the events in ROUTINE and Django's own lines about a task's state are omitted, and only at the level
+info. Warnings, errors and anything that a handler logs are always shown. Control characters are escaped.
 
 Elsewhere: the content of a line (log.py); the format with every event and field (console_line.py); the banner
 (parent/reporting/startup_banner.py).
@@ -30,6 +30,7 @@ ROUTINE: Final = frozenset({
     "sweep.repaired", "jobs.given_back",
 })  # fmt: skip
 
+_DJANGO_TASK_LOGGERS: Final = ("django.tasks", "django_tasks")
 _RED: Final = "31"
 _GREEN: Final = "32"
 _YELLOW: Final = "33"
@@ -61,6 +62,8 @@ class ShortLine:
 
     def __call__(self, logger: Any, method: str, fields: MutableMapping[str, Any]) -> str:
         event, level = str(fields.get("event")), str(fields.get("level"))
+        if level == "info" and fields.get("logger") in _DJANGO_TASK_LOGGERS and event.startswith("Task id="):
+            return ""
         if level == "info" and "job_id" not in fields and "job_ids" not in fields:
             if event in ROUTINE or (event == "supervisor.stopped" and fields.get("code") == 0):
                 return ""

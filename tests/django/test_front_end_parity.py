@@ -58,6 +58,7 @@ def cases(db: Database) -> list[tuple[str, str, int]]:
         ("key", "u", *enqueue(db, "k", unique_key="u")),
         ("key", " u", *enqueue(db, "k", unique_key=" u", unique_states=["queued"])),
         ("payload_contains", '{"user": 7}', *enqueue(db, "k", {"user": 7})),
+        ("arguments", '{"order": 7}', *enqueue(db, "k", {"args": [], "kwargs": {"order": 7}})),
         ("payload_contains", 'A "b', *enqueue(db, "k", {"name": 'a "B"'})),
     ]
     [old], (failed, _) = enqueue(db, "k"), dead(db, "k")

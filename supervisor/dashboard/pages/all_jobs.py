@@ -20,7 +20,7 @@ from urllib.parse import urlencode
 
 from starlette.datastructures import QueryParams
 
-from supervisor.control import paging
+from supervisor.control import missed_tasks, paging
 from supervisor.control.commands import JobCommand
 from supervisor.control.paging import BatchCursor
 from supervisor.control.selection import CONDITIONS, Selection
@@ -50,12 +50,18 @@ async def confirmation_page(answers: SharedAnswers, params: Mapping[str, str]) -
             paging.count, selection=selection, start=place, budget_s=budget_s, kept=confirmation.MAX_PREVIEWED_JOBS
         )
         matches = await answers.read(count)
+        missed = await answers.read(partial(missed_tasks.notice, selection=selection, budget_s=budget_s))
     preview = await confirmation.preview(answers, job_command, matches)
     page = _page(params, selection, ActionResult(command), place, {"matching": matches.total, "at_least": matches.more})
     return replace(
         page,
         data={**page.data, **preview.document()},
-        extra_context={**page.extra_context, "lines": preview.lines, "choices": confirmation.choices(preview, params)},
+        extra_context={
+            **page.extra_context,
+            "missed_tasks": missed,
+            "lines": preview.lines,
+            "choices": confirmation.choices(preview, params),
+        },
     )
 
 

@@ -30,6 +30,45 @@ begin
 end
 $fn$;
 
+-- has_arguments: whether a task has the wanted arguments, by name. Each value is compared as `@>` does. Internal.
+--
+-- Params   p_search: from control/selection.py. `json` has the wanted arguments. `tasks` has the parameters of the
+--          tasks that the caller has imported (model/task_parameters.py), for kinds that no supervisor has declared.
+-- Returns  null for a task that may match: a wanted value is among its positional arguments, whose names are unknown,
+--          or the payload does not show its arguments (celery/message.py).
+create or replace function {schema}.has_arguments(p_kind text, p_payload jsonb, p_search jsonb) returns boolean
+language plpgsql stable as $fn$
+declare
+    c_wanted constant jsonb := (p_search ->> 'json')::jsonb;
+    c_args   constant jsonb := coalesce(p_payload -> 'args', '[]');
+    c_kwargs constant jsonb := coalesce(p_payload -> 'kwargs', '{}');
+    v_task   jsonb;
+    v_named  jsonb;
+begin
+    if jsonb_typeof(p_payload) <> 'object' or jsonb_typeof(c_args) <> 'array' or jsonb_typeof(c_kwargs) <> 'object' then
+        return false;
+    elsif p_payload - '{args,kwargs,celery}'::text[] <> '{}' then  -- a handler has parameters with these names
+        return false;
+    elsif c_kwargs @> c_wanted then
+        return true;
+    elsif c_args = '[]' and c_kwargs = '{}' and p_payload ->> 'celery' like '%"bytes"%' and p_payload ->> 'celery' not like '%"digests"%' then
+        return null;
+    elsif exists (select from jsonb_each(c_wanted) w
+                   where not case when c_kwargs ? w.key then c_kwargs @> jsonb_build_object(w.key, w.value)
+                                  else c_args @> jsonb_build_array(w.value) end) then
+        return false;
+    end if;
+    v_task := coalesce((select p.parameters #> '{args, task}' from {schema}.handler_parameters p where p.kind = p_kind),
+                       p_search -> 'tasks' -> p_kind);
+    select coalesce(jsonb_object_agg(p.key, c_args -> p.value::integer), '{}') || c_kwargs into v_named
+      from jsonb_each_text(v_task -> 'positions') p where p.value::integer < jsonb_array_length(c_args);
+    if v_task is null or not v_named ?& array(select jsonb_array_elements_text(v_task -> 'required')) then
+        return null;
+    end if;
+    return v_named @> c_wanted;
+end
+$fn$;
+
 -- fits_filter: the SQL condition that row x matches the filter, as a part of the statement of read_jobs. Internal.
 create or replace function {schema}.fits_filter() returns text
 language sql immutable as $fn$
@@ -66,6 +105,14 @@ language sql immutable as $fn$
              else x.payload @> ({p_filter} #>> '{payload_contains, json}')::jsonb
                   or {p_filter} -> 'payload_contains' ? 'texts'
                      and {schema}.has_text(x.payload::text, {p_filter} -> 'payload_contains') end)
+        -- `only` selects the tasks that a filter leaves out (control/missed_tasks.py).
+        and (not {p_filter} ? 'arguments' or case
+             when x.payload ->> 'encrypted' like 'gAAAAA%' and x.payload ? 'key_id' then false
+             when x.payload @> ({p_filter} #>> '{arguments, json}')::jsonb then not {p_filter} -> 'arguments' ? 'only'
+             when x.payload ?| '{args, kwargs}' then case {p_filter} #>> '{arguments, only}'
+                  when 'unknown' then {schema}.has_arguments(x.kind, x.payload, {p_filter} -> 'arguments') is null
+                  when 'tasks' then {schema}.has_arguments(x.kind, x.payload, {p_filter} -> 'arguments') is not false
+                  else {schema}.has_arguments(x.kind, x.payload, {p_filter} -> 'arguments') end end)
     $fits$
 $fn$;
 
@@ -170,7 +217,7 @@ set search_path = pg_catalog, pg_temp {pinned_joins} set enable_sort = off as $f
 declare
     c_known_keys  constant text[] := '{status, at, queue, kind, key, tags, waits_for, need, parent, is_gathered, holds_order,
                                   failure, older_than, within, payload_contains, error_contains, no_follow_ups, as_0_2,
-                                  compensation, no_rejected, no_replaced, with_held}';
+                                  arguments, compensation, no_rejected, no_replaced, with_held}';
     c_now         constant timestamptz := coalesce(to_timestamp((p_filter ->> 'at')::bigint), clock_timestamp());
     c_from        constant timestamptz := coalesce(c_now - make_interval(secs => (p_filter ->> 'within')::float8), '-infinity');
     c_child_ids   constant bigint[] := case when p_filter ? 'parent' then {schema}.ids_by_parent((p_filter ->> 'parent')::bigint) end;

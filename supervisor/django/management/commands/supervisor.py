@@ -16,6 +16,7 @@ import json
 import os
 import subprocess
 import sys
+from contextlib import redirect_stdout
 from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError
@@ -41,9 +42,11 @@ from supervisor.django.database import (
 from supervisor.django.discovery import is_task
 from supervisor.django.embedded import SERVER
 from supervisor.django.settings import exported_variables, has_own_database_url
-from supervisor.errors import SettingsInvalid
+from supervisor.errors import HandlersFailed, SettingsInvalid
 from supervisor.runtime import exit_codes
 from supervisor.runtime.address_setting import note_copied_from
+from supervisor.runtime.suggestions import PROGRAM_VARIABLE
+from supervisor.worker.handler_import import import_handlers
 from supervisor.worker.starting.preload_names import DJANGO_VARIABLE
 
 _DJANGO_OPTIONS = ("--settings", "--pythonpath")
@@ -54,6 +57,7 @@ _LISTEN_VARIABLE = "SUPERVISOR_LISTEN_DATABASE_URL"
 _IMPORTING_COMMANDS = frozenset({"run", "check", "doctor", "dashboard", "mcp", "correct", "retry"})
 """The commands that may import the handlers in another process."""
 _CHANGED_VARIABLES = (
+    PROGRAM_VARIABLE,
     DJANGO_VARIABLE,
     NAME_VARIABLE,
     "SUPERVISOR_DATABASE_URL",
@@ -85,8 +89,13 @@ class Command(BaseCommand):
                     self.stderr.write(str(problem))
         choose_all_databases(cli_args)
         prepare()
+        prepare_options(cli_args)
         before_exit.add(SERVER.stop)  # if settings.py has started it
-        main(cli_args, f"{os.path.basename(argv[0])} {argv[1]}")
+        script = os.path.basename(argv[0])
+        os.environ[PROGRAM_VARIABLE] = program = (
+            f"{'python -m django' if script == '__main__.py' else script} {argv[1]}"
+        )
+        main(cli_args, program)
 
     def add_arguments(self, parser: argparse.ArgumentParser) -> None:
         """Take any words, for call_command("supervisor", "status", "--json")."""
@@ -101,7 +110,9 @@ class Command(BaseCommand):
             cli_args = choose_database(cli_args)
             choose_all_databases(cli_args)
             prepare()
-            code = run(cli_args, "manage.py supervisor")
+            prepare_options(cli_args)
+            os.environ[PROGRAM_VARIABLE] = program = "manage.py supervisor"
+            code = run(cli_args, program)
         finally:  # the next call may be for another database, and this process is no worker
             note_copied_from(None)
             for name, value in saved_env.items():
@@ -204,6 +215,17 @@ def prepare() -> None:
     python_path = os.environ.get("PYTHONPATH", "").split(os.pathsep)
     if project_dir not in python_path:
         os.environ["PYTHONPATH"] = os.pathsep.join([project_dir, *filter(None, python_path)])
+
+
+def prepare_options(cli_args: list[str]) -> None:
+    """Give the options in *cli_args* what they need to know about the project."""
+    options = {arg.partition("=")[0] for arg in cli_args}
+    if "--arguments" in options:  # no supervisor may have stored the parameters of the tasks yet
+        try:
+            with redirect_stdout(sys.stderr):
+                import_handlers(["supervisor.django.handlers"])
+        except HandlersFailed as error:
+            print_notice(f"{error}. The filter knows only the tasks that supervisors have declared")
 
 
 def pass_settings_on(cli_args: list[str]) -> None:
