@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any
 
+from supervisor.model.job_options import id_of
 from supervisor import adapters
 from supervisor.client.inheriting import with_inherited_headers
 from supervisor.client.tracing import trace_enqueue
@@ -129,7 +130,7 @@ def hand_on_messages(
 
 
 def _check_job_id(field: str, job: Enqueued | int) -> int:
-    return check_int(field, job.id if isinstance(job, Enqueued) else job, 1, 2**63 - 1)
+    return check_int(field, id_of(job), 1, 2**63 - 1)
 
 
 def _encode_message(topic: str, value: object) -> str:

@@ -221,8 +221,8 @@ class JobFilter(TypedDict, total=False):
     arguments: Annotated[
         str | Mapping[str, Any] | None,
         Condition(
-            'Only jobs with these arguments, by name: {"user_id": 7}. This also finds Django and Celery tasks. Payloads '
-            "that are encrypted or not kept are not searched.",
+            'Only jobs with these arguments, by name: {"user_id": 7}. This also finds Django and Celery tasks. '
+            "Payloads that are encrypted or not kept are not searched.",
             _check_arguments,
             "JSON",
             slow=True,

@@ -172,7 +172,7 @@ class Task(DjangoTask[P, R]):
         return job
 
     def _as_handler(self) -> Handler[...]:
-        """The handler that runs this task, for `add_schedule`. Raises InvalidJob."""
+        """The handler that runs this task. Raises InvalidJob."""
         if self.overridden:
             raise InvalidJob("kind", "has options from using(): give the task itself, and its options as keywords")
         # running.py imports this module.

@@ -77,7 +77,7 @@ def check_prerequisite_ids(value: object, maximum: int | None = MAX_PREREQUISITE
         raise InvalidJob("after", f"must be several jobs, as in after=[job], not {type(value).__name__}")
     ids: dict[int, None] = {}
     for parent in value:
-        ids[check_int("after", parent.id if isinstance(parent, Enqueued) else parent, 1, _MAX_ID)] = None
+        ids[check_int("after", id_of(parent), 1, _MAX_ID)] = None
     if maximum is not None and len(ids) > maximum:
         raise InvalidJob("after", f"has {len(ids)} jobs, the limit is {maximum}: use enqueue_batch")
     return list(ids)
@@ -112,3 +112,13 @@ def check_seconds(name: str, value: object, maximum: float, *, allow_zero: bool 
             name, f"must be {'0 or more' if allow_zero else 'more than 0'} and at most {maximum:,.0f} seconds"
         )
     return float(seconds)
+
+
+def id_of(job: Any) -> Any:
+    """The id in what an `enqueue` has returned, also that of a Django task. Any other value is returned as it is.
+
+    So is a task's result whose id names a database, because that may not be the database of the caller's connection.
+    """
+    if isinstance(job, Enqueued):
+        return job.id
+    return int(job.id) if hasattr(job, "task") and str(getattr(job, "id", "")).isdecimal() else job

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator
 from types import FunctionType
 from typing import Final
 
+from supervisor.model.django_task import DjangoTask
 from supervisor.model.handler import Handler
 from supervisor.model.sources import JOB_TYPES, name_of, resolve_global, sources_of
 
@@ -23,13 +24,15 @@ _BRANCHING_FUNCTIONS: Final = {
 _TIMEOUT_FUNCTIONS: Final = {"timeout", "timeout_at", "wait_for", "fail_after", "move_on_after"}
 
 
-def why_not_strict(handler: Handler[...]) -> list[str]:
+def why_not_strict(handler: Handler[...] | DjangoTask[...]) -> list[str]:
     """Return the changes that *handler* needs for `replay="strict"`, each with its file and line number.
 
     The list is empty if no problem is found. This function inspects the source of the handler, and of the functions and
     classes in your application that the handler refers to. It does not run any of that code. To find problems that the
     source does not reveal, run your tests with `SUPERVISOR_REPLAY=strict`.
     """
+    if isinstance(handler, DjangoTask):
+        handler = handler._as_handler()
     if not handler.expects_steps:
         return []
     sources = list(sources_of(handler.written))

@@ -11,9 +11,9 @@ from typing import Final
 PROGRAM_VARIABLE: Final = "_SUPERVISOR_PROGRAM"
 """What the user has typed in place of `supervisor`. Worker processes inherit it."""
 _SUGGESTED_COMMAND: Final = (
-    r"(?m)(?:^|(?<=[`(])|(?<=[:;] )|(?<=[Rr]un )|(?<=with )|(?<= or )|(?<=then ))supervisor(?= (?:check|dashboard|doctor"
-    r"|drain|enqueue|inbox|jobs|keys|kinds|limits|migrate|needs|outbox|queues|relay|run|schedules|signal|slots|status"
-    r"|try)\b)"
+    r"(?m)(?:^|(?<=[`(])|(?<=[:;] )|(?<=[Rr]un )|(?<=with )|(?<= or )|(?<=then ))supervisor"
+    r"(?= (?:check|dashboard|doctor|drain|enqueue|inbox|jobs|keys|kinds|limits|migrate|needs|outbox|queues|relay|run"
+    r"|schedules|signal|slots|status|try)\b)"
 )
 
 

@@ -69,7 +69,7 @@ _FOREIGN_VARIABLES: Final = re.compile(
 )
 # What the service passes to its own processes (worker/starting/preload_names.py).
 _INTERNAL_VARIABLES: Final = re.compile(
-    r"_SUPERVISOR_(SYS_PATH|HANDLERS|LIBRARIES|METRICS_DIR|LOG_LEVEL|DJANGO_SETTINGS)"
+    r"_SUPERVISOR_(SYS_PATH|HANDLERS|LIBRARIES|METRICS_DIR|LOG_LEVEL|DJANGO_SETTINGS|PROGRAM)"
 )
 
 

@@ -51,6 +51,8 @@ class Cell:
             self.env["PYTHONPATH"] = f"{ROOT}:{folder}"
         if way.name == "celery":
             self.env["SUPERVISOR_CELERY"] = f"{HANDLERS}:app"
+        if way.is_django:
+            self.env["DJANGO_SETTINGS_MODULE"] = "tests.contract.django_settings"
         if way.name == "quarantined":
             db.execute(_QUARANTINE)
 
@@ -115,6 +117,9 @@ class Cell:
         return set(self.db.rows("select attempts, crashes from supervisor.jobs where id = any(%s)", [jobs]))
 
     def _as_stored(self, job):
+        if self.way.is_django and job["kind"] == "subject":
+            call = {"args": [job["payload"]["name"]], "kwargs": {"action": job["payload"]["action"]}}
+            return {**job, "kind": self.way.kind, "payload": call}
         if self.way.name != "celery" or job["kind"] != "subject":
             return job
         text = self._task.replace("the-id", str(uuid.uuid4()))

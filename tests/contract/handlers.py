@@ -75,6 +75,11 @@ def perform(*arguments, **options):
         time.sleep(seconds)
 
 
+async def perform_async(name, action, value):
+    for seconds in pauses([Item(name, action)], value=value):
+        await asyncio.sleep(seconds)
+
+
 @handler("neighbour")
 def neighbour(name: str, action: str) -> None:
     perform([Item(name, action)], computes=False)
@@ -89,12 +94,31 @@ if WAY.name == "celery":
     def subject(name, action):
         perform([Item(name, action)])
 
+elif WAY.is_django:
+    import django
+
+    django.setup()
+    from supervisor.django import task
+
+    if WAY.name == "django":
+
+        @task(takes_context=True, **OPTIONS)
+        def subject(context, name, action, value=model.provided):
+            perform([Item(name, action)], lambda: context.job.cancelled, value)
+
+    else:
+
+        @task(**OPTIONS)
+        async def subject(name, action, value=model.provided):
+            await perform_async(name, action, value)
+
+    importlib.import_module("supervisor.django.handlers")
+
 elif WAY.name == "async":
 
     @handler("subject", **OPTIONS)
     async def subject(name: str, action: str, value: str = model.provided) -> None:
-        for seconds in pauses([Item(name, action)], value=value):
-            await asyncio.sleep(seconds)
+        await perform_async(name, action, value)
 
 elif WAY.batch > 1:
 

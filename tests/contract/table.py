@@ -18,6 +18,14 @@ class Way(NamedTuple):
         return self.options.get("batch", 1)
 
     @property
+    def is_django(self):
+        return self.name.startswith("django")
+
+    @property
+    def kind(self):
+        return "tests.contract.handlers.subject" if self.is_django else "subject"
+
+    @property
     def uses_extra_workers(self):
         return "isolated" in self.options or self.name == "quarantined"
 
@@ -35,6 +43,8 @@ WAYS = {
         "batch_reuse": {"batch": BATCH, "isolated": "reuse"},
         "quarantined": {},
         "celery": {},
+        "django": {},
+        "django_async": {},
     }.items()
 }
 

@@ -205,9 +205,11 @@ def test_a_worker_the_try_command_and_the_test_helpers_give_the_same_hooks_and_p
     [jobs] = cell.enqueue(cell.jobs(1, "inspect"))
     payload, item = db.value("select payload from supervisor.job"), {"name": "test", "action": "inspect"}
     in_test = f"subject.apply(kwargs={item})" if cell.way.name == "celery" else f"run_job(NewJob('subject', {item}))"
+    if cell.way.is_django:
+        in_test = f"run_job(subject.new_job(**{item}))"
     imports = f"from {HANDLERS} import subject; from supervisor import NewJob; from supervisor.testing import run_job"
 
-    cell.python("-m", "supervisor", "try", "subject", json.dumps(payload))
+    cell.python("-m", "supervisor", "try", cell.way.kind, json.dumps(payload))
     cell.python("-c", f"{imports}; {in_test}")
     cell.start()
     wait_status(db, jobs, "done")

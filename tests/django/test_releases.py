@@ -22,6 +22,7 @@ FILES: Final = sorted(
     {*Path(__file__).parent.rglob("test_*.py"), ROOT / "tests/adapters/test_django.py"} - {Path(__file__)}
 )
 PARTS: Final = 4  # each has its own time limit
+CONTRACT: Final = ("tests/contract/test_guarantees.py", "-k", "django")
 
 
 @pytest.fixture(scope="module")
@@ -31,7 +32,7 @@ def python() -> str:
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("part", range(PARTS))
+@pytest.mark.parametrize("part", range(PARTS + 1))
 @pytest.mark.parametrize("release", RELEASES)
 def test_the_tests_of_django_pass(release: str, part: int, python: str, tmp_path: Path) -> None:
     source()
@@ -42,8 +43,10 @@ def test_the_tests_of_django_pass(release: str, part: int, python: str, tmp_path
         name: value for name, value in os.environ.items() if not name.startswith(("PYTEST_", "PYTHON", "TEST_FULL"))
     }
 
+    tests = FILES[part::PARTS] if part < PARTS else CONTRACT
+
     done = subprocess.run(
-        [tmp_path / "bin/python", "-m", "pytest", "-q", "--tb=short", "-p", "no:cacheprovider", *FILES[part::PARTS]],
+        [tmp_path / "bin/python", "-m", "pytest", "-q", "--tb=short", "-p", "no:cacheprovider", *tests],
         cwd=ROOT,
         env=kept,
         capture_output=True,

@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Coroutine
 from typing import Any
 
+from supervisor.model.job_options import id_of
 from supervisor import adapters
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob
@@ -44,7 +45,7 @@ def forecast(
         InvalidJob: `job` is neither of these. No SQL was sent.
         SchemaMissing: The database has not been migrated.
     """
-    job_id: Any = job.id if isinstance(job, Enqueued) else job
+    job_id: Any = id_of(job)
     if isinstance(job_id, bool) or not isinstance(job_id, int) or not 0 < job_id < 2**63:
         raise InvalidJob("job", "must be an Enqueued object or a job id")
     return adapters.of(conn).run(forecast_sql.of_job(queue_schema(schema), job_id))

@@ -29,6 +29,7 @@ from datetime import timedelta
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeAlias, overload
 
+from supervisor.model.job_options import id_of
 from supervisor import adapters
 from supervisor.db.queries.streams import StreamHub, StreamReader
 from supervisor.db.statements import queue_schema
@@ -318,7 +319,7 @@ class Results:
 
 def id_of(job: object) -> int:
     """The id of *job*. Raises CannotWait."""
-    job_id = job.id if isinstance(job, Enqueued) else job
+    job_id = id_of(job)
     if isinstance(job_id, bool) or not isinstance(job_id, int) or not 0 < job_id < 2**63:
         raise CannotWait("the job must be an Enqueued object or a job id")
     return job_id
