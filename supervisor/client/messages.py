@@ -16,7 +16,6 @@ from __future__ import annotations
 from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any
 
-from supervisor.model.job_options import id_of
 from supervisor import adapters
 from supervisor.client.inheriting import with_inherited_headers
 from supervisor.client.tracing import trace_enqueue
@@ -25,7 +24,7 @@ from supervisor.db.queries import messages as messages_sql
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob
 from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
-from supervisor.model.job_options import Enqueued, check_int
+from supervisor.model.job_options import Enqueued, check_int, id_of
 from supervisor.model.new_job import NewJob
 from supervisor.model.payload import check_key, encode_typed
 from supervisor.model.steps import MAX_STEP_BYTES, MAX_STEP_NAME_BYTES

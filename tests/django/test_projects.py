@@ -42,7 +42,7 @@ class Project:
     def settings(self, more: str) -> None:
         self.write("settings.py", SETTINGS + more)
 
-    def manage(self, *words: str, **env: str) -> str:
+    def manage(self, *words: str, code: int = 0, **env: str) -> str:
         """Run a command, which must succeed, and return all that it prints."""
         kept = {name: value for name, value in os.environ.items() if not name.startswith(("SUPERVISOR_", "PG"))}
         done = subprocess.run(
@@ -60,7 +60,7 @@ class Project:
             text=True,
             timeout=80,
         )
-        assert done.returncode == 0, done.stdout
+        assert done.returncode == code, done.stdout
         return done.stdout
 
     def shell(self, code: str) -> str:

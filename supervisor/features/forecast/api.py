@@ -13,14 +13,13 @@ from __future__ import annotations
 from collections.abc import Coroutine
 from typing import Any
 
-from supervisor.model.job_options import id_of
 from supervisor import adapters
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob
 from supervisor.features.forecast import queries as forecast_sql
 from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.model.forecast import Forecast
-from supervisor.model.job_options import Enqueued
+from supervisor.model.job_options import Enqueued, id_of
 
 __all__ = ["Forecast", "forecast"]
 

@@ -29,13 +29,12 @@ from datetime import timedelta
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeAlias, overload
 
-from supervisor.model.job_options import id_of
 from supervisor import adapters
 from supervisor.db.queries.streams import StreamHub, StreamReader
 from supervisor.db.statements import queue_schema
 from supervisor.errors import CannotWait, InvalidJob
 from supervisor.features.results import queries as results_sql
-from supervisor.model.job_options import Enqueued, install_result_waiter
+from supervisor.model.job_options import Enqueued, id_of, install_result_waiter
 from supervisor.runtime.platform import loops
 
 if TYPE_CHECKING:

@@ -34,12 +34,25 @@ class Subject:
         assert difference in DIFFERENCES
         return self.is_task
 
-    def deploy(self, options="", parameters="user: int, lang: str = 'en'", body="return user", *, name="mail", above="", decorator=""):
+    def deploy(
+        self,
+        options="",
+        parameters="user: int, lang: str = 'en'",
+        body="return user",
+        *,
+        name="mail",
+        above="",
+        decorator="",
+    ):
         """Replace the code. The *body* has a `job`, and its `await` is dropped in a synchronous function."""
         if self.is_task:
             head, first, job = f"@task(takes_context=True, {options})", "context", "context.job"
         else:
-            head, first, job = f"@handler('{MODULE}.{name}', **dict(max_attempts=1, result_for=60) | dict({options}))", "job: Job", "job"
+            head, first, job = (
+                f"@handler('{MODULE}.{name}', **dict(max_attempts=1, result_for=60) | dict({options}))",
+                "job: Job",
+                "job",
+            )
         if not self.is_async:
             body = body.replace("await asyncio.", "time.").replace("await ", "")
         definition = f"{'async ' * self.is_async}def {name}({first}, {parameters}):\n    job = {job}\n    {body}\n"

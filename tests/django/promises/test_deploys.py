@@ -38,7 +38,9 @@ def test_an_old_job_needs_a_default_for_a_new_parameter(subject, default, status
     assert subject.statuses() == [status]
 
 
-@pytest.mark.parametrize(("difference", "arguments", "status"), [("unfit", {"lnag": "fr"}, "dead"), ("types", {"lang": 1}, "done")])
+@pytest.mark.parametrize(
+    ("difference", "arguments", "status"), [("unfit", {"lnag": "fr"}, "dead"), ("types", {"lang": 1}, "done")]
+)
 def test_a_mistake_of_the_producer_does_not_wait_for_a_deploy(subject, difference, arguments, status):
     subject.deploy()
     if subject.differs(difference):

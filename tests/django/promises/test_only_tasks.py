@@ -42,7 +42,12 @@ def signals():
 @only_tasks
 @pytest.mark.parametrize(
     ("body", "args", "error"),
-    [("pass", (), "TypeError"), ("pass", (1, 2, 3), "TypeError"), ("return 'x' * 99", (7,), "InvalidResult"), ("raise Reject('no')", (7,), "Reject")],
+    [
+        ("pass", (), "TypeError"),
+        ("pass", (1, 2, 3), "TypeError"),
+        ("return 'x' * 99", (7,), "InvalidResult"),
+        ("raise Reject('no')", (7,), "Reject"),
+    ],
 )
 def test_a_failure_sends_both_signals_and_only_a_rejection_is_no_error(subject, signals, caplog, body, args, error):
     subject.deploy("max_result_bytes=10", body=body)
@@ -50,7 +55,9 @@ def test_a_failure_sends_both_signals_and_only_a_rejection_is_no_error(subject, 
     subject.drain()
 
     assert signals == [("RUNNING",), ("FAILED", error)]
-    errors = [record for record in caplog.records if record.name.startswith("django") and record.levelno >= logging.ERROR]
+    errors = [
+        record for record in caplog.records if record.name.startswith("django") and record.levelno >= logging.ERROR
+    ]
     assert bool(errors) == (error != "Reject")
     assert subject.db.value("select headers ->> 'tenant' from supervisor.jobs") == "a"
 
