@@ -207,11 +207,13 @@ def _show(report: Report, *, quiet: bool) -> None:
         line = Text.assemble(
             (f"{finding.level:<8}", STYLES[finding.level]),
             (f" {finding.check:<13} ", "dim"),
-            wrap(finding.what, 23),
+            wrap(output.as_typed(finding.what), 23),
         )
         out.print(line, soft_wrap=True)
         if finding.remedy:
-            out.print(Text.assemble(" " * 23, ("do: ", "bold"), wrap(finding.remedy, 27)), soft_wrap=True)
+            out.print(
+                Text.assemble(" " * 23, ("do: ", "bold"), wrap(output.as_typed(finding.remedy), 27)), soft_wrap=True
+            )
     counts = report.counts()
     totals = [f"{counts[level]} {level}{'s' if counts[level] != 1 else ''}" for level in ("problem", "warning", "note")]
     out.print(", ".join(totals), style=STYLES[report.worst])

@@ -16,7 +16,7 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from enum import Enum
 from importlib.machinery import PathFinder
 from multiprocessing.connection import Connection, Pipe
@@ -38,6 +38,9 @@ _SLEEP_TO_SCAN_RATIO: Final = 5  # the scans take a fifth of the time at most, h
 _MAX_NAMES_SHOWN: Final = 5
 _STOP: Final = b"stop"
 _SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
+
+template_folders: Final[set[Path]] = set()
+"""Folders in which every file is watched, not only Python files. `manage.py supervisor` adds those of its project."""
 
 log = get_logger("reload")
 
@@ -142,10 +145,10 @@ def watched_roots(modules: tuple[str, ...]) -> list[Path]:
 
 
 def _watch(roots: list[Path], event_writer: Any) -> None:
-    previous = dict(source_files(roots))
+    previous = _scan(roots)
     while True:
         started_at = time.monotonic()
-        current = dict(source_files(roots))
+        current = _scan(roots)
         if current != previous:
             names = sorted({path for path, _ in set(current.items()) ^ set(previous.items())})
             suffix = f" and {len(names) - _MAX_NAMES_SHOWN} more" if len(names) > _MAX_NAMES_SHOWN else ""
@@ -154,8 +157,22 @@ def _watch(roots: list[Path], event_writer: Any) -> None:
         time.sleep(max(_SCAN_INTERVAL_S, _SLEEP_TO_SCAN_RATIO * (time.monotonic() - started_at)))
 
 
-def source_files(roots: list[Path]) -> Iterator[tuple[str, tuple[int, int]]]:
-    """Each Python file, with what changes when it is written. Hidden directories and environments are left out."""
+def _scan(roots: list[Path]) -> dict[str, tuple[int, int]]:
+    return dict([*source_files(roots), *source_files(sorted(template_folders), _is_template)])
+
+
+def _is_python(name: str) -> bool:
+    return name.endswith(".py")
+
+
+def _is_template(name: str) -> bool:
+    return not (name.startswith((".", "#")) or name.endswith("~"))  # editors write these while you type
+
+
+def source_files(
+    roots: list[Path], is_watched: Callable[[str], bool] = _is_python
+) -> Iterator[tuple[str, tuple[int, int]]]:
+    """Each watched file, with what changes when it is written. Hidden directories and environments are left out."""
     for root in roots:
         if root.is_file():
             yield from _stat_source(str(root))
@@ -168,7 +185,7 @@ def source_files(roots: list[Path]) -> Iterator[tuple[str, tuple[int, int]]]:
                 and not os.path.exists(os.path.join(folder, name, "pyvenv.cfg"))
             ]
             for name in names:
-                if name.endswith(".py"):
+                if is_watched(name):
                     yield from _stat_source(os.path.join(folder, name))
 
 

@@ -57,7 +57,10 @@ def run(
     log_level: Annotated[str | None, typer.Option(help=f"{_LEVELS} (default: info).")] = None,
     migrate: Annotated[bool, typer.Option("--migrate", help="Create or upgrade the schema first.")] = False,
     reload: Annotated[
-        bool, typer.Option("--reload", help="For development: reload the handlers when a .py file changes.")
+        bool,
+        typer.Option(
+            "--reload", help="For development: reload the handlers when a .py file or Django template changes."
+        ),
     ] = False,
     until_idle: Annotated[
         str | None, typer.Option(metavar="TIME", help="Exit after being idle for this long, such as 10s.")

@@ -36,6 +36,7 @@ from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob, UniqueConflict
 from supervisor.model.bound_handler import BoundHandler, install_enqueuer
 from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
+from supervisor.model.django_task import DjangoTask
 from supervisor.model.job_options import Enqueued, EnqueuedBatch
 from supervisor.model.new_job import (
     NewJob,
@@ -171,7 +172,7 @@ def enqueue_many(
 def enqueue_batch(
     conn: UserConn | AsyncUserConn,
     jobs: Iterable[NewJob],
-    then: NewJob | BoundHandler[...],
+    then: NewJob | BoundHandler[...] | DjangoTask[...],
     *,
     on_conflict: OnConflict | None = None,
     schema: str | None = None,
@@ -196,7 +197,7 @@ def enqueue_batch(
     for index, job in enumerate(new_jobs):
         if not isinstance(job, NewJob):
             raise InvalidJob(f"jobs[{index}]", f"must be a NewJob, not {type(job).__name__}")
-    final_job = then.new_job() if isinstance(then, BoundHandler) else then
+    final_job = then.new_job() if isinstance(then, BoundHandler | DjangoTask) else then
     if not isinstance(final_job, NewJob):
         raise InvalidJob("then", f"must be a NewJob, not {type(final_job).__name__}")
     schema_name = queue_schema(schema)

@@ -24,7 +24,7 @@ from supervisor.db.queries import messages as messages_sql
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob
 from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
-from supervisor.model.job_options import Enqueued, check_int, id_of
+from supervisor.model.job_options import Enqueued, check_int, unwrap_id
 from supervisor.model.new_job import NewJob
 from supervisor.model.payload import check_key, encode_typed
 from supervisor.model.steps import MAX_STEP_BYTES, MAX_STEP_NAME_BYTES
@@ -129,7 +129,7 @@ def hand_on_messages(
 
 
 def _check_job_id(field: str, job: Enqueued | int) -> int:
-    return check_int(field, id_of(job), 1, 2**63 - 1)
+    return check_int(field, unwrap_id(job), 1, 2**63 - 1)
 
 
 def _encode_message(topic: str, value: object) -> str:

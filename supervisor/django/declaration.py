@@ -253,8 +253,8 @@ def task(function: Callable[..., Any] | None = None, /, **options: Any) -> Any:
     `[]` allows any queue. `django.tasks.task` also works, but in Django 6.0 it does not accept job options.
 
     Args:
-        options: Django's priority, queue_name, backend and takes_context, plus job options such as `max_attempts`,
-            `backoff` and `cron`, which are described under `handler`. `TaskOptions` lists all of them.
+        options: Django's priority, queue_name, backend and takes_context, plus the options of `handler` except `queue`
+            and those for batches. It also takes `headers`, `on_conflict`, `after` and `after_failed` of `enqueue`.
 
     Raises:
         TypeError: An option is unknown.

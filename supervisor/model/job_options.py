@@ -77,7 +77,7 @@ def check_prerequisite_ids(value: object, maximum: int | None = MAX_PREREQUISITE
         raise InvalidJob("after", f"must be several jobs, as in after=[job], not {type(value).__name__}")
     ids: dict[int, None] = {}
     for parent in value:
-        ids[check_int("after", id_of(parent), 1, _MAX_ID)] = None
+        ids[check_int("after", unwrap_id(parent), 1, _MAX_ID)] = None
     if maximum is not None and len(ids) > maximum:
         raise InvalidJob("after", f"has {len(ids)} jobs, the limit is {maximum}: use enqueue_batch")
     return list(ids)
@@ -114,7 +114,7 @@ def check_seconds(name: str, value: object, maximum: float, *, allow_zero: bool 
     return float(seconds)
 
 
-def id_of(job: Any) -> Any:
+def unwrap_id(job: Any) -> Any:
     """The id in what an `enqueue` has returned, also that of a Django task. Any other value is returned as it is.
 
     So is a task's result whose id names a database, because that may not be the database of the caller's connection.

@@ -16,6 +16,7 @@ from inspect import Parameter
 from types import FunctionType
 from typing import Any, Final
 
+from supervisor.errors import InvalidJob
 from supervisor.model.annotations import inspect_signature
 from supervisor.model.hooks import Provided, StartHook
 from supervisor.model.keys import Arguments, arguments_of_call
@@ -100,14 +101,14 @@ class TaskParameters:
         self.written = ParameterList(inspect_signature(function), skipped)
         self.outermost = ParameterList(outermost or inspect_signature(_takes_anything), skipped)
         self.arguments: Arguments = arguments_of_call(function, skipped)
-        self._are_positions_guessed = self.outermost.takes_any_count and (
-            outermost is None or hasattr(function, "__wrapped__")
-        )
         is_same_count = len(self.written.positional) == len(self.outermost.positional)
         written_names = self.written.positional if self.outermost.takes_any_count or is_same_count else ()
         self.positions = {
             name: index for names in (written_names, self.outermost.positional) for index, name in enumerate(names)
         }
+        is_wrapped = self.outermost.takes_any_count and (outermost is None or hasattr(function, "__wrapped__"))
+        # A decorator that supplies an argument may shift the others. A call that passes all of these rules that out.
+        self._required_for_positions = [name for name in self.written.required if is_wrapped and name in self.positions]
         self.provided: Mapping[str, StartHook[Any]] = {
             name: default.hook
             for name, default in self.written.defaults.items()
@@ -126,7 +127,18 @@ class TaskParameters:
     def with_arguments(
         self, args: Sequence[Any], kwargs: Mapping[str, Any], named: Mapping[str, Any]
     ) -> tuple[list[Any], dict[str, Any]]:
-        """Return the call with the *named* arguments. One that is passed by position keeps its position."""
+        """Return the call with the *named* arguments. One that is passed by position keeps its position.
+
+        Raises InvalidJob if a decorator seems to supply an argument, which may have shifted that position.
+        """
+        passed = self.by_name(args, kwargs).keys() | named.keys()
+        if args and not passed.issuperset(self._required_for_positions):
+            for name in named.keys() - kwargs.keys():
+                if self.positions.get(name):
+                    raise InvalidJob(
+                        "arguments",
+                        f"the task has a decorator, so the position of {name!r} is unknown: change args or kwargs instead",
+                    )
         args, kwargs = list(args), dict(kwargs)
         for name in sorted(named, key=lambda name: self.positions.get(name, 0)):
             index = self.positions.get(name)
@@ -140,10 +152,5 @@ class TaskParameters:
         return args, kwargs
 
     def document(self) -> dict[str, Any]:
-        """The parameters as a supervisor stores them, for `has_arguments` in SQL.
-
-        A decorator that supplies an argument may shift the others, so the positions of a decorated function apply only
-        to calls that pass all of its `required` parameters.
-        """
-        required = [name for name in self.written.required if name in self.positions]
-        return {"positions": self.positions, "required": required if self._are_positions_guessed else []}
+        """The parameters as a supervisor stores them, for `has_arguments` in SQL."""
+        return {"positions": self.positions, "required": self._required_for_positions}

@@ -273,3 +273,35 @@ def test_an_argument_that_was_passed_by_position_is_not_removed_in_silence(db):
         correct_job(db.connect(), job, remove=["seconds"])
     with pytest.raises(psycopg.DataError, match="change its args"):
         db.execute("select supervisor.correct_job(%s, remove => '{seconds}')", [job])
+
+
+def test_commands_know_the_names_of_positional_arguments(db):
+    db.wait_for("select supervisor.is_task('flaky')", True, PATIENCE_S)
+    shop.flaky.apply_async(["erased", 0], countdown=600)
+    kept = shop.flaky.apply_async([0, "erased"], countdown=600)
+    assert command(db, "enqueue", "flaky", '{"name": "erased", "failures": 0}', "--in", "10m").returncode == 0
+    calls = "select payload -> 'args' from supervisor.job where payload::text like '%erased%' order by id"
+    assert db.rows(calls) == [(["erased", 0],), ([0, "erased"],), ([],)]
+
+    assert command(db, "jobs", "delete", "--arguments", '{"name": "erased"}', "--yes").returncode == 0
+
+    assert db.rows(calls) == [([0, "erased"],)]
+    delete_jobs(db.connect(), job_of(db, kept, "queued")[0])
+
+
+def test_check_reports_calls_that_do_not_fit_and_a_worker_still_makes_them(db):
+    calls = [("add", [1]), ("add", [1, 2, 3]), ("where", [1]), ("add", [1, 2]), ("flaky", ["a", 0]), ("echo", [1])]
+    jobs = [enqueue(db.connect(), kind, {"args": args}, queue="checked", in_=600).id for kind, args in calls]
+
+    done = command(db, "check", "--queue", "checked", "--json")
+
+    findings = [finding for finding in json.loads(done.stdout)["findings"] if finding["of"] == "jobs"]
+    assert {finding["examples"][0]: finding["check"] for finding in findings} == {
+        jobs[0]: "payload",
+        jobs[1]: "payload",
+        jobs[2]: "call",
+    }
+    assert done.returncode == 4
+    delete_jobs(db.connect(), jobs)
+    with pytest.raises(TypeError):
+        get(shop.app.send_task("add", [1, 2, 3]))

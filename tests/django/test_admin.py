@@ -214,3 +214,23 @@ def test_a_retry_offers_to_keep_or_repeat_dependent_work(browser: Any, db: Datab
     assert "enqueues its child jobs again" in shown.content.decode()
     assert told(admin, "job/", **dict(shown.context["fields"]), _sure=saga.id) == ["Retried: 1"]
     assert saga.work() == ["charge", "open"]
+
+
+@pytest.mark.parametrize(("choice", "status"), [({"_skip_rejected": 1}, "cancelled"), ({}, "queued")])
+def test_a_bulk_retry_asks_about_rejected_jobs(browser: Any, db: Database, choice: dict[str, int], status: str) -> None:
+    admin, jobs = browser("view_job", "change_job"), [enqueue(connection, "k").id for _ in range(2)]
+    told(admin, "job/", action="cancel", _selected_action=jobs)
+    db.execute("update supervisor.dead_letter set reason = 'rejected' where id = %s", [jobs[1]])
+    form = {"action": "retry", "index": 0, "select_across": 1, "_selected_action": jobs[:1]}
+
+    assert "1 of these jobs was rejected" in admin.post("/admin/supervisor/job/?kind=k", form).content.decode()
+    assert db.statuses() == {"cancelled": 2}
+    told(admin, "job/?kind=k", **form, **choice, _sure=jobs[1])
+
+    assert db.rows("select status from supervisor.jobs order by id") == [("queued",), (status,)]
+
+
+def test_a_job_shows_only_the_headers_of_the_application(browser: Any) -> None:
+    job = enqueue(connection, "k", headers={"tenant": "acme", "supervisor-round": 81}).id
+    page = browser("view_job").get(f"/admin/supervisor/job/{job}/change/").content.decode()
+    assert ("acme" in page, "supervisor-round" in page) == (True, False)

@@ -303,7 +303,7 @@ def settle(schema: str, session: int, settlement: Settlement) -> Operation[Settl
         claims=numbers([settlement.token]),
         events=array([outcome.event]),
         errors=array([outcome.error]),
-        reasons=array([outcome.sql_reason]),
+        reasons=array([outcome.need or outcome.sql_reason]),
         delays_s=numbers([outcome.delay]),
         bases_s=numbers([settlement.base_s]),
         caps_s=numbers([settlement.cap_s]),

@@ -19,7 +19,7 @@ from supervisor.errors import InvalidJob
 from supervisor.features.forecast import queries as forecast_sql
 from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.model.forecast import Forecast
-from supervisor.model.job_options import Enqueued, id_of
+from supervisor.model.job_options import Enqueued, unwrap_id
 
 __all__ = ["Forecast", "forecast"]
 
@@ -44,7 +44,7 @@ def forecast(
         InvalidJob: `job` is neither of these. No SQL was sent.
         SchemaMissing: The database has not been migrated.
     """
-    job_id: Any = id_of(job)
+    job_id: Any = unwrap_id(job)
     if isinstance(job_id, bool) or not isinstance(job_id, int) or not 0 < job_id < 2**63:
         raise InvalidJob("job", "must be an Enqueued object or a job id")
     return adapters.of(conn).run(forecast_sql.of_job(queue_schema(schema), job_id))

@@ -34,7 +34,7 @@ from supervisor.db.queries.streams import StreamHub, StreamReader
 from supervisor.db.statements import queue_schema
 from supervisor.errors import CannotWait, InvalidJob
 from supervisor.features.results import queries as results_sql
-from supervisor.model.job_options import Enqueued, id_of, install_result_waiter
+from supervisor.model.job_options import Enqueued, install_result_waiter, unwrap_id
 from supervisor.runtime.platform import loops
 
 if TYPE_CHECKING:
@@ -318,7 +318,7 @@ class Results:
 
 def id_of(job: object) -> int:
     """The id of *job*. Raises CannotWait."""
-    job_id = id_of(job)
+    job_id = unwrap_id(job)
     if isinstance(job_id, bool) or not isinstance(job_id, int) or not 0 < job_id < 2**63:
         raise CannotWait("the job must be an Enqueued object or a job id")
     return job_id

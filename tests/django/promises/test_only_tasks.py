@@ -87,6 +87,8 @@ def test_only_the_outermost_callable_refuses_a_call(subject):
         delete_jobs(subject.conn, arguments={"user": 7})
     assert "may match but are left out" in "".join(said), "7 is at the position of `user`, but is the order"
     assert [finding["check"] for finding in json.loads(subject.command("check", "--json"))["findings"]] == ["call"]
+    with pytest.raises(InvalidJob, match="position of 'user' is unknown"):
+        correct_job(subject.conn, job, {"user": 2})
     correct_job(subject.conn, job, {"args": [2, 7], "trace": "u"})
     assert subject.results() == [2]
 

@@ -220,6 +220,11 @@ def prepare() -> None:
 def prepare_options(cli_args: list[str]) -> None:
     """Give the options in *cli_args* what they need to know about the project."""
     options = {arg.partition("=")[0] for arg in cli_args}
+    if "--reload" in options:
+        from supervisor.cli import reload
+        from supervisor.django.template_folders import template_folders
+
+        reload.template_folders.update(template_folders())
     if "--arguments" in options:  # no supervisor may have stored the parameters of the tasks yet
         try:
             with redirect_stdout(sys.stderr):
