@@ -46,13 +46,18 @@ def list_(
     """List jobs, newest first."""
     from supervisor.adapters.psycopg import PsycopgAdapter
     from supervisor.cli import output
-    from supervisor.control import paging
+    from supervisor.cli.error_report import print_notice
+    from supervisor.control import missed_tasks, paging
     from supervisor.control.selection import select
     from supervisor.control.story import display_status
 
     selection = selection_from_options(filters, select)
     with db.connect() as conn:
         page = PsycopgAdapter(conn).run(paging.page(db.schema, selection, before=before, limit=limit))
+        if notice := PsycopgAdapter(conn).run(
+            missed_tasks.notice(db.schema, selection, before=before, down_to=page.older)
+        ):
+            print_notice(notice)
     rows, next_before = page.rows, page.older
     if as_json:
         output.print_json({"jobs": [asdict(row) for row in rows], "next_before": next_before})
@@ -208,7 +213,7 @@ def _answer_commands(job_id: int, step: HandlerStep) -> str:
 
     from supervisor.cli import output
 
-    command = f"supervisor jobs answer {job_id} {quote(output.clean(step.name))}"
+    command = f"{output.as_typed('supervisor jobs')} answer {job_id} {quote(output.clean(step.name))}"
     if step.state == "in doubt":
         return (
             f"{command} --value JSON   (the step took effect, with this result)\n{command} --again        (it did not: "
@@ -294,7 +299,10 @@ def _show(
     if row["waits_for"] == "resume":
         grid.add_row("waits for", "its kind to be resumed: supervisor kinds paused")
     elif row["need"] is not None:
-        grid.add_row("waits for", output.cell(f"{row['need']}, an unavailable dependency: supervisor needs list"))
+        grid.add_row(
+            "waits for",
+            output.cell(row["need"] + output.as_typed(", an unavailable dependency: supervisor needs list")),
+        )
     for step in steps:
         if step.waits:
             grid.add_row("waits for", output.cell(step.text))
@@ -308,13 +316,13 @@ def _show(
     if gate is not None and gate.holds:
         behind = f"{output.count(gate.behind or 0)} {'job waits' if gate.behind == 1 else 'jobs wait'} behind it"
         hold_notice = f"held by this dead job, {behind}: supervisor jobs retry or release-order {row['id']}"
-        grid.add_row("ordering key", output.cell(f"{gate.ordering_key} ({hold_notice})", "yellow"))
+        grid.add_row("ordering key", output.cell(f"{gate.ordering_key} ({output.as_typed(hold_notice)})", "yellow"))
     if row["compensation_held"]:
         hold_notice = (
             f"held, because the deployed code cannot continue it. To resume the workflow, deploy the right code "
             f"and run: supervisor jobs retry {row['id']}. To reverse it, run: supervisor jobs compensate {row['id']}"
         )
-        grid.add_row("compensation", output.cell(hold_notice, "yellow"))
+        grid.add_row("compensation", output.cell(output.as_typed(hold_notice), "yellow"))
     if gate is not None and gate.children:
         grid.add_row("prerequisite of", ", ".join(map(str, gate.children)))
     for name in ("unique_key", "ordering_key", "concurrency_key", "rate_key", "locked_by"):
@@ -363,7 +371,7 @@ def _show(
     if errors:
         table = output.table("Errors, oldest first", ("at", "event", "attempt", "error"), fold=("error",))
         for error in errors:
-            lines = shorten_traceback(error.get("error") or "").strip().splitlines()
+            lines = output.as_typed(shorten_traceback(error.get("error") or "")).strip().splitlines()
             is_rejection = error.get("event") == "dead" and str(error.get("error")).partition(":")[0] == "Reject"
             table.add_row(
                 output.cell(_format_local_time(at) if (at := time_of(error.get("at"))) else error.get("at")),
@@ -373,5 +381,5 @@ def _show(
             )
         out.print(table)
     elif row["last_error"]:
-        lines = shorten_traceback(row["last_error"]).strip().splitlines()
+        lines = output.as_typed(shorten_traceback(row["last_error"])).strip().splitlines()
         out.print(Text("last error: " + "\n".join(map(output.clean, lines))))

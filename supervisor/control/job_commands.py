@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 DEPENDENT_WORK_CHOICES: Final = {"keep": "Keep the dependent work", "repeat": "Repeat the dependent work"}
 """What a retry can do with work that may depend on a compensated step, and the label of each button."""
-_STABLE_CONDITIONS: Final = frozenset({"queue", "kind", "tags", "older_than", "payload_contains"})
+_STABLE_CONDITIONS: Final = frozenset({"queue", "kind", "tags", "older_than", "payload_contains", "arguments"})
 
 
 @dataclass(frozen=True)
@@ -238,11 +238,11 @@ class DeleteJobs(JobCommand):
         return commands.affected_steps(schema, self.name, batch, skip_compensation=self.skip_compensation)
 
     def check(self, schema: str, selection: Selection) -> Operation[None]:
-        if "payload_contains" not in selection.conditions:
+        if not (searches := selection.conditions.keys() & {"payload_contains", "arguments"}):
             return
         if encrypted_ids := (yield from paging.count(schema, selection.encrypted_only(), max_count=0, kept=1)).ids:
             raise InvalidJob(
-                "payload_contains",
+                min(searches),
                 f"cannot search encrypted payloads, such as that of job {encrypted_ids[0]}, so jobs would be missed: "
                 "select the jobs by tag, by key or by id",
             )

@@ -31,7 +31,7 @@ from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeAlias, TypeVar, Unpack, overload
 
 from supervisor import adapters
-from supervisor.control import paging
+from supervisor.control import missed_tasks, paging
 from supervisor.control.commands import JobCommand, JobCommandResult
 from supervisor.control.job_commands import (
     CancelJobs,
@@ -46,10 +46,11 @@ from supervisor.db.queries import job_commands as commands
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob
 from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
-from supervisor.model.job_options import MAX_DELAY_S, Enqueued, check_seconds
+from supervisor.model.job_options import MAX_DELAY_S, Enqueued, check_seconds, unwrap_id
 from supervisor.model.new_job import check_run_at
 from supervisor.model.payload import check_key, encode_value
 from supervisor.model.steps import MAX_STEP_BYTES
+from supervisor.runtime.advice import warn
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
@@ -428,6 +429,8 @@ def _run_command(
 
     def operation() -> Operation[T]:
         answer = JobCommandResult()
+        if not isinstance(target, list) and (notice := (yield from missed_tasks.notice(schema_name, target))):
+            warn(notice)
         if isinstance(target, list):
             yield from command.apply(schema_name, target, answer)  # in one statement: all of them or none
         elif not dry_run:
@@ -451,8 +454,8 @@ def _run_command(
 
 def ids_of(jobs: JobsOrIds) -> list[int]:
     """The ids of *jobs*. Raises InvalidJob."""
-    items: list[Any] = [jobs] if isinstance(jobs, int | Enqueued) else list(jobs)
-    ids = [job.id if isinstance(job, Enqueued) else job for job in items]
+    items: list[Any] = [jobs] if isinstance(jobs, Enqueued) or not isinstance(jobs, Iterable) else list(jobs)
+    ids = [unwrap_id(job) for job in items]
     for job_id in ids:
         if isinstance(job_id, bool) or not isinstance(job_id, int) or not 0 < job_id < 2**63:
             raise InvalidJob("jobs", "must be job ids or values returned by enqueue")

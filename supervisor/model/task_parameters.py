@@ -137,7 +137,7 @@ class TaskParameters:
                 if self.positions.get(name):
                     raise InvalidJob(
                         "arguments",
-                        f"the task has a decorator, so the position of {name!r} is unknown: change args or kwargs instead",
+                        f"the task has a decorator, so the position of {name!r} is unknown: change args or kwargs",
                     )
         args, kwargs = list(args), dict(kwargs)
         for name in sorted(named, key=lambda name: self.positions.get(name, 0)):
