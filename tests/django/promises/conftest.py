@@ -93,7 +93,7 @@ class Subject:
         return self.project.manage("supervisor", *map(str, words), code=code)
 
 
-@pytest.fixture(params=WAYS)
+@pytest.fixture(params=[pytest.param(way, marks=pytest.mark.release if way == "async_task" else ()) for way in WAYS])
 def subject(request, django_conn, db, tmp_path):
     made = Subject(request.param, django_conn, db, tmp_path)
     yield made
