@@ -51,3 +51,8 @@ def test_a_backlog_adds_no_process_until_one_has_loaded():
 def test_a_suspect_gets_the_memory_of_a_kept_process_if_there_is_no_other():
     assert budget(MODEL, MODEL, PARSER).eviction_candidate(Role.ISOLATED) == 2
     assert budget(MODEL, MODEL).eviction_candidate(Role.ISOLATED) == 0
+
+
+def test_after_a_failed_start_one_process_at_a_time_tries_again():
+    room, need = budget(), CallRequirements("model", has_failed=True)
+    assert [room.fill_minimum(need)[0] for _ in range(2)] == [Decision.START, Decision.AWAIT_PROCESS]

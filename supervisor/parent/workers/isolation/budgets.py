@@ -89,6 +89,7 @@ class Budgets:
             jobs=jobs,
             loads=needs.has_lazy_hooks,
             is_paused=room.failures.paused or self._processes.hook_failures.is_paused(needs.handler),
+            has_failed=needs.handler in self._processes.hook_failures.streaks,
         )
         if role is not Role.ISOLATED or not room.has_memory_limit:
             return need

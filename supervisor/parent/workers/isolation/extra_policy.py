@@ -98,6 +98,7 @@ class CallRequirements(NamedTuple):
         loads: Whether a new process would call lazy hooks.
         is_paused: Whether no process of its pool may be started at present.
         joins: Says with which kinds it may share a process.
+        has_failed: Whether the last start for its handler has failed, so that one process at a time tries again.
     """
 
     pool: str
@@ -111,6 +112,7 @@ class CallRequirements(NamedTuple):
     loads: bool = False
     is_paused: bool = False
     joins: Callable[[str], bool] = lambda _: True
+    has_failed: bool = False
 
 
 class PoolProcess(NamedTuple):
@@ -330,7 +332,7 @@ class Budget:
             if process.loading is not LazyHookState.NOTHING
             and (process.loading is not LazyHookState.SLOW_WAITING or index in pool)
         ]
-        one_at_a_time = need.role is Role.QUARANTINE or not need.is_measured
+        one_at_a_time = need.role is Role.QUARANTINE or not need.is_measured or need.has_failed
         awaits_previous_start = one_at_a_time and any(
             self.processes[index].activity is Activity.STARTING for index in pool
         )

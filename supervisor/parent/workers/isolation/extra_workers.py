@@ -323,7 +323,8 @@ class ExtraWorkers:
         elif has_timed_out and is_awaited:
             self.processes.hook_failures.timed_out(extra.handler, hook.hook or "")
         else:
-            self.processes.hook_failures.failed(extra.handler, reason)
+            raised = worker.boot_failure.reason if worker.boot_failure is not None else ""
+            self.processes.hook_failures.failed(extra.handler, raised or reason)
 
     def _quarantine_culprit(self, worker: WorkerProcess, kind: str, cause: str) -> None:
         if worker.role is not Role.ISOLATED and self._room.limit:
