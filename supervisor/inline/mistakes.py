@@ -107,8 +107,15 @@ class _Source:
         return escape(text) if isinstance(text, str) else "*"
 
     def key_names(self) -> list[str]:
-        """The names that it gives to `step_key`."""
-        arguments = (argument for call in self._calls if name_of(call.func) == "step_key" for argument in call.args)
+        """The names that it gives to `step_key`, except to that of a ChildJob."""
+        parameters = (node for node in self._nodes if isinstance(node, ast.arg))
+        children = {"child", *(parameter.arg for parameter in parameters if "ChildJob" in ast.unparse(parameter))}
+        arguments = (
+            argument
+            for call in self._calls
+            if name_of(call.func) == "step_key" and name_of(getattr(call.func, "value", None)) not in children
+            for argument in call.args
+        )
         return [str(argument.value) for argument in arguments if isinstance(argument, ast.Constant) and argument.value]
 
     def _own_calls(self) -> list[ast.Call]:

@@ -418,9 +418,8 @@ class Outcome:
                 return cls(JobEvent.DEAD, _headline(exc), None, "payload")
             if isinstance(exc, InvalidResult):
                 return cls(JobEvent.DEAD, _headline(exc), None, "result")
-            if isinstance(exc, JobsFailed) and exc._is_compensated:  # its own text is fixed: steps may have recorded it
-                remedy = "Once this job is compensated, retry it without them: it enqueues new child jobs"
-                return cls(JobEvent.DEAD, _storable_text(_headline(exc).replace(exc._REMEDY, remedy)), None, "jobs")
+            if isinstance(exc, JobsFailed):
+                return cls(JobEvent.DEAD, _with_one_remedy(exc), None, "jobs")
             for error_type, reason in _DEAD_REASONS:
                 if isinstance(exc, error_type):
                     return cls(JobEvent.DEAD, _headline(exc), None, reason)
@@ -436,7 +435,6 @@ _DEAD_REASONS: Final = (
     (InvalidStep, "step"),
     (SignalTimeout, "signal"),
     (MessageTimeout, "message"),
-    (JobsFailed, "jobs"),
 )
 """Errors that another attempt cannot fix, each with the reason that is stored."""
 _DONE: Final = Outcome(JobEvent.DONE)
@@ -545,6 +543,16 @@ def _format_frames(trace: TracebackType | None) -> str:
     if (outer := sum(1 for _ in traceback.walk_tb(trace)) - _MAX_FRAMES) > 0:
         frames.insert(0, f"  [... {outer} outer frames ...]\n")
     return shorten_traceback("".join(frames).rstrip(), MAX_ERROR_BYTES // 2)
+
+
+def _with_one_remedy(error: JobsFailed) -> str:
+    """The error without the advice that it quotes from child workflows. Its own text is fixed: steps may record it."""
+    if_compensated = "Once this job is compensated, retry it without them: it enqueues new child jobs"
+    headline = _headline(error)
+    text = headline.replace(f". {error._REMEDY}", "").replace(f". {if_compensated}", "")
+    if headline.endswith(error._REMEDY):
+        text += f". {if_compensated if error._is_compensated else error._REMEDY}"
+    return _storable_text(text)
 
 
 def _headline(exc: BaseException) -> str:

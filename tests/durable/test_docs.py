@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from bench.tools.ports import free_port
-from supervisor import AsyncJob, Cancel, Reject, result_of, retry_jobs, workflow
+from supervisor import AsyncJob, Cancel, Reject, Retry, get_job, result_of, retry_jobs, workflow
 from supervisor.testing import drain
 from tests.durable.stage import Stage, stage  # noqa: F401
 from tests.support import warm
@@ -205,7 +205,8 @@ def test_a_trip_reverses_the_leg_that_succeeded(stage, tmp_path, full, other):
         booked.append(leg)
         return leg
 
-    names = declared("endings.md", "trip", tmp_path, agency=SimpleNamespace(book=book, cancel=cancelled.append))
+    agency = SimpleNamespace(book=book, cancel=cancelled.append, find=lambda leg, idempotency_key: None)
+    names = declared("endings.md", "trip", tmp_path, agency=agency)
     trip = names["book_trip"].enqueue(conn).id
     drain(conn)
     assert booked == cancelled == [other]
@@ -213,6 +214,25 @@ def test_a_trip_reverses_the_leg_that_succeeded(stage, tmp_path, full, other):
     retry_jobs(conn, trip)
     ran = drain(conn)
     assert (booked, cancelled, ran[-1].status) == ([other, "flight", "hotel"], [other], "done")
+
+
+@pytest.mark.parametrize("fails_fast", [False, True])
+def test_a_trip_with_a_bug_is_dead_and_reverses_a_booking_whose_reply_was_lost(stage, tmp_path, fails_fast):
+    conn, bookings, cancelled = stage.conn, {}, []
+
+    def book(leg, idempotency_key):
+        bookings[idempotency_key] = leg
+        raise Retry(after=600) if fails_fast and leg == "flight" else Cancel("a bug")
+
+    agency = SimpleNamespace(
+        book=book, cancel=cancelled.append, find=lambda _, idempotency_key: bookings[idempotency_key]
+    )
+    names = declared("endings.md", "trip", tmp_path, agency=agency)
+    book_all = declared("endings.md", "fail_fast", tmp_path, **names)["book_all"]
+    fast_trip = workflow("trip.fast", compensate={"legs": names["cancel_leg"]})(book_all)
+    trip = (fast_trip if fails_fast else names["book_trip"]).enqueue(conn).id
+    drain(conn)
+    assert (get_job(conn, trip).status, sorted(cancelled)) == ("dead", ["flight", "hotel"])
 
 
 def test_a_conversation(db: Database, terminals: Terminals) -> None:

@@ -37,3 +37,18 @@ def test_moving_steps_finds_the_faults_of_release_0_7_0():
     code, _, said = run("--seed=1", "--moved", "--programs=20", "--release=0.7.0", module=LEDGER)
     assert code == 1, said
     assert all(f"other {what}" in said for what in ("effects", "values")), said
+
+
+@pytest.mark.timeout(3000 if FULL else 600)
+def test_nested_child_jobs_that_fail_are_reversed_like_steps():
+    code, figures, said = run("--seed=1", "--nested", f"--programs={1000 if FULL else 30}", module=LEDGER)
+    assert (code, figures.get("violations")) == (0, 0), said
+    assert all(figures.get(what) for what in ("failure", "cancellation", "deadline", "outages")), said
+
+
+@pytest.mark.release
+@pytest.mark.timeout(600)
+def test_nesting_finds_the_faults_of_release_0_8_0():
+    code, _, said = run("--seed=1", "--nested", "--programs=60", "--release=0.8.0", module=LEDGER)
+    assert code == 1, said
+    assert all(f"other {what}" in said for what in ("resources", "reversals")), said

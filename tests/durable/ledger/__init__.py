@@ -6,12 +6,14 @@ python -m tests.durable.ledger --programs 2000 --seed 1        `make ledger`
 python -m tests.durable.ledger --seed 1 --first 17 --programs 1    one program, with its history if it fails
 python -m tests.durable.ledger --programs 100 --release 0.6.0  against a release
 python -m tests.durable.ledger --programs 1000 --moved         steps against child jobs
+python -m tests.durable.ledger --programs 1000 --nested        the same, when child jobs and compensations fail
 
 programs.py    a family of workflows from a seed
 shop.py        the handlers that run a program, and what their steps do
 books.py       the ledger, which compares effects with previews
 incident.py    one program's commands, deploys and repairs
 moved.py       the same program with steps moved into child jobs
+nested.py      resources with fixed names, created by steps or by nested child jobs
 
-Jobs run through `drain`, so no command meets a running job.
+Jobs run through `drain`, so only the commands of nested.py meet a running job.
 """

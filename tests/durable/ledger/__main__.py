@@ -12,7 +12,7 @@ from random import Random, SystemRandom
 import structlog
 
 from supervisor.errors import WorkflowWarning
-from tests.durable.ledger import moved, shop
+from tests.durable.ledger import moved, nested, shop
 from tests.durable.ledger.books import Violation
 from tests.durable.ledger.incident import Incident
 from tests.support.database import Database
@@ -32,6 +32,7 @@ _TABLES = (
     "session",
     "message",
     "result",
+    "key_hold",
 )
 _CLEAR = "; ".join(f"delete from supervisor.{table}" for table in _TABLES)
 _VACUUM_EVERY = 50
@@ -44,6 +45,7 @@ def main() -> int:
     words.add_argument("--seed", type=int, default=SystemRandom().randrange(10**6), help="default: random")
     words.add_argument("--release", help="run against this release, such as 0.6.0")
     words.add_argument("--moved", action="store_true", help="compare steps with child jobs, and give no commands")
+    words.add_argument("--nested", action="store_true", help="the same, with interruptions and failing compensations")
     words.add_argument("--pg", default="18")
     asked = words.parse_args()
     if asked.release:
@@ -52,7 +54,8 @@ def main() -> int:
     logging.disable()  # programs fail on purpose
     structlog.configure(logger_factory=structlog.ReturnLoggerFactory(), processors=[lambda *_: ""])
     warnings.simplefilter("ignore", WorkflowWarning)
-    (moved if asked.moved else shop).declare()
+    comparison = nested if asked.nested else moved if asked.moved else None
+    (comparison or shop).declare()
     servers, began = Servers(), time.monotonic()
     totals, violations = Counter(seed=asked.seed, programs=asked.programs, violations=0), defaultdict(list)
     try:
@@ -61,7 +64,7 @@ def main() -> int:
         # Planning would take much of the time, and each change of search_path in a function discards plans.
         conn.execute("set search_path = pg_catalog, pg_temp; set plan_cache_mode = force_generic_plan; set jit = off")
         for number in range(asked.first, asked.first + asked.programs):
-            incident = (moved.Comparison if asked.moved else Incident)(conn, Random(f"{asked.seed} {number}"))
+            incident = (comparison.Comparison if comparison else Incident)(conn, Random(f"{asked.seed} {number}"))
             try:
                 incident.play()
             except Violation as error:

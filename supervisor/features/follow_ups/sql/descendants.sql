@@ -192,7 +192,7 @@ begin
     return query
     select k.key::text, k.ordering
       from (select g.ordering_key, true from {schema}.gated g
-             where g.job_id = p_id and g.gate + 0 in ({parents_gate}, {dead_gate}, {cancelled_gate})
+             where g.job_id = p_id and (g.gate = {parents_gate} or exists (select from {schema}.dead_letter d where d.id = p_id))
              union all
             select {schema}.key_of(d.id, d.unique_key), false from {schema}.dead_letter d where d.id = p_id) k (key, ordering)
      where case when k.key is not null then not {schema}.keeps_follow_ups({schema}.kind_of_ended(p_id)) end;

@@ -1,0 +1,183 @@
+"""Nothing overtakes the compensation of a descendant, and no wait for one lasts longer than it must."""
+
+import pytest
+
+from supervisor import (
+    Cancel,
+    Ended,
+    Retry,
+    Snooze,
+    SyncJob,
+    cancel_jobs,
+    handler,
+    retry_jobs,
+    signal,
+    workflow,
+)
+from supervisor.control.job_commands import CompensateJobs, RetryJobs
+from supervisor.errors import InvalidStep, JobsFailed
+from supervisor.testing import drain
+from tests.e2e.test_cli import cli  # noqa: F401
+from tests.follow_ups.test_consequences import effects
+from tests.follow_ups.test_dependent_work import own_registry  # noqa: F401
+
+# ruff: noqa: F811 - the fixtures
+
+RERUN = ["charge", "create", "migrate"]
+
+
+class Tenant:
+    """It charges, and a descendant creates and migrates a database. Each call in `errors` raises its exception."""
+
+    def __init__(self, db, drop=None, *, through=None, queue="default", compensates=True, **keys):
+        self.db, self.conn, self.did = db, db.connect(), []
+        self.errors = {"migrate": Cancel("outage"), "undo create": drop}
+
+        def do(what: str) -> str:
+            if error := self.errors.get(what):
+                raise error
+            self.did.append(what)
+            return what
+
+        def undo(what: str | None) -> None:
+            if what:
+                do(f"undo {what}")
+
+        shared = {name: value for name, value in keys.items() if name.startswith("concurrency")}
+
+        @workflow("database", queue=queue, compensate={"create": undo}, **shared)
+        def database(job: SyncJob) -> None:
+            job.step("create", do, "create")
+            job.step("migrate", do, "migrate")
+
+        @workflow("region")
+        def region(job: SyncJob) -> None:
+            try:
+                job.gather("database", [database.new_job()])
+            except JobsFailed:
+                if through == "dead":
+                    raise
+
+        @workflow("tenant", compensate={"charge": undo, "parts": undo} if compensates else None, **keys)
+        def tenant(job: SyncJob) -> None:
+            job.step("charge", do, "charge")
+            job.gather("parts", [(region if through else database).new_job()])
+            if self.errors:
+                raise Cancel("no database")
+
+        self.workflow = tenant
+        self.id = tenant.enqueue(self.conn).id
+
+    def work(self, **options):
+        self.did = []
+        drain(self.conn, **options)
+        return self.did
+
+    def job(self, kind="database.compensate"):
+        return self.db.value("select min(id) from supervisor.jobs where kind = %s", [kind])
+
+
+@pytest.mark.parametrize("through", [None, "dead", "done"])
+def test_a_retry_waits_through_the_backoff_but_the_refund_does_not(db, through):
+    tenant = Tenant(db, Retry(after=600), through=through)
+    assert tenant.work() == ["charge", "create", "undo charge"]
+    tenant.errors.clear()
+    retry_jobs(tenant.conn, tenant.id)
+    assert tenant.work() == []
+    assert tenant.work(ahead=600) == ["undo create", *RERUN]
+
+
+@pytest.mark.parametrize("key", ["ordering_key", "unique_key"])
+def test_a_workflow_without_compensations_keeps_its_key_for_those_of_its_child(db, cli, key):
+    tenant = Tenant(db, Retry(after=600), compensates=False, **{key: "c7"})
+    tenant.work()
+    tenant.errors.clear()
+    following = tenant.workflow.enqueue(tenant.conn).id
+    assert tenant.work() == []
+    shown = cli("jobs", "show", str(following), COLUMNS="200").out
+    assert f"job {tenant.job()} (database.compensate), which must first clean up after job" in shown
+    assert tenant.work(ahead=600) == ["undo create", *RERUN]
+
+
+def test_a_family_that_shares_one_permit_is_reversed_from_the_inside(db):
+    tenant = Tenant(db, concurrency_key="c7", concurrency_limit=1)
+    assert tenant.work() == ["charge", "create", "undo create", "undo charge"]
+
+
+@pytest.mark.parametrize("obstacle", ["backoff", "snooze", "dead", "paused", "no worker"])
+def test_a_refund_stops_waiting_for_a_compensation_that_cannot_proceed(db, obstacle):
+    errors = {"backoff": Retry(after=600), "snooze": Snooze(600), "dead": Cancel("gone")}
+    tenant = Tenant(db, errors.get(obstacle), queue="databases")
+    tenant.errors["migrate"] = Retry(after=600)
+    tenant.work()
+    cancel_jobs(tenant.conn, tenant.id)
+    assert tenant.work(queue="default") == []
+    if obstacle == "paused":
+        db.execute("select supervisor.pause_queue('databases')")
+    elif obstacle == "no worker":
+        db.execute("""insert into supervisor.parent (id, name, host, pid, version, state, detail, expires_at)
+                      values (1, 'a', 'a', 1, '0.8.0', 'ready', '{"queues": ["default"]}', 'infinity')""")
+    assert (tenant.work() if obstacle in errors else tenant.work(queue="default", ahead=5)) == ["undo charge"]
+
+
+def test_a_dead_compensation_is_named_first_and_warns_once_it_is_overtaken(db, cli):
+    tenant = Tenant(db, Cancel("gone"), through="dead")
+    tenant.work()
+    tenant.errors.clear()
+    assert "database.compensate" in cli("jobs", "retry", str(tenant.id), "--dry-run").err.splitlines()[0]
+    assert (None, "cleanup_late") not in effects(db, RetryJobs(), [tenant.job()])
+    as_0_8 = """select effect from supervisor.command_effects('retry', array[%s::bigint], '{"all": true}')"""
+    assert ("cleanup_dead",) not in db.rows(as_0_8, [tenant.id])
+    retry_jobs(tenant.conn, tenant.id)
+    assert tenant.work() == RERUN
+    assert next(iter(effects(db, RetryJobs(), [tenant.job()]))) == (None, "cleanup_late")
+
+
+def test_a_dead_compensation_that_is_retried_with_the_workflow_goes_first(db):
+    tenant = Tenant(db, Cancel("gone"), queue="z")
+    tenant.work()
+    tenant.errors.clear()
+    assert (None, "cleanup_dead") not in effects(db, RetryJobs(), [tenant.id, tenant.job()])
+    retry_jobs(tenant.conn, [tenant.id, tenant.job()])
+    assert tenant.work() == ["undo create", *RERUN]
+
+
+def test_a_held_compensation_blocks_no_retry(db):
+    tenant = Tenant(db, compensates=False, ordering_key="c7")
+    tenant.errors["migrate"] = InvalidStep("database", "migrate", "its code has changed")
+    tenant.work()
+    tenant.errors.clear()
+    assert next(iter(effects(db, RetryJobs(from_start=True), [tenant.id]))) == (None, "cleanup_held")
+    retry_jobs(tenant.conn, tenant.id, from_start=True)
+    assert tenant.work() == RERUN
+    assert next(iter(effects(db, CompensateJobs(), [tenant.job("database")]))) == (None, "cleanup_late")
+
+
+@pytest.mark.parametrize("key", ["ordering_key", "unique_key"])
+@pytest.mark.parametrize("gathers", ["before the workflow fails", "afterwards"])
+def test_a_childs_failure_handler_can_gather_a_job_with_the_workflows_key(db, key, gathers):
+    @handler("sweep", **{key: "c7"})
+    def sweep() -> None: ...
+
+    @workflow("clean up")
+    def clean_up(job: SyncJob, ended: Ended) -> None:
+        if gathers == "afterwards":
+            job.wait_for("go")
+        job.gather("sweep", [sweep.new_job()])
+
+    @handler("part", when_dead=clean_up)
+    def part() -> None:
+        raise Cancel("broken")
+
+    @workflow("whole", **{key: "c7"})
+    def whole(job: SyncJob) -> None:
+        job.gather("parts", [part.new_job(), part.new_job(), part.at(in_=3600).new_job()])
+
+    conn = db.connect()
+    root = whole.enqueue(conn).id
+    drain(conn)
+    cancel_jobs(conn, root)
+    signal(conn, "go")
+    drain(conn)
+    assert db.value("select count(*) from supervisor.job") == 0
+    assert db.rows("select distinct status from supervisor.jobs where kind = 'sweep'") == [("done",)]

@@ -1,0 +1,47 @@
+"""Release 0.8.0 begins a compensation, this one continues it, and 0.8.0 finishes it after a rollback."""
+
+import pytest
+
+from supervisor import reschedule_jobs, retry_jobs
+from supervisor.db.schema.migrate import migrate
+from tests.support.logins import OWNER
+from tests.support.service import ROOT, Service
+from tests.upgrade import releases
+
+POSTPONED = "select count(*) from supervisor.job where kind like '%.compensate' and last_error > '' and run_at > now()"
+
+
+@pytest.mark.timeout(300)
+def test_each_effect_is_reversed_once_and_before_the_retry(blank_db):
+    db, old = blank_db, releases.of("0.8.0")
+    assert old.command(db, "migrate").returncode == 0
+    conn = db.connect()
+    db.execute("create table effect (id serial, what text); create table outage (what text)")
+    db.execute("insert into outage values ('verify'), ('undo database'), ('undo a'), ('undo b')")
+    site = db.value("select id from supervisor.enqueue('site')")
+
+    def supervisor_of(root):
+        return Service(db, handlers="tests.upgrade.saga_handlers", root=root, roles=OWNER, processes=1)
+
+    def repair(pattern, kind):
+        db.execute("delete from outage where what like %s", [pattern])
+        assert reschedule_jobs(conn, kind=kind).rescheduled == 1
+
+    with supervisor_of(old.root) as service:
+        db.wait_for(POSTPONED, 2, 90)
+        service.stop()
+    migrate(db.conninfo)
+    repair("undo b", "site.compensate")
+    with supervisor_of(ROOT) as service:
+        db.wait_for(POSTPONED, 2, 90)
+        service.stop()
+    retry_jobs(conn, site)
+    repair("%", "site.compensate")
+    with supervisor_of(old.root):
+        db.wait_for(f"select count(*) from supervisor.job_after where child = {site} and failed = 'hold'", 0, 90)
+        assert db.value("select waits_for from supervisor.jobs where id = %s", [site]) == "parents"
+        repair("%", "database.compensate")
+        db.wait_for("select count(*) from supervisor.job", 0, 90)
+    calls, parts = db.value("select array_agg(what order by id) from effect"), ["c", "b", "a", "charge", "database"]
+    assert calls[5:10] == [f"undo {part}" for part in parts]
+    assert sorted(calls[10:]) == sorted([*parts, "verify"])
