@@ -7,8 +7,8 @@ import pytest
 
 from tests.django.test_projects import Project
 from tests.doctor.conftest import setting, sound
-from tests.durable.test_blocking_calls import SHARED
 from tests.support.jobs import enqueue, wait_done
+from tests.support.threads import SHARED
 
 __all__ = ["setting", "sound"]
 

@@ -1,7 +1,6 @@
 """Blocking calls of async jobs do not starve each other, and a call that never started gets no worker killed."""
 
 import asyncio
-import os
 import threading
 from functools import partial
 
@@ -10,9 +9,9 @@ from anyio import to_thread
 
 from supervisor.pydantic_ai.workflow import _await_despite_cancellation
 from tests.support.jobs import enqueue, job, wait_done
+from tests.support.threads import SHARED
 from tests.support.waiting import wait_until_async
 
-SHARED = min(32, getattr(os, "process_cpu_count", os.cpu_count)() + 4)
 BLOCKED = "select count(*) from effects where note = 'blocked'"
 
 
