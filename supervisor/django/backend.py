@@ -94,7 +94,9 @@ class Backend(BaseTaskBackend):
         databases, the innermost one is used, regardless of the router. A task is never enqueued on a replica. A task
         that you enqueue in `on_commit` goes to the database that just committed.
         """
-        payload, options = self._payload_and_options(task, args, kwargs)
+        payload, options, marks = self._describe_job(task, args, kwargs)
+        if marks:
+            options["headers"] = _with_marks(options.get("headers"), marks)
         try:
             database = enqueue_alias()
             check_task_database(database)
@@ -113,16 +115,17 @@ class Backend(BaseTaskBackend):
 
     def job_for(self, task: AnyTask[..., Any], args: Any, kwargs: Any) -> NewJob:
         """Describe the job that `enqueue` would add for *task*."""
-        payload, options = self._payload_and_options(task, args, kwargs)
+        payload, options, marks = self._describe_job(task, args, kwargs)
         try:
-            return NewJob(task.module_path, payload, **job_options(options))
+            job = NewJob(task.module_path, payload, **job_options(options))
         except InvalidJob as error:
             raise backport.error(InvalidTask, f"{task.module_path}: {error.field}: {error.reason}") from None
+        return job.with_headers(marks) if marks else job
 
-    def _payload_and_options(
+    def _describe_job(
         self, task: AnyTask[..., Any], args: Any, kwargs: Any
-    ) -> tuple[dict[str, Any], dict[str, Any]]:
-        """The payload and the options of a job for *task*. Raises InvalidTask."""
+    ) -> tuple[dict[str, Any], dict[str, Any], dict[str, str]]:
+        """The payload, the options and the internal headers of a job for *task*. Raises InvalidTask."""
         self.validate_task(task)
         if (declared_task := task_of(task.module_path)) is None:
             raise backport.error(
@@ -138,14 +141,12 @@ class Backend(BaseTaskBackend):
         ]
         if parameters.outermost.surplus(payload["args"], payload["kwargs"]):
             marks.append(UNFIT_CALL_HEADER)
-        if marks:
-            options["headers"] = _with_marks(options.get("headers"), marks)
         try:
             if keys := key_templates(options):
                 options |= fill_keys(keys, encode(payload), parameters.arguments)
         except InvalidJob as error:
             raise backport.error(InvalidTask, f"{task.module_path}: {error.field}: {error.reason}") from None
-        return payload, options
+        return payload, options, dict.fromkeys(marks, "true")
 
     def get_result(self, result_id: str) -> TaskResult[..., Any]:
         """Fetch the result of a task, as seen by your current transaction.
@@ -207,11 +208,11 @@ def _is_declared(option: str, task: AnyTask[..., Any], declared_task: AnyTask[..
     )
 
 
-def _with_marks(headers: Any, marks: list[str]) -> Any:
+def _with_marks(headers: Any, marks: dict[str, str]) -> Any:
     """The valid *headers* with the internal headers *marks*, unless there is no room for them."""
     if not headers:
-        return dict.fromkeys(marks, "true")
-    return json.loads(NewJob("task", headers=headers).with_headers(dict.fromkeys(marks, "true")).headers_json)
+        return marks
+    return json.loads(NewJob("task", headers=headers).with_headers(marks).headers_json)
 
 
 def _renamed_task(kind: str) -> AnyTask[..., Any] | None:

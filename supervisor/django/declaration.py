@@ -122,16 +122,14 @@ _DJANGO_MODULES: Final = ("django.tasks.base", "django_tasks.base")
 _DJANGO_DEFAULTS: Final = {"priority": 0, "queue_name": "default", "backend": "default", "takes_context": False}
 
 
-@dataclass(frozen=True, slots=True, kw_only=True, init=False)
+@dataclass(frozen=True, kw_only=True, init=False)
 class Task(DjangoTask[P, R]):
     """A task of Django, with `options`. `overridden` names the options that come from `using`."""
 
     options: Mapping[str, Any] = field(default_factory=dict, hash=False)
-    overridden: frozenset[str] = field(default=frozenset(), compare=False, repr=False)
+    overridden = frozenset[str]()  # not a field, because the digest of a step's arguments covers all fields
 
-    def __init__(
-        self, *, options: Mapping[str, Any] | None = None, overridden: frozenset[str] = frozenset(), **given: Any
-    ) -> None:
+    def __init__(self, *, options: Mapping[str, Any] | None = None, **given: Any) -> None:
         django_fields = interface.Task.__dataclass_fields__
         job_options = {
             **(options or {}),
@@ -141,7 +139,6 @@ class Task(DjangoTask[P, R]):
         job_options.pop("enqueue_on_commit", None)
         check_names(job_options, TASK_OPTIONS, "@task")
         object.__setattr__(self, "options", job_options)
-        object.__setattr__(self, "overridden", overridden)
         interface.Task.__init__(self, **{name: value for name, value in given.items() if name in django_fields})
 
     def using(
@@ -157,12 +154,9 @@ class Task(DjangoTask[P, R]):
         check_names(options, JOB_OPTIONS, "using()")
         django_options = {"priority": priority, "queue_name": queue_name, "run_after": run_after, "backend": backend}
         changes: dict[str, Any] = {name: value for name, value in django_options.items() if value is not None}
-        return replace(
-            self,
-            options=merge_options(self.options, options),
-            overridden=self.overridden.union(options, changes),
-            **changes,
-        )
+        copy = replace(self, options=merge_options(self.options, options), **changes)
+        object.__setattr__(copy, "overridden", self.overridden.union(options, changes))
+        return copy
 
     def new_job(self, *args: P.args, **kwargs: P.kwargs) -> NewJob:
         """Describe a job without enqueueing it, for `job.gather` or `enqueue_many`. Raises InvalidTask."""

@@ -19,7 +19,8 @@ from uuid import UUID
 from pydantic import BaseModel
 
 from supervisor.durable.journal.origin import part_of
-from supervisor.durable.journal.own_fields import DIGESTED_FIELDS, OwnFields
+from supervisor.durable.journal.own_fields import DIGESTED_FIELDS, OwnFields, digested_headers
+from supervisor.model.new_job import NewJob
 
 _PLAIN_TYPES: Final = frozenset({str, int, float, bool, bytes})
 _SCALARS: Final = (str, int, float, bytes, Decimal, UUID, date, time, timedelta, PurePath, Enum)
@@ -104,6 +105,8 @@ def _comparable_data(value: Any, depth: int, defaults: _Defaults, own: OwnFields
         return _comparable_data(field_values, depth, defaults, own, whole=whole)
     if getattr(getattr(value_type, "__dataclass_params__", None), "frozen", False):
         field_values = {name: getattr(value, name, None) for name in value_type.__dataclass_fields__}
+        if value_type is NewJob:
+            field_values["headers_json"] = digested_headers(value)
         for name, field in value_type.__dataclass_fields__.items():
             if field.default is not MISSING or field.default_factory is not MISSING:
                 values = defaults.setdefault(f"{value_type.__name__}.{name}", [])

@@ -262,6 +262,10 @@ CASES = [
         "select enqueue_many(jsonb_build_object('ids', r.ids, 'at', r.at, 'part',"
         " jsonb_build_array(jsonb_build_object('kind', 'k')))), order_turns(r.ids[1], r.ids[1], r.at)"
         " from reserve_ids(1, true) r", grows=DAYS),
+    case("kind_is_task"),
+    case("may_call_is_task", name="supervisor"),
+    case("""select has_arguments('k', jsonb_build_object('args', array[7]),
+        jsonb_build_object('json', jsonb_build_object('a', 7)))"""),
     case("select ended_jobs($gathering), was_served(), unless_kept('too long')"),
     case("doctor_follow_ups", older_s=0, grows=UNTIL_ANALYZED),
     case("select add_alerts('{$dead}')"),

@@ -2,12 +2,14 @@
 
 import json
 import logging
+from dataclasses import fields, replace
 from datetime import timedelta
 
 import pytest
 
 from supervisor import correct_job, delete_jobs, enqueue, list_jobs
 from supervisor.django import interface
+from supervisor.durable.journal.arguments import digest_of_data
 from supervisor.errors import InvalidJob
 from supervisor.runtime import encryption
 from supervisor.runtime.advice import redirected
@@ -132,3 +134,14 @@ def test_a_task_that_is_found_late_warns_of_its_failure_handler_and_logs_one_lin
     assert "needed for when_dead" in log
     assert f"{KIND} done" in log
     assert "Task id=" not in log
+
+
+@ways("task")
+def test_a_task_or_its_job_keeps_its_digest_as_the_argument_of_a_recorded_step(subject):
+    subject.deploy("timeout=30")
+    marked = subject.function.new_job(7)
+    unmarked = replace(marked)
+
+    assert unmarked.headers_json == "{}" != marked.headers_json
+    assert digest_of_data(1, ([marked],), None) == digest_of_data(1, ([unmarked],), None)
+    assert [field.name for field in fields(subject.function)][len(fields(interface.Task)) :] == ["options"]
