@@ -27,7 +27,7 @@ _SHARED: Final = {
     "Common options": ("--database-url", "--schema", "--json", "--dry-run", "--yes", "--plan", "--by"),
     "Job filters": (
         "--queue", "--kind", "--key", "--tag", "--waits-for", "--need", "--parent", "--failure", "--compensation",
-        "--older-than", "--within", "--payload-contains", "--error-contains",
+        "--older-than", "--within", "--payload-contains", "--error-contains", "--arguments",
     ),
 }  # fmt: skip
 """The options that the page describes once, by heading. A command that describes one differently keeps its own row."""
