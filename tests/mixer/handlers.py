@@ -46,7 +46,7 @@ DECLARED: Final[dict[str, dict[str, Any]]] = {
     "mix.steps": {"tags": ("steps", "of:{account}"), "when_dead": follow_up, "finish_within": 3600},
     "mix.strict": {"replay": "strict", "version": 2, "when_dead": follow_up},
     "mix.isolated": {"isolated": True, "rate_key": "r:{tenant}", "rate_limit": 10, "rate_period": 1, "rate_cost": 1},
-    "mix.reused": {"isolated": "reuse", "max_processes": 2, "unique_key": "u:{account}:{tenant}"},
+    "mix.reused": {"isolated": "reuse", "min_processes": 1, "max_processes": 2, "unique_key": "u:{account}:{tenant}"},
     QUARANTINED: {"ordering_key": "o:{account}"},
     "mix.computing": {},
     "mix.every": {"every": 2, "jitter": 1, "progress_timeout": 20, "payload": {"account": 98},
