@@ -18,7 +18,6 @@ from supervisor.parent.common import Common
 from supervisor.parent.dispatch.dispatch import Dispatch
 from supervisor.parent.dispatch.small_batches import BatchLimitCheck
 from supervisor.parent.maintenance.maintenance import Maintenance
-from supervisor.parent.reporting.database_metrics import queue_gauges
 from supervisor.parent.workers.workers import Workers
 
 
@@ -77,18 +76,18 @@ class ParentFeatures:
         self._background.start("cron", self._cron.run)
         self._background.start("stacks", self._stacks.run)
 
-    async def gauges(self, depths: Depths) -> GaugeValues:
-        """Read the gauges that depend on features. Raises what Link.call does."""
+    async def gauges(self, depths: Depths) -> tuple[GaugeValues, set[str]]:
+        """Read the features' gauges for /metrics, and which queues are paused. Raises what Link.call does."""
         links, settings = self._common.links, self._common.settings
         queues = await self._queues.read()
-        return {
-            **queue_gauges(depths, paused={queue.name for queue in queues if queue.paused}),
+        values = {
             **queue_limits.settings_gauges(queues, depths),
             **await cron.gauges(links, settings),
             **await needs.gauges(links, settings.schema_),
             **await self._pauses.gauges(links, settings.schema_),
             **await forecast.gauges(links, settings, queues, depths),
         }
+        return values, {queue.name for queue in queues if queue.paused}
 
     def begin_drain(self) -> None:
         """Called when the supervisor begins to drain."""

@@ -41,7 +41,7 @@ class ProcessNeeds(NamedTuple):
     max_memory_mb: int | None = None
     max_processes: int | None = None
     min_processes: int = 0
-    queue: str = ""  # the handler's own queue
+    queue: str = ""  # the queue of an isolated handler
 
 
 @dataclass(frozen=True, slots=True)

@@ -79,12 +79,18 @@ def test_a_stop_waits_for_a_handlers_subprocess_beyond_the_units_limit(
 
 @pytest.mark.release
 def test_the_start_waits_for_a_slow_model_beyond_the_units_limit(manager: Manager, tmp_path: Path) -> None:
-    (tmp_path / "fault").write_text("hang")
+    (tmp_path / "fault").touch()
     edit(manager, f"Environment=SUPERVISOR_HANDLERS=tests.process.minimum_handlers MODEL={tmp_path}")
-    edit(manager, "TimeoutStartSec=15", "Restart=no")
+    began = time.monotonic()
+    manager.control("start", RUN).check_returncode()
+    limit_s = round(1.5 * (time.monotonic() - began)) + 3  # enough for a start with a fast load
+    manager.control("stop", RUN).check_returncode()
+
+    (tmp_path / "fault").write_text("hang")
+    edit(manager, f"TimeoutStartSec={limit_s}", "Restart=no")
     manager.control("start", "--no-block", RUN).check_returncode()
     manager.wait(RUN, "StatusText", "min_processes")
-    time.sleep(16)  # the limit passes
+    time.sleep(limit_s)  # the limit passes
     assert manager.show(RUN, "SubState") == "start"
     (tmp_path / "fault").write_text("")
     manager.wait(RUN, "SubState", "running")

@@ -41,6 +41,7 @@ from supervisor.parent.reporting.database_metrics import (
     failure_gauges,
     gate_gauges,
     held_compensation_gauges,
+    queue_gauges,
     recent_event_gauges,
     set_aside_gauges,
     stuck_job_gauges,
@@ -77,7 +78,7 @@ class MetricsRefresh:
         tally: Throughput,
         serves_metrics: bool,
         idle: IdleBackoff,
-        feature_gauges: Callable[[Depths], Awaitable[GaugeValues]] | None = None,
+        feature_gauges: Callable[[Depths], Awaitable[tuple[GaugeValues, set[str]]]] | None = None,
         now: Callable[[], float] = time.monotonic,
     ) -> None:
         self._link = link
@@ -156,10 +157,9 @@ class MetricsRefresh:
     async def _refresh_queues(self) -> None:
         depths, age_s = await self._read_depths()
         outbox, _ = await self._figure(OUTBOX, self._every_s)
-        values = {**outbox_gauges(outbox)}
+        of_features, paused = ({}, set()) if self._feature_gauges is None else await self._feature_gauges(depths)
+        values = {**queue_gauges(depths, paused), **outbox_gauges(outbox), **of_features}
         values |= recent_event_gauges(await self._link.call(lambda conn: run_stats.recent_events(conn, self._schema)))
-        if self._feature_gauges is not None:
-            values |= await self._feature_gauges(depths)
         self._publish("queues", values, self._every_s, age_s)
 
     async def _refresh_tables(self) -> None:

@@ -43,7 +43,7 @@ def process_needs_of(kind: str, handler: Handler[...]) -> ProcessNeeds:
         max_memory_mb=handler.max_memory_mb,
         max_processes=handler.max_processes,
         min_processes=handler.min_processes or 0,
-        queue=handler.queue,
+        queue=handler.queue if handler.isolated else "",
     )
 
 
