@@ -9,6 +9,7 @@ from supervisor import (
     Snooze,
     SyncJob,
     cancel_jobs,
+    enqueue,
     handler,
     retry_jobs,
     signal,
@@ -120,6 +121,18 @@ def test_a_refund_stops_waiting_for_a_compensation_that_cannot_proceed(db, obsta
     assert (tenant.work() if obstacle in errors else tenant.work(queue="default", ahead=5)) == ["undo charge"]
 
 
+def test_a_refund_stops_waiting_for_a_compensation_whose_permit_another_job_keeps(db):
+    tenant = Tenant(db, concurrency_key="c7", concurrency_limit=1)
+    tenant.errors["migrate"] = Retry(after=600)
+    tenant.work()
+    db.execute("update supervisor.gated set concurrency_key = 'its own' where job_id = %s", [tenant.id])
+    enqueue(tenant.conn, "export", queue="exports", concurrency_key="c7", concurrency_limit=1)
+    tenant.work(queue="default")
+    cancel_jobs(tenant.conn, tenant.id)
+    db.execute("update supervisor.job set created_at = created_at - interval '1 minute'")
+    assert tenant.work(queue="default") == ["undo charge"]
+
+
 def test_a_dead_compensation_is_named_first_and_warns_once_it_is_overtaken(db, cli):
     tenant = Tenant(db, Cancel("gone"), through="dead")
     tenant.work()
@@ -154,14 +167,14 @@ def test_a_held_compensation_blocks_no_retry(db):
 
 
 @pytest.mark.parametrize("key", ["ordering_key", "unique_key"])
-@pytest.mark.parametrize("gathers", ["before the workflow fails", "afterwards"])
+@pytest.mark.parametrize("gathers", ["before the workflow fails", "afterwards", "after a producer"])
 def test_a_childs_failure_handler_can_gather_a_job_with_the_workflows_key(db, key, gathers):
     @handler("sweep", **{key: "c7"})
     def sweep() -> None: ...
 
     @workflow("clean up")
     def clean_up(job: SyncJob, ended: Ended) -> None:
-        if gathers == "afterwards":
+        if gathers.startswith("after"):
             job.wait_for("go")
         job.gather("sweep", [sweep.new_job()])
 
@@ -177,6 +190,8 @@ def test_a_childs_failure_handler_can_gather_a_job_with_the_workflows_key(db, ke
     root = whole.enqueue(conn).id
     drain(conn)
     cancel_jobs(conn, root)
+    if gathers == "after a producer":
+        sweep.enqueue(conn)
     signal(conn, "go")
     drain(conn)
     assert db.value("select count(*) from supervisor.job") == 0

@@ -47,9 +47,10 @@ begin
 end
 $fn$;
 
--- can_proceed: whether the cleanup p_id runs, or needs only a worker, a permit or the cleanups below it. Internal.
+-- can_proceed: whether the cleanup p_id runs, or waits only for a worker or for other cleanups. Internal.
 --
 -- Params   p_since: a cleanup that has failed since then does not count. In an outage, one of many is always due.
+-- Limits   It gets a few seconds for a rate limit, or for permits that ordinary jobs are using.
 create or replace function {schema}.can_proceed(p_id bigint, p_since timestamptz) returns boolean
 language plpgsql {pinned_scans} as $fn$
 begin
@@ -62,6 +63,14 @@ begin
                          and not exists (select from {schema}.job_after l where l.child = j.id and l.failed = 'hold' offset 0)
                          and not exists (select from {schema}.queue q where q.name = j.queue and q.paused_at is not null offset 0)
                          and not {seam.is_paused(j.kind)}
+                         and not exists (
+                             select from {schema}.gated g
+                              where g.job_id = j.id and greatest(j.created_at, p_since) < clock_timestamp() - interval '5 seconds'
+                                and case g.gate when {rate_gate} then true when {concurrency_gate} then g.concurrency_limit <= (
+                                    select count(*) from {schema}.gated h
+                                     where h.concurrency_key = g.concurrency_key and (h.gate is null or h.gate = {rate_gate})
+                                       and not exists (select from {schema}.job x where x.id = h.job_id and x.headers ? {follows_header} offset 0)) end
+                             offset 0)
                          and (select bool_or(coalesce(p.detail -> 'queues' ?| array['*', j.queue], true))
                                 from {schema}.parent p where p.expires_at > clock_timestamp()) is not false end);
 end
@@ -100,6 +109,17 @@ begin
         select j.id from {schema}.job j
          where j.id = any (v_descendants) and j.cancel_at is not null
            and (exists (select from {schema}.follow_up f where f.kind = j.kind and f.job ? 'job' offset 0) or {follow_ups.has_gathered(j.id)}));
+end
+$fn$;
+
+-- ahead_on_key: the follow-ups that hold the unique key of the new job p_id, unless one of them may need that job. Internal.
+create or replace function {schema}.ahead_on_key(p_id bigint, p_key text) returns bigint[]
+language plpgsql stable {pinned_joins} as $fn$
+begin
+    if exists (select from {schema}.job j where j.id = any ({schema}.gatherers(p_id)) and {schema}.follows_up(j.headers)) then
+        return '{}';  -- see yield_keys
+    end if;
+    return array(select j.id from {schema}.job j where j.id = any ({schema}.key_holders(p_key, false)) and j.headers ? {follows_header});
 end
 $fn$;
 
