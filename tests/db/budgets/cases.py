@@ -223,6 +223,7 @@ CASES = [
          "select failure_of_child(d), child_record(kind, now(), null, null) from dead_letter d where id = $dead"),
     case("select skipped_effects('{$gathering}')", "cancel_without_cleanup", ids="{$gathering}"),
     case("select family_effects('retry', '{$dead}'), family_effects('compensate', '{$dead}')"),
+    case("select ahead_on_key($member, 'gathering')"),
     case("delete_without_cleanup", ids="{$plain}"),
     case("select names_of_steps($gathering), reverses_children($dead)"),
     case("hand_on_messages", ended="$dead", to="$queued"),
