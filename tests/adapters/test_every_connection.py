@@ -67,7 +67,7 @@ from tests.support.database import Database
 from tests.support.every_connection import AUTOCOMMIT, CONNECTIONS, Run, Script, Write, enter, leave
 from tests.support.libraries import Async
 
-pytestmark = shares_db
+pytestmark = [pytest.mark.slow, shares_db]
 
 ENTRY = {
     "name": "nightly", "kind": "nightly", "cron": "0 3 * * *", "tz": "Europe/Paris", "missed": 1, "payload": {},

@@ -122,6 +122,7 @@ def configure(server: BenchServer, *changes: str) -> None:
     server.execute("select pg_reload_conf()")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SMALL)
 def test_a_bench_runs_to_its_end(name: str, bench: Callable[..., str], bench_server: BenchServer, place: Path) -> None:
     size, keys = SMALL[name]
@@ -142,6 +143,7 @@ def test_a_bench_runs_to_its_end(name: str, bench: Callable[..., str], bench_ser
     assert list(place.glob("bench-*")) == [], "the files of its services are gone"
 
 
+@pytest.mark.slow
 def test_round_trips_are_counted_and_each_takes_the_delay(bench: Callable[..., str]) -> None:
     words = "options --json --rows order-floor --jobs 50 --rounds 1 --delay-ms 0,5"
     runs = json.loads(bench(*words.split()))["by_delay_ms"]
@@ -150,6 +152,7 @@ def test_round_trips_are_counted_and_each_takes_the_delay(bench: Callable[..., s
     assert far["rate"] < 1 / (2 * 0.0049)
 
 
+@pytest.mark.slow
 def test_a_row_whose_jobs_do_not_have_their_effect_gives_no_figure(
     bench: Callable[..., str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -166,6 +169,7 @@ def test_every_bench_has_a_test() -> None:
     assert BENCHES.keys() == SMALL.keys() | elsewhere
 
 
+@pytest.mark.slow
 def test_the_suite_makes_the_page_of_what_it_measured(
     bench: Callable[..., str], bench_server: BenchServer, place: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -203,6 +207,7 @@ def test_the_suite_makes_the_page_of_what_it_measured(
     assert "cores shared" not in short
 
 
+@pytest.mark.slow
 def test_a_bench_that_is_told_to_stop_leaves_nothing(place: Path) -> None:
     running = warm.Popen(
         [sys.executable, "-m", "bench", "idle", "--seconds", "90"],

@@ -12,6 +12,8 @@ from tests.support.sizes import FULL
 from tests.support.tools import require
 from tests.upgrade.releases import PUBLISHED
 
+pytestmark = pytest.mark.slow
+
 
 def versus(*words):
     require("git", "git")

@@ -183,7 +183,7 @@ def test_a_setting_that_celeryd_init_changes_applies_to_tasks(db, service):
         shop.nap.delay().get(timeout=PATIENCE_S)
 
 
-@pytest.mark.release
+@pytest.mark.other_versions
 @pytest.mark.timeout(600)
 def test_all_patches_work_on_the_newest_python(db, slow_service, tmp_path):
     """There, asyncio lists a task only if the thread of its loop has made it."""

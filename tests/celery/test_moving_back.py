@@ -12,7 +12,7 @@ from tests.support import tools
 from tests.support.service import ROOT, Service
 
 
-@pytest.mark.release
+@pytest.mark.slow
 def test_a_celery_worker_continues_the_chord_that_a_supervisor_has_begun(db, service):
     tools.require("redis-server", "redis-server")
     result = (shop.group(shop.add.s(1, 2), shop.add.s(3, 4)) | shop.total.s()).delay()

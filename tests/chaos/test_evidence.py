@@ -9,7 +9,7 @@ from tests.chaos import run as chaos
 from tests.chaos.checker import check
 
 
-@pytest.mark.release
+@pytest.mark.slow
 @pytest.mark.pg("18")
 @pytest.mark.timeout(400)
 def test_a_run_that_is_not_clean_keeps_its_logs_and_a_dump_that_can_be_restored(blank_db, tmp_path, monkeypatch):

@@ -28,7 +28,7 @@ def pytest_generate_tests(metafunc):
             pytest.param(
                 column,
                 id=column[0] + "-memory_limit" * column[1],
-                marks=() if (metafunc.function.__name__, column) in selected else pytest.mark.release,
+                marks=() if (metafunc.function.__name__, column) in selected else pytest.mark.slow,
             )
             for column in COLUMNS
         ]

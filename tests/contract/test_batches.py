@@ -9,7 +9,7 @@ from tests.process.apart import wait_status
 
 
 @pytest.mark.parametrize("column", [("batch", False), ("batch_reuse", False)], ids=lambda column: column[0])
-@pytest.mark.parametrize("queue", ["default", "other", pytest.param("limited", marks=pytest.mark.release)])
+@pytest.mark.parametrize("queue", ["default", "other", pytest.param("limited", marks=pytest.mark.slow)])
 def test_batches_are_full_next_to_another_backlog(db, cell, queue):
     set_queue(db.connect(), "limited", max_running=100)
     pairs = [cell.jobs(1, "work", queue=queue) + cell.neighbours(1, "work") for _ in range(8 * BATCH)]

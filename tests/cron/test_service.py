@@ -118,6 +118,7 @@ def test_each_tick_is_fired_once_with_kills_and_a_frozen_supervisor(db: Database
     assert stored(db, "k", "skipped") == 0
 
 
+@pytest.mark.slow
 def test_ticks_missed_during_downtime_follow_each_entrys_policy(db: Database, service: Start) -> None:
     """B32: ten minutes of an entry for each second: one late run by default, at most n with n, then the rhythm."""
     policies = {"skip": "skip", "once": "once", "three": 3}
@@ -149,6 +150,7 @@ def test_ticks_missed_during_downtime_follow_each_entrys_policy(db: Database, se
     assert again.metric("supervisor_schedule_late_seconds_count") >= 3
 
 
+@pytest.mark.slow
 def test_commands_take_effect_at_once(db: Database, service: Start) -> None:
     service(**QUICK, env=entries(k=[EACH]))
     wait_ticks(db, "k", 1)
@@ -175,6 +177,7 @@ def test_commands_take_effect_at_once(db: Database, service: Start) -> None:
     assert {tick.second % 2 for tick in after} == {0}
 
 
+@pytest.mark.slow
 def test_keys_and_limits_of_a_handler_count_for_the_jobs_of_its_ticks(db: Database, service: Start) -> None:
     """Each entry fires each second, faster than its jobs may run."""
     options: dict[str, dict[str, Any]] = {
@@ -210,6 +213,7 @@ def most_at_once(db: Database, kind: str) -> int:
     return most
 
 
+@pytest.mark.slow
 def test_an_entry_that_cannot_be_computed_is_reported_and_holds_up_no_other(db: Database, service: Start) -> None:
     one = service(**QUICK, env=entries(k=[EACH], broken=[{"cron": NEVER}]))
     wait_ticks(db, "k", 1)
@@ -227,6 +231,7 @@ def test_an_entry_that_cannot_be_computed_is_reported_and_holds_up_no_other(db: 
     )
 
 
+@pytest.mark.slow
 def test_two_versions_do_not_fight_and_removed_entries_are_retired(db: Database, service: Start) -> None:
     old_env = entries(k=[{"cron": "* * * * * *", "missed": 1000}], gone=[EACH])
     new_env = entries(k=[{"cron": "*/2 * * * * *", "missed": 1000}])
@@ -248,6 +253,7 @@ def test_two_versions_do_not_fight_and_removed_entries_are_retired(db: Database,
     assert new.stop() == 0
 
 
+@pytest.mark.slow
 def test_a_removed_handlers_entry_does_not_fire_after_downtime(db: Database, service: Start) -> None:
     """Stop, deploy without the handler, start: as small services are deployed. Its tick is due meanwhile."""
     one = service(**QUICK, env=entries(k=[EACH], other=[{**EACH, "missed": "once"}]))
@@ -262,6 +268,7 @@ def test_a_removed_handlers_entry_does_not_fire_after_downtime(db: Database, ser
     assert stored(db, "k", "retired_at") is not None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rolling", [False, True])
 def test_a_removed_schedule_stops_when_its_last_supervisor_exits(db: Database, service: Start, rolling: bool) -> None:
     settings = {**QUICK, "lease_s": 900, "renew_every_s": 300}
@@ -280,6 +287,7 @@ def test_a_removed_schedule_stops_when_its_last_supervisor_exits(db: Database, s
     assert stored(db, "k", "last_tick") <= exited
 
 
+@pytest.mark.slow
 def test_a_wrong_host_clock_fires_no_tick_twice_early_or_late(db: Database, service: Start, tmp_path: Path) -> None:
     """B33: one host is 90 s behind, the other jumps by an hour; ticks are those of the database's clock."""
     if not FAKETIME.exists():
@@ -304,6 +312,7 @@ def test_a_wrong_host_clock_fires_no_tick_twice_early_or_late(db: Database, serv
     assert early == 0
 
 
+@pytest.mark.slow
 def test_thousands_of_added_schedules_fire_once_each_and_one_that_fails_holds_up_no_other(
     db: Database, service: Start
 ) -> None:
@@ -325,6 +334,7 @@ def test_thousands_of_added_schedules_fire_once_each_and_one_that_fails_holds_up
     assert jobs == [(ADDED - 1, ADDED - 1)]
 
 
+@pytest.mark.slow
 def test_keys_that_a_handler_declares_later_are_filled_or_the_schedule_says_why_not(
     db: Database, service: Start
 ) -> None:
@@ -340,6 +350,7 @@ def test_keys_that_a_handler_declares_later_are_filled_or_the_schedule_says_why_
     assert db.rows("select distinct ordering_key from supervisor.jobs") == [("o:7",)]
 
 
+@pytest.mark.slow
 def test_encrypted_schedules_follow_the_keys_of_their_handler(db: Database, service: Start) -> None:
     def declare(template: str) -> None:
         declared = {"ordering_key": template, "arguments": {"account": {"default": None}}}
@@ -369,6 +380,7 @@ def test_encrypted_schedules_follow_the_keys_of_their_handler(db: Database, serv
     wait_until(lambda: last_key("each") == "v2:2", 20, "a tick has the new key")
 
 
+@pytest.mark.slow
 def test_no_added_schedule_fires_before_the_options_of_the_handlers_are_stored(db: Database, service: Start) -> None:
     db.rows("select supervisor.add_schedule('added', 'k', '* * * * * *', missed => 1000)")
     db.execute("update supervisor.schedule set next_at = date_trunc('second', now())")
@@ -379,6 +391,7 @@ def test_no_added_schedule_fires_before_the_options_of_the_handlers_are_stored(d
     )
 
 
+@pytest.mark.slow
 def test_the_first_tick_after_a_command_counts_although_no_service_ran(db: Database, service: Start) -> None:
     for name in ("added", "resumed", "set"):
         db.rows("select supervisor.add_schedule(%s, 'k', %s)", [name, NEVER if name == "set" else EACH["cron"]])
@@ -395,6 +408,7 @@ def test_the_first_tick_after_a_command_counts_although_no_service_ran(db: Datab
     assert min(first["resumed"], first["set"]) > began
 
 
+@pytest.mark.slow
 def test_an_idle_service_notices_the_first_schedule(db: Database, service: Start) -> None:
     service(**QUICK, env=entries(k=[]))
     db.rows("select supervisor.add_schedule('each', 'k', '* * * * * *')")

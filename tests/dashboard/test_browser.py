@@ -16,6 +16,8 @@ from tests.support.run_stats import fill_month
 from tests.support.service import Service
 from tests.support.sizes import FULL
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Dashboard]
 
 

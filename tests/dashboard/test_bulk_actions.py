@@ -12,6 +12,8 @@ from tests.support.database import Database
 from tests.support.gates import look
 from tests.support.jobs import dead, enqueue
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Dashboard]
 
 

@@ -15,6 +15,8 @@ from tests.support.browser import CANARY, PHONE
 from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 KILLS = 50 if FULL else 2
 SHOWN = "return [...document.querySelectorAll('#lines p:not(.approval)')].map(p => [p.className, p.textContent])"
 

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 import httpx
+import pytest
 
 from tests.support.browser import Browser
 from tests.support.dashboard import Dashboard
@@ -14,6 +15,8 @@ from tests.support.proxy import Proxy
 from tests.support.roles import Roles
 from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 Start = Callable[..., Dashboard]
 PATHS = ("/", "/jobs", "/queues", "/health", "/jobs/1", "/jobs?status=running", "/jobs?q=x")

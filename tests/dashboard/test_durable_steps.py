@@ -14,6 +14,8 @@ from tests.support.service import Service
 from tests.support.sizes import within
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Dashboard]
 HANDLERS = "tests.support.durable_handlers"
 

@@ -26,6 +26,8 @@ from tests.support.jobs import enqueue
 from tests.support.service import ROOT, Service
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 # -- a child of the service -------------------------------------------------------------
 
 

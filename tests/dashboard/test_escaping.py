@@ -15,6 +15,8 @@ from tests.support.logs import store_log
 from tests.support.run_stats import fill_month
 from tests.support.sizes import FULL
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Dashboard]
 
 OPENED: Final = 100 if FULL else 1  # the browser opens the pages of these texts, and only parses the others

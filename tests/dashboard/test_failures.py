@@ -16,6 +16,8 @@ from tests.support.service import Service
 from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 DEAD = 100_000 if FULL else 2_400
 FAILURES = 60 if FULL else 6
 LIMIT_S = 1.0

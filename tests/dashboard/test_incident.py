@@ -11,7 +11,7 @@ from tests.support.browser import PHONE, WIDE
 from tests.support.jobs import enqueue, job
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 BACKLOG = 50_000
 PER_MINUTE = 1_200

@@ -30,6 +30,8 @@ from tests.support.queue import Holder
 from tests.support.run_stats import fill_month
 from tests.support.sizes import FULL
 
+pytestmark = pytest.mark.slow
+
 ROWS: Final = 5_000_000 if FULL else 50_000
 AT_ONCE: Final = 5
 LIMIT_S: Final = 1.0

@@ -9,6 +9,8 @@ from tests.support.browser import PHONE, Browser
 from tests.support.dashboard import Dashboard
 from tests.support.database import Database
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Dashboard]
 MARKUP = "<script>alert(1)</script>{{ 7*7 }}"
 

@@ -2,12 +2,16 @@
 
 from collections.abc import Callable
 
+import pytest
+
 from supervisor import result_of
 from tests.support.browser import Browser
 from tests.support.dashboard import Dashboard
 from tests.support.database import Database
 from tests.support.jobs import enqueue, job
 from tests.support.service import Service
+
+pytestmark = pytest.mark.slow
 
 Start = Callable[..., Dashboard]
 HANDLERS = "tests.support.result_handlers"

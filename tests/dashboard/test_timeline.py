@@ -9,6 +9,8 @@ from tests.support.browser import PHONE, WIDE
 from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 TEXT = "return [...document.querySelectorAll('#steps tbody, .timeline')].map(one => one.innerText).join()"
 UNDONE = r"reserve\s+compensated.*compensation\s+done.*charge\s+compensated.*compensation\s+done"
 HANDLED = "failure handler was enqueued.*undo done"

@@ -22,6 +22,8 @@ from tests.support import proc, warm
 from tests.support.tools import missing, require
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parents[2]
 
 # Another supervisor on the same data directory. It prints "up", and stops when it reads a line.

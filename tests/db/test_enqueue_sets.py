@@ -17,7 +17,7 @@ from tests.db.test_kinds import declare
 from tests.support.database import Database
 from tests.support.queue import Conn, Holder
 
-pytestmark = shares_db
+pytestmark = [pytest.mark.slow, shares_db]
 
 BLOCKED = "select wait_event_type from pg_stat_activity where pid = %s"
 OPTIONS: list[dict[str, Any]] = [

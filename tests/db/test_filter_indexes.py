@@ -50,6 +50,7 @@ def lose_index(conn, days_ago):
     conn.execute(f"drop index supervisor.history_{day}_by_kind, supervisor.history_{day}_by_queue")
 
 
+@pytest.mark.slow
 @pytest.mark.pg("15", "18")
 def test_pages_and_commands_reach_each_job_once_whichever_indexes_are_built(conn):
     run = PsycopgAdapter(conn).run
@@ -69,6 +70,7 @@ def test_pages_and_commands_reach_each_job_once_whichever_indexes_are_built(conn
             assert down[::-1] == up == ids, filters
 
 
+@pytest.mark.slow
 def test_maintenance_indexes_the_days_that_are_over_and_filters_then_skip_their_other_jobs(db, conn):
     async def upkeep():
         async with linked(db) as link:
@@ -95,6 +97,7 @@ def test_maintenance_indexes_the_days_that_are_over_and_filters_then_skip_their_
     assert looked("key") == 0
 
 
+@pytest.mark.slow
 @pytest.mark.pg("15", "18")
 def test_a_rare_wait_status_or_time_is_found_without_reading_the_other_jobs(conn):
     conn.execute("update supervisor.dead_letter set finished_at = now() where id < 40")
@@ -123,6 +126,7 @@ def test_the_first_cancel_of_a_connection_takes_few_locks(db, conn):
     assert len(locks) <= 30, str(locks)
 
 
+@pytest.mark.slow
 def test_reading_a_job_leaves_few_locks(conn):
     for job in (1, SIZE.last_id):
         with conn.transaction():
@@ -131,6 +135,7 @@ def test_reading_a_job_leaves_few_locks(conn):
         assert locks <= 30
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("condition", ['"kind": "k"', '"queue": "q"', '"key": "u"'])
 def test_one_call_reads_past_jobs_of_another_status(db, condition):
     db.execute(
@@ -143,6 +148,7 @@ def test_one_call_reads_past_jobs_of_another_status(db, condition):
     assert db.rows(find, [f'{{"status": ["dead"], {condition}}}']) == [([1, 500], None)]
 
 
+@pytest.mark.slow
 def test_thinning_passes_over_days_that_are_being_indexed(db):
     thin = """select supervisor.thin_history('{"*": 1000, "kind:k": 1}', 10)"""
     with db.connect() as builder, builder.transaction():
@@ -151,5 +157,6 @@ def test_thinning_passes_over_days_that_are_being_indexed(db):
     assert db.rows(thin) == [(True,)]
 
 
+@pytest.mark.slow
 async def test_a_supervisor_that_may_not_rebuild_indexes_builds_none():
     await asyncio.wait_for(keep_indexing(None, None, Settings.load(rebuild_indexes_mb=0), None), 30)

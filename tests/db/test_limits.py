@@ -17,7 +17,7 @@ from supervisor.runtime import encryption
 from tests.db.shared import shares_db
 from tests.support.database import Database
 
-pytestmark = shares_db
+pytestmark = [pytest.mark.slow, shares_db]
 
 JOB = "jsonb_build_object('kind', 'k', '{}', %s::jsonb)"
 VALUES = {

@@ -16,6 +16,8 @@ from tests.support.overdue import KEEP, OVERDUE, SIGNAL_ALL, WAITING
 from tests.support.upkeep import keeping_gates, linked, retain
 from tests.support.waiting import wait_until_async
 
+pytestmark = pytest.mark.slow
+
 
 def burst(db, jobs, signals):
     for statement in (WAITING, SIGNAL_ALL):

@@ -73,6 +73,7 @@ def test_migrate_installs_the_schema_and_is_idempotent(canary: Database) -> None
     assert canary.value("select count(*)::int from canary") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.pg("15", "16", "18", differs=True)
 def test_eight_concurrent_migrations_make_one_schema(canary: Database) -> None:
     start = threading.Barrier(8)
@@ -86,6 +87,7 @@ def test_eight_concurrent_migrations_make_one_schema(canary: Database) -> None:
     round_trip(canary.connect(), "supervisor")
 
 
+@pytest.mark.slow
 def test_waiting_for_another_migration_is_not_cut_short_by_the_timeout_of_a_role(canary: Database) -> None:
     canary.execute(f"alter role current_user in database {canary.name} set statement_timeout = '200ms'")
     other = canary.connect(autocommit=False)
@@ -111,6 +113,7 @@ REFUSED = [
 ]  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("schema", ODD)
 def test_any_plain_name_works_reserved_words_too(canary: Database, schema: str) -> None:
     """B40."""
@@ -133,6 +136,7 @@ def test_any_plain_name_works_reserved_words_too(canary: Database, schema: str) 
     assert canary.value("select count(*)::int from canary") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("schema", REFUSED)
 def test_an_unsafe_schema_name_is_refused_before_anything_is_sent(canary: Database, schema: str) -> None:
     """B40: with a text, not with an error of the server."""
@@ -143,6 +147,7 @@ def test_an_unsafe_schema_name_is_refused_before_anything_is_sent(canary: Databa
     assert canary.value("select count(*)::int from canary") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
     ["'", '"', ";", "--", "$$", "\\", ".", "\n", "%", "{schema}", "select", "Ü", "a" * 128, "{", "}", "\t", "NULL"],
@@ -173,6 +178,7 @@ def test_any_name_of_queue_and_kind_goes_through_every_statement(db: Database, n
 # -- versions -----------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_newer_schema_is_left_alone(db: Database) -> None:
     db.execute("insert into supervisor.migration (version, name) values (9999, 'from the future')")
     db.execute("drop function supervisor.reap()")
@@ -183,6 +189,7 @@ def test_a_newer_schema_is_left_alone(db: Database) -> None:
     assert objects(db) == before
 
 
+@pytest.mark.slow
 def test_a_release_works_only_with_a_schema_that_it_knows(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(migrate_module, "VERSION", "0.10.0")
     check_version(InstalledSchema(KNOWN), "s")
@@ -198,6 +205,7 @@ def test_a_release_works_only_with_a_schema_that_it_knows(monkeypatch: pytest.Mo
             check_version(InstalledSchema(KNOWN, "other", older), "s")
 
 
+@pytest.mark.slow
 def test_an_older_release_does_not_take_back_the_functions_of_a_newer_one(
     canary: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -239,6 +247,7 @@ def test_functions_are_replaced_when_their_text_changed(db: Database, monkeypatc
     assert migrate(db.conninfo).functions_installed
 
 
+@pytest.mark.slow
 def test_functions_are_replaced_while_a_dump_reads_the_queue(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     """A release without a migration must not wait for a reader that takes hours."""
     dump = db.connect(autocommit=False)
@@ -249,6 +258,7 @@ def test_functions_are_replaced_while_a_dump_reads_the_queue(db: Database, monke
     dump.rollback()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("folder", ["schema/migrations", "schema/functions"])
 @pytest.mark.parametrize("existing", [False, True])
 def test_a_failure_leaves_nothing_behind(
@@ -270,6 +280,7 @@ def test_a_failure_leaves_nothing_behind(
     round_trip(canary.connect(), "supervisor")
 
 
+@pytest.mark.slow
 def test_a_migration_that_cannot_have_its_lock_gives_up_whole_and_in_time(
     db: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -286,6 +297,7 @@ def test_a_migration_that_cannot_have_its_lock_gives_up_whole_and_in_time(
     assert migrate(db.conninfo, lock_timeout_s=10).applied == ("9998_more",)
 
 
+@pytest.mark.slow
 def test_jobs_are_added_while_a_migration_waits_for_a_long_reader(
     db: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -310,7 +322,7 @@ def test_jobs_are_added_while_a_migration_waits_for_a_long_reader(
     enqueue(conn, "t.noop")
 
 
-@pytest.mark.release
+@pytest.mark.slow
 def test_an_attempt_to_get_the_locks_holds_up_an_enqueue_for_one_and_a_half_seconds_at_most(
     db: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -335,6 +347,7 @@ def test_an_attempt_to_get_the_locks_holds_up_an_enqueue_for_one_and_a_half_seco
 # -- beside a running service -------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.pg("15", "16", "18", differs=True)
 def test_claims_go_on_without_an_error_while_the_schema_is_migrated(
     db: Database, monkeypatch: pytest.MonkeyPatch
@@ -391,6 +404,7 @@ def test_claims_go_on_without_an_error_while_the_schema_is_migrated(
 # -- rights -------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.pg("15", "16", "18", differs=True)
 def test_an_owner_without_the_right_to_create_schemas_can_migrate_one_made_for_it(canary: Database) -> None:
     canary.server.execute("drop role if exists plain_owner")
@@ -413,6 +427,7 @@ def test_an_owner_without_the_right_to_create_schemas_can_migrate_one_made_for_i
         canary.server.execute("drop role plain_owner")
 
 
+@pytest.mark.slow
 def test_the_texts_hold_no_placeholder_that_is_not_known() -> None:
     for folder in ("schema/migrations", "schema/functions", "queries"):
         for name, text in statements.scripts(folder):

@@ -26,7 +26,7 @@ from tests.support.sizes import FULL
 from tests.support.waiting import wait_until_async
 
 # The versions differ in how an index is built and who may build it. Waiting and giving way are the same.
-pytestmark = pytest.mark.pg("15", "18") if FULL else pytest.mark.pg("18")
+pytestmark = [pytest.mark.slow, pytest.mark.pg("15", "18") if FULL else pytest.mark.pg("18")]
 
 # Waits only briefly for old transactions.
 HASTY: Final = RebuildLimits(old_s=0.0, obstacle_wait_s=0.2, step_s=0.05, lock_s=0.5)

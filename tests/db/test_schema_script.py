@@ -73,6 +73,13 @@ def by_alembic_offline(db: Database, text: str) -> None:
 
 
 @pytest.fixture
+def db(blank_db: Database) -> Database:
+    """A new schema, because an upgraded one also records the release that ran its earlier migrations."""
+    migrate(blank_db.conninfo)
+    return blank_db
+
+
+@pytest.fixture
 def fresh(server: Server) -> Iterator[Callable[[], Database]]:
     made: list[Database] = []
 
@@ -85,6 +92,7 @@ def fresh(server: Server) -> Iterator[Callable[[], Database]]:
         one.drop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("apply", [by_psql, by_alembic, by_asyncpg, by_alembic_offline])
 def test_any_tool_makes_the_schema_that_migrate_makes(
     db: Database, fresh: Callable[[], Database], apply: Callable[[Database, str], None]
@@ -96,6 +104,7 @@ def test_any_tool_makes_the_schema_that_migrate_makes(
     assert (report.applied, report.functions_installed) == ((), False), "nothing is left to do"
 
 
+@pytest.mark.slow
 def test_an_upgrade_continues_where_the_schema_is_and_grants_what_is_new(
     roles: Roles, db: Database, fresh: Callable[[], Database]
 ) -> None:
@@ -117,6 +126,7 @@ def test_an_upgrade_continues_where_the_schema_is_and_grants_what_is_new(
     assert dump(made) == dump(db)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", [
     "starts_of(p_key text) returns table (at timestamptz) language sql as 'select now()'",
     "starts_of(p_key text) returns integer language sql as 'select 1'",
@@ -143,6 +153,7 @@ def test_a_function_of_another_build_is_made_again_with_its_rights(db: Database,
     assert set(db.rows(others)) == untouched
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("by", ["999.0", f"{VERSION}rc1", "0.1.0", "0+source"])
 def test_the_script_leaves_the_functions_of_a_newer_release_as_migrate_does(db: Database, by: str) -> None:
     db.execute("update supervisor.migration set functions = 'other', functions_by = %s", [by])
@@ -159,6 +170,7 @@ def test_sqlalchemy_finds_no_parameter_in_the_script() -> None:
     assert sqlalchemy.text(script("supervisor", 0)).compile().params == {}
 
 
+@pytest.mark.slow
 def test_sql_compares_versions_as_python_does(db: Database) -> None:
     versions = ["0.2", "0.2.0", "0.2.1.dev3", "0.2.1a1", "0.2.1rc", "0.2.1rc2", "0.2.1+local", "0.10.0", "0+source"]
     for one in versions:
@@ -166,6 +178,7 @@ def test_sql_compares_versions_as_python_does(db: Database) -> None:
         assert found == [(older(one, other),) for other in versions], one
 
 
+@pytest.mark.slow
 def test_the_script_creates_the_roles_on_request(fresh: Callable[[], Database]) -> None:
     made = fresh()
     roles = Roles(made)
@@ -177,6 +190,7 @@ def test_the_script_creates_the_roles_on_request(fresh: Callable[[], Database]) 
         roles.drop()
 
 
+@pytest.mark.slow
 def test_the_command_prints_the_script_without_a_database() -> None:
     words = [sys.executable, "-m", "supervisor", "migrate", "--sql", "--schema=jobs"]
     env = {**os.environ, "SUPERVISOR_DATABASE_URL": "host=/nowhere"}
@@ -193,6 +207,7 @@ def test_the_command_prints_the_script_without_a_database() -> None:
         assert reason in done.stderr
 
 
+@pytest.mark.slow
 def test_the_filter_of_the_manual_keeps_autogenerate_from_dropping_the_queue(db: Database) -> None:
     [example] = examples("upgrades.md", __file__)
     dropped = []

@@ -11,6 +11,8 @@ from supervisor.db.schema.migrate import migrate
 from tests.support.database import ROLE, Database
 from tests.support.servers import Server
 
+pytestmark = pytest.mark.slow
+
 LETTERS = st.sampled_from('aIiİıSsßẞΣσςÖöИиǅK\u0307"\\%_[]{}1 \n')
 TEXTS = st.text(LETTERS | st.characters(codec="utf-8", min_codepoint=1), min_size=1, max_size=8)
 

@@ -18,7 +18,7 @@ from tests.deploy.stack import Stack, clean_copy
 from tests.support.pages import examples
 from tests.support.waiting import wait_slowly
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.deployment, pytest.mark.timeout(1200)]
 
 COMPOSE, DEPLOY = (block.code for block in examples("django.md", __file__))
 DATABASE = """

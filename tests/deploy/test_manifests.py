@@ -18,6 +18,8 @@ from tests.support.database import Database
 from tests.support.queue import Holder, Lane
 from tests.support.tools import require
 
+pytestmark = pytest.mark.slow
+
 RELAY = "supervisor-relay"
 # Kinds that come with operators; Kubernetes itself has no schema for them.
 CUSTOM = {"PodMonitor", "ServiceMonitor", "PrometheusRule", "ScaledObject", "TriggerAuthentication"}

@@ -39,6 +39,7 @@ def refusal(clone: Path, *words: str) -> str:
     return done.stderr
 
 
+@pytest.mark.slow
 def test_a_refusal_names_its_cause_and_changes_nothing(clone: Path) -> None:
     run("git", "tag", "v95.0.0", cwd=clone)
     for version, cause in {"v1.0": "three numbers", "0.0.9": "older", "95.0.0": "already", "96.0.0": "already"}.items():
@@ -50,6 +51,7 @@ def test_a_refusal_names_its_cause_and_changes_nothing(clone: Path) -> None:
     assert "has nothing under" in refusal(clone, VERSION)
 
 
+@pytest.mark.slow
 def test_the_newest_heading_may_already_name_the_release(clone: Path) -> None:
     (clone / "CHANGELOG.md").write_text(f"# Changes\n\n## {VERSION} (2020-01-01)\n\n* Faster.\n")
     run("git", "commit", "-am", "Name the release", cwd=clone)
@@ -64,6 +66,7 @@ def test_the_newest_heading_may_already_name_the_release(clone: Path) -> None:
     assert "already" in refusal(clone, VERSION)
 
 
+@pytest.mark.slow
 def test_an_unverified_or_failing_tree_is_refused(clone: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "docker").symlink_to("/bin/true")
     monkeypatch.setenv("PATH", str(tmp_path), prepend=":")

@@ -19,6 +19,8 @@ from tests.support.systemd import Manager
 from tests.support.tools import require
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.deployment
+
 FILE: Final = "pg-supervisor@.service"
 RUN: Final = "pg-supervisor@run"
 
@@ -77,7 +79,7 @@ def test_a_stop_waits_for_a_handlers_subprocess_beyond_the_units_limit(
     assert (manager.show(RUN, "Result"), db.statuses()) == ("success", {"done": 1})
 
 
-@pytest.mark.release
+@pytest.mark.deployment
 def test_the_start_waits_for_a_slow_model_beyond_the_units_limit(manager: Manager, tmp_path: Path) -> None:
     (tmp_path / "fault").touch()
     edit(manager, f"Environment=SUPERVISOR_HANDLERS=tests.process.minimum_handlers MODEL={tmp_path}")

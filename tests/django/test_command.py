@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 from typing import Any, Final
 
+import pytest
 from django.db import connection
 
 from supervisor.django.models import Schedule
@@ -15,6 +16,8 @@ from tests.support.database import Database
 from tests.support.project.tasks import add, sync_stock
 from tests.support.terminal import CTRL_C, Terminal
 from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 ROOT: Final = Path(__file__).parents[2]
 MANAGE: Final = "import sys\nfrom django.core.management import execute_from_command_line as run\nrun(sys.argv)\n"

@@ -32,7 +32,7 @@ SERVERS = {
 }
 each_web_server = pytest.mark.parametrize(
     "web",
-    ["gunicorn", *(pytest.param(name, marks=pytest.mark.release) for name in ("runserver", "uvicorn"))],
+    ["gunicorn", *(pytest.param(name, marks=pytest.mark.slow) for name in ("runserver", "uvicorn"))],
     indirect=True,
 )
 SETTINGS = """
@@ -258,7 +258,7 @@ def test_each_page_and_action_needs_its_own_permission(web, db):
 
 @pytest.mark.parametrize(
     ("web", "requests"),
-    [("runserver", 100), *(pytest.param(name, 1000, marks=pytest.mark.release) for name in SERVERS)],
+    [("runserver", 100), *(pytest.param(name, 1000, marks=pytest.mark.slow) for name in SERVERS)],
     indirect=["web"],
 )
 def test_connections_and_threads_do_not_grow_with_requests(web, db, requests, report):

@@ -30,6 +30,8 @@ from supervisor.testing import drain
 from tests.support.database import Database
 from tests.support.project.tasks import add
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def queues(site, db, server, monkeypatch):

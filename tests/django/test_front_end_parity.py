@@ -31,6 +31,8 @@ from tests.support.gates import look
 from tests.support.jobs import dead, enqueue
 from tests.support.queue import Holder
 
+pytestmark = pytest.mark.slow
+
 ADDRESSES = {name: address for address, name in FILTERS.items()}
 
 

@@ -19,6 +19,8 @@ from supervisor.queues import pause_queue
 from tests.support.database import Database
 from tests.support.library_fixtures import django_on
 
+pytestmark = pytest.mark.slow
+
 VERSION = "select max(version) from supervisor.migration"
 
 

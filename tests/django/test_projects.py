@@ -16,6 +16,8 @@ from tests.support.database import Database
 from tests.support.packages import PSYCOPG2, beside
 from tests.support.pages import examples
 
+pytestmark = pytest.mark.slow
+
 ROOT: Final = Path(__file__).parents[2]
 TASKS: Final = "django.tasks" if IN_DJANGO else "django_tasks"
 SETTINGS: Final = """

@@ -18,6 +18,8 @@ from supervisor.django.interface import IN_DJANGO
 from tests.support import once
 from tests.support.database import Database
 
+pytestmark = pytest.mark.slow
+
 ROOT: Final = Path(__file__).parents[2]
 RELEASE: Final = "6.1.4"
 FILES: Final = ("__init__", "tasks", "test_dummy_backend", "test_immediate_backend", "test_tasks")

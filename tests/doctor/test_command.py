@@ -18,6 +18,8 @@ from tests.support.servers import Server
 from tests.support.service import ROOT, password_of
 from tests.support.tools import missing
 
+pytestmark = pytest.mark.slow
+
 
 def document(address: str, words: str = "", **env: str) -> tuple[int, dict[str, Any]]:
     done = run_command(f"supervisor doctor --json {words}".strip(), address, **env)

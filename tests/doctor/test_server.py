@@ -15,6 +15,8 @@ from tests.support.replicas import Replicas
 from tests.support.roles import Roles
 from tests.support.servers import ROLE, Server
 
+pytestmark = pytest.mark.slow
+
 WARNING, PROBLEM, NOTE, OK = Level.WARNING, Level.PROBLEM, Level.NOTE, Level.OK
 Put = Callable[..., None]
 

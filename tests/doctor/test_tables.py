@@ -17,6 +17,8 @@ from tests.support.proxy import Proxy
 from tests.support.roles import Roles
 from tests.support.servers import ROLE
 
+pytestmark = pytest.mark.slow
+
 WARNING, PROBLEM, NOTE, OK = Level.WARNING, Level.PROBLEM, Level.NOTE, Level.OK
 
 # -- what is shipped ------------------------------------------------------------------------------

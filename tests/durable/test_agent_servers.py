@@ -17,7 +17,7 @@ import pytest
 from supervisor import Chunk, TakenBack, enqueue, result_of, signal, stream_of
 from tests.durable.test_docs import ROOT, environment
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
 HANDLERS = "tests.durable.agent_server_handlers"
 PLAN = [["refund 7", "stock 7"], ["close 7"], ["refund 8"]]

@@ -93,6 +93,7 @@ def serving(shop, together, way, agents=("clerk",), customers=CUSTOMERS):
 # ---- side by side
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("together", "way", "agents"),
     [
@@ -120,6 +121,7 @@ def test_each_run_of_an_agent_keeps_its_steps_its_ids_and_its_token(conn, togeth
     assert len({run for run, _ in ids}) == len({conversation for _, conversation in ids}) == len(CUSTOMERS)
 
 
+@pytest.mark.slow
 def test_a_plain_tool_whose_run_is_cancelled_while_it_works_is_not_called_again(conn):
     shop, began, cancelled = Shop(), threading.Event(), threading.Event()
     agent, did = shop.agent(), shop.did
@@ -147,6 +149,7 @@ def test_a_plain_tool_whose_run_is_cancelled_while_it_works_is_not_called_again(
     assert shop.calls == calls_for(["bob"])
 
 
+@pytest.mark.slow
 def test_an_approval_lets_only_its_own_run_go_on(conn):
     shop = Shop()
     serving(shop, shops.gathered, shops.by_run).enqueue(conn)
@@ -157,11 +160,13 @@ def test_an_approval_lets_only_its_own_run_go_on(conn):
     assert (shop.calls["ann!", "refunded"], shop.calls["cy!", "refunded"]) == (0, 1)
 
 
+@pytest.mark.slow
 def test_runs_side_by_side_survive_a_death_at_each_point(db):
     with db.connect(autocommit=False) as conn:
         assert survives(conn, serving(Shop(), shops.in_a_pool, shops.by_run, customers=["ann", "bob", "cy"]))
 
 
+@pytest.mark.slow
 def test_a_run_stores_no_row_for_the_tasks_of_pydantic_ai(conn):
     job = serving(Shop(), shops.in_turn, shops.by_stream, customers=["bob", "ann!"]).enqueue(conn)
     runs(conn)
@@ -169,6 +174,7 @@ def test_a_run_stores_no_row_for_the_tasks_of_pydantic_ai(conn):
     assert sorted(kinds) == [("signal",), ("step",)]
 
 
+@pytest.mark.slow
 def test_differences_between_replays_do_not_harm_sequential_agents(conn):
     shop = Shop()
     agent = shop.agent()
@@ -184,6 +190,7 @@ def test_differences_between_replays_do_not_harm_sequential_agents(conn):
     assert (result_of(conn, job.id), shop.calls) == (["file of ann", "file of bob"], calls_for(["ann", "bob"]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("prompt", "ends"), [("Help {who}", "done"), ("Help me", "dead")])
 def test_deps_may_differ_between_runs_of_the_job_unless_nothing_else_tells_the_runs_apart(conn, prompt, ends):
     agent = Agent(FunctionModel(lambda _, info: says(info.instructions)), name="a", capabilities=[JobDurability()])
@@ -223,6 +230,7 @@ def test_runs_side_by_side_go_on_with_their_conversations(conn):
     assert result_of(conn, job.id) == ["ann 3", "bob 3", "cy 3"]
 
 
+@pytest.mark.slow
 def test_a_timeout_ends_a_run_that_waits_for_its_approval(conn):
     shop = Shop()
     agent = shop.agent()
@@ -248,6 +256,7 @@ def test_a_timeout_ends_a_run_that_waits_for_its_approval(conn):
     assert shop.calls["ann!", "refunded"] == 0
 
 
+@pytest.mark.slow
 def test_a_call_that_a_timeout_has_cut_is_not_made_again(conn):
     calls = []
 
@@ -271,6 +280,7 @@ def test_a_call_that_a_timeout_has_cut_is_not_made_again(conn):
     assert ([ran.event for ran in to_the_end(conn)], calls) == (["waiting", "done"], ["model"])
 
 
+@pytest.mark.slow
 def test_each_call_of_a_tool_has_a_key_that_a_retry_keeps(conn):
     keys = {"ann": [], "bob": []}
 
@@ -295,6 +305,7 @@ def test_each_call_of_a_tool_has_a_key_that_a_retry_keeps(conn):
     assert len({*keys["ann"], *keys["bob"]}) == 4
 
 
+@pytest.mark.slow
 def test_a_run_after_a_restart_has_another_id(conn):
     shop = Shop()
     agent = shop.agent()
@@ -309,6 +320,7 @@ def test_a_run_after_a_restart_has_another_id(conn):
     assert len(shop.ids["bob"]) == 2
 
 
+@pytest.mark.slow
 def test_pydantic_ai_knows_that_tasks_do_not_outlive_a_wait(conn):
     agent = Agent(FunctionModel(lambda _, info: says(info.instructions)), name="a", capabilities=[JobDurability()])
     agent.instructions(lambda ctx: str(ctx.durability.keeps_tasks_across_waits))
@@ -344,6 +356,7 @@ def stubborn(calls, wrong):
     return agent
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("together", [shops.in_turn, shops.gathered, shops.in_a_group])
 def test_wrong_answers_end_the_job_at_once_and_the_command_that_it_names_cures_it(conn, together):
     calls = Counter()
@@ -358,6 +371,7 @@ def test_wrong_answers_end_the_job_at_once_and_the_command_that_it_names_cures_i
     assert (result_of(conn, job.id), calls) == (["right"], {"paid": 1, "answered": 3})
 
 
+@pytest.mark.slow
 def test_a_handler_can_catch_wrong_answers_and_is_retried_for_its_own_error(conn):
     calls = Counter()
     agent = stubborn(calls, wrong=2)
@@ -376,6 +390,7 @@ def test_a_handler_can_catch_wrong_answers_and_is_retried_for_its_own_error(conn
     assert (result_of(conn, job.id), calls["answered"]) == ("gave up", 2)
 
 
+@pytest.mark.slow
 def test_an_answer_that_the_call_itself_refuses_is_asked_for_again(conn):
     calls = Counter()
     inner = stubborn(calls, wrong=2)
@@ -433,6 +448,7 @@ def then_a_sleep(agent, way=shops.by_run, together=shops.in_turn):
     return as_handler(work)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", [shops.by_run, shops.by_stream])
 @pytest.mark.parametrize("how", ["fallback", "both", "model"])
 def test_replays_take_the_fallback_again_and_call_nothing(conn, how, way):
@@ -444,6 +460,7 @@ def test_replays_take_the_fallback_again_and_call_nothing(conn, how, way):
     assert (result_of(conn, job.id), models.calls) == ("spare", [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("together", [shops.in_turn, shops.gathered])
 @pytest.mark.parametrize("way", [shops.by_run, shops.by_stream])
 @pytest.mark.parametrize(
@@ -467,6 +484,7 @@ def test_each_job_attempt_repeats_all_step_attempts_while_the_models_are_down(co
     assert (result_of(conn, job.id), models.calls) == ("first", ["first"])
 
 
+@pytest.mark.slow
 def test_a_model_that_stays_down_through_long_waits_uses_up_the_attempts(conn):
     models = Models("first")
     patient = RetryOnModelErrors(retry_on=ModelHTTPError, initial_delay=100, max_delay=100)
@@ -477,6 +495,7 @@ def test_a_model_that_stays_down_through_long_waits_uses_up_the_attempts(conn):
     assert (ran[-1].reason, len(models.calls)) == ("attempts", 5)
 
 
+@pytest.mark.slow
 def test_a_long_wait_of_one_run_does_not_hold_up_another(conn):
     models, shop = Models("first"), Shop()
     patient = RetryOnModelErrors(retry_on=ModelHTTPError, initial_delay=100, max_delay=100)
@@ -488,6 +507,7 @@ def test_a_long_wait_of_one_run_does_not_hold_up_another(conn):
     assert (result_of(conn, job.id), shop.calls) == (["first", "file of bob"], calls_for(["bob"]))
 
 
+@pytest.mark.slow
 def test_a_replay_does_not_pause_again_between_stored_attempts(conn, monkeypatch):
     models, pauses, sleep = Models("first"), [], asyncio.sleep
 
@@ -503,6 +523,7 @@ def test_a_replay_does_not_pause_again_between_stored_attempts(conn, monkeypatch
     assert ([ran.event for ran in to_the_end(conn)], len(pauses)) == (["waiting", "done"], 1)
 
 
+@pytest.mark.slow
 def test_a_handler_that_has_acted_on_the_error_of_a_model_is_not_retried(conn):
     models = Models("first")
     agent = models.agent("retry")
@@ -519,6 +540,7 @@ def test_a_handler_that_has_acted_on_the_error_of_a_model_is_not_retried(conn):
     assert models.calls == ["first"] * 3 + ["apology"]
 
 
+@pytest.mark.slow
 def test_errors_of_tools_that_the_model_has_seen_are_seen_again(conn):
     calls = Counter()
 
@@ -563,6 +585,7 @@ def fetching(value, seen):
     return as_handler(lambda job: shops.by_run(agent, "Look"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "value",
     ["a\x00b", {"\x00": ["\\u0000"]}, BinaryContent(bytes(range(256)) * 8192, media_type="image/png")],
@@ -575,6 +598,7 @@ def test_the_model_gets_what_a_tool_has_returned_also_in_a_replay(conn, value):
     assert [getattr(one, "data", one) for one in seen] == ["fetched", *[getattr(value, "data", value)] * 2]
 
 
+@pytest.mark.slow
 def test_a_value_beyond_the_limit_stops_the_job_and_its_tool_does_not_run_again(conn):
     seen = []
     job = fetching("x" * 2**24, seen).enqueue(conn)

@@ -2,8 +2,12 @@
 
 from collections import Counter
 
+import pytest
+
 from supervisor import enqueue, result_of, signal
 from tests.durable.agent_shop import answer_for, calls_for
+
+pytestmark = pytest.mark.slow
 
 CUSTOMERS = ["ann!", "bob", "cy!"]
 WAITING = """

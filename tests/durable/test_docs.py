@@ -23,6 +23,8 @@ from tests.support.pages import examples
 from tests.support.servers import Server
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 # ruff: noqa: F811 - the fixture
 
 ROOT = Path(__file__).parents[2]

@@ -8,7 +8,7 @@ from supervisor import Job
 from tests.db.shared import shares_db
 from tests.durable.stage import DAY, db, shared_dbs, stage, turned  # noqa: F401
 
-pytestmark = shares_db
+pytestmark = [pytest.mark.slow, shares_db]
 # ruff: noqa: F811 - the fixtures
 
 

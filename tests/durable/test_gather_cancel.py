@@ -9,7 +9,7 @@ from tests.support.jobs import job
 from tests.support.queue import Holder, enqueue
 
 __all__ = ["db", "shared_dbs"]
-pytestmark = shares_db
+pytestmark = [pytest.mark.slow, shares_db]
 
 
 class Parent:

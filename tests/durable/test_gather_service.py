@@ -7,6 +7,8 @@ from tests.durable.test_gather import DAY_1, DAY_2, error, gather, ids, spec, st
 from tests.support.jobs import job
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def conn(db):

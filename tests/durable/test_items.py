@@ -18,7 +18,7 @@ from tests.db.shared import shares_db
 from tests.durable.stage import DAY, db, key, shared_dbs, stage, turned  # noqa: F401
 from tests.follow_ups.test_when_dead import declared
 
-pytestmark = shares_db
+pytestmark = [pytest.mark.slow, shares_db]
 # ruff: noqa: F811 - the fixtures
 
 

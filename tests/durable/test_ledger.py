@@ -16,7 +16,7 @@ def test_random_commands_do_what_their_previews_say():
     assert all(f"\n{what}  " in said for what in ("receive again", "deadlines", "held cancellations")), said
 
 
-@pytest.mark.release
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_the_ledger_finds_the_faults_of_release_0_6_0():
     code, _, said = run("--seed=1", "--programs=100", "--release=0.6.0", module=LEDGER)
@@ -31,7 +31,7 @@ def test_steps_that_are_moved_into_child_jobs_have_the_same_values_and_effects()
     assert figures["reverse"], said
 
 
-@pytest.mark.release
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_moving_steps_finds_the_faults_of_release_0_7_0():
     code, _, said = run("--seed=1", "--moved", "--programs=20", "--release=0.7.0", module=LEDGER)
@@ -46,7 +46,7 @@ def test_nested_child_jobs_that_fail_are_reversed_like_steps():
     assert all(figures.get(what) for what in ("failure", "cancellation", "deadline", "outages")), said
 
 
-@pytest.mark.release
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_nesting_finds_the_faults_of_release_0_8_0():
     code, _, said = run("--seed=1", "--nested", "--programs=60", "--release=0.8.0", module=LEDGER)

@@ -13,6 +13,8 @@ from supervisor import enqueue, send
 from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 HANDLERS = "tests.durable.talking_handlers"
 SENDERS = 10
 EACH = 1000 if FULL else 30

@@ -28,6 +28,7 @@ def run(*words, module="tests.durable"):
     return done.returncode, figures, said
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(20_000 if FULL else 600)
 @pytest.mark.parametrize(("where", "count"), [([], 20_000 if FULL else 200), (["--service"], 1000 if FULL else 50)])
 def test_random_programs_match_their_in_memory_runs(where, count):
@@ -40,7 +41,7 @@ def test_random_programs_match_their_in_memory_runs(where, count):
 @pytest.mark.timeout(20_000 if FULL else 600)
 @pytest.mark.parametrize(
     ("where", "count"),
-    [([], 20_000 if FULL else 200), pytest.param(["--service"], 1000 if FULL else 50, marks=pytest.mark.release)],
+    [([], 20_000 if FULL else 200), pytest.param(["--service"], 1000 if FULL else 50, marks=pytest.mark.slow)],
 )
 def test_strict_itemized_and_compensated_programs_match_their_in_memory_runs(where, count):
     code, figures, said = run(*where, *f"--programs {count} --seed 2 --everywhere 199 --shrink-s 0".split())
@@ -48,7 +49,7 @@ def test_strict_itemized_and_compensated_programs_match_their_in_memory_runs(whe
     assert figures["reversed"] > 0, said
 
 
-@pytest.mark.release
+@pytest.mark.slow
 @pytest.mark.timeout(20_000 if FULL else 600)
 @pytest.mark.parametrize(("where", "count"), [([], 3000 if FULL else 100), (["--service"], 300 if FULL else 40)])
 def test_each_effect_of_a_failed_workflow_is_compensated_once(where, count):
@@ -57,6 +58,7 @@ def test_each_effect_of_a_failed_workflow_is_compensated_once(where, count):
     assert figures["reversed"] > count, said
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(400)
 def test_programs_find_the_faults_of_release_0_2_0(monkeypatch):
     monkeypatch.setenv("TEST_UPGRADE_FROM", "9163243")

@@ -9,6 +9,8 @@ from supervisor.runtime import exit_codes
 from tests.support.jobs import job
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def conn(db):

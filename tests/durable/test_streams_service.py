@@ -19,6 +19,8 @@ from tests.durable.test_streams import Screen
 from tests.support.sizes import FULL, within
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 HANDLERS = "tests.durable.talking_handlers"
 KILLS = 500 if FULL else 8
 """Of workers, and at least as many of readers."""

@@ -11,6 +11,8 @@ import pytest
 from tests.support import warm
 from tests.support.brokers import program
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 
 

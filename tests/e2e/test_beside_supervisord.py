@@ -60,7 +60,7 @@ with psycopg.connect(os.environ["SUPERVISOR_DATABASE_URL"]) as conn:
     enqueue(conn, "second")
 """
 
-pytestmark = pytest.mark.timeout(600)  # installing waits for downloads
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]  # installing waits for downloads
 
 
 class Machine(NewUser):

@@ -59,6 +59,7 @@ def shop(db, cli, service, tmp_path):
     return Application(db, cli, service, tmp_path)
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_the_check_of_20_breaking_and_20_harmless_edits_equals_the_deploy(db, shop):
     assert [edit.check is None for edit in EDITS.values()] == [False] * 20 + [True] * 20
@@ -93,6 +94,7 @@ def test_the_check_of_20_breaking_and_20_harmless_edits_equals_the_deploy(db, sh
     assert {jobs[job] for job in jobs.keys() - right} == {jobs[job] for job in bad}
 
 
+@pytest.mark.slow
 def test_counts_examples_remedies_filters_and_schedules(db, shop):
     conn = db.connect()
     shop.write("from supervisor import handler\n@handler('mail')\ndef mail(to: str): ...")
@@ -130,6 +132,7 @@ def waits(job: Job):
 """
 
 
+@pytest.mark.slow
 def test_an_uncheckable_job_never_passes_and_has_no_effect(db, shop, tmp_path):
     enqueue(db.connect(), "waits")
     shop.write(WAITS.replace("BETWEEN", "pass"))
@@ -176,6 +179,7 @@ def waits(job: Job, call_with: str):
 """
 
 
+@pytest.mark.slow
 def test_an_import_that_needs_the_network_has_it_but_no_replay_can_use_what_it_has_left(db, shop):
     calls = ["stream.send(b'effect')", "datagrams.sendto(b'effect', UDP)", "conn.execute('select 1')"]
     calls += ["threads.submit(call).result()", "processes.submit(call).result()"]
@@ -205,6 +209,7 @@ with contextlib.suppress(Exception):
 """
 
 
+@pytest.mark.slow
 def test_an_import_that_works_without_the_network_changes_nothing(db, shop, cli, tmp_path):
     db.execute("create table imports (n int); grant all on imports to public")
     options = conninfo_to_dict(db.conninfo)
@@ -226,7 +231,8 @@ while True:
         """
 
 
-@pytest.mark.parametrize("reaction", ["raise", "os._exit(1)", pytest.param("time.sleep(1)", marks=pytest.mark.release)])
+@pytest.mark.slow
+@pytest.mark.parametrize("reaction", ["raise", "os._exit(1)", pytest.param("time.sleep(1)", marks=pytest.mark.slow)])
 def test_an_import_that_fails_without_the_network_is_repeated_with_a_notice(db, shop, reaction):
     shop.write(NEEDS_NETWORK + reaction)
     words = [sys.executable, "-m", "supervisor", "check", "--time-limit", "100"]
@@ -235,6 +241,7 @@ def test_an_import_that_fails_without_the_network_is_repeated_with_a_notice(db, 
     assert (ran.returncode, ran.stderr.count("a writable database")) == (0, 1), ran
 
 
+@pytest.mark.slow
 def test_without_linux_jobs_without_steps_are_checked(db, shop):
     enqueue(db.connect(), "waits")
     shop.write(WAITS.replace("BETWEEN", "pass"))
@@ -243,6 +250,7 @@ def test_without_linux_jobs_without_steps_are_checked(db, shop):
     assert subprocess.run(words, cwd=ROOT, env=env).returncode == 0
 
 
+@pytest.mark.slow
 def test_encrypted_jobs_are_checked_with_the_keys(db, shop):
     key = Fernet.generate_key().decode()
     edits = {"value_retyped": EDITS["value_retyped"], "unchanged": EDITS["unchanged"]}
@@ -261,6 +269,7 @@ def test_encrypted_jobs_are_checked_with_the_keys(db, shop):
     assert [one["check"] for one in shop.found()["findings"]] == ["key", "key"]
 
 
+@pytest.mark.slow
 def test_a_replay_is_not_bound_by_the_timeout_of_its_handler(db, shop):
     enqueue(db.connect(), "waits")
     shop.write(WAITS.replace("BETWEEN", "pass"))
@@ -305,6 +314,7 @@ async def gives_up(job: Job):
 """
 
 
+@pytest.mark.slow
 def test_a_renamed_step_that_may_have_had_its_effect_is_a_problem(db, shop):
     kinds = ["fails", "gives up", "pauses"]
     for kind in kinds:
@@ -348,6 +358,7 @@ def both(job: Job):
 """
 
 
+@pytest.mark.slow
 def test_a_name_that_an_unrelated_step_has_had_is_warned_of(db, shop):
     for kind in ("first", "second", "half", "both"):
         enqueue(db.connect(), kind)
@@ -371,6 +382,7 @@ async def flagged(job: Job):
 """
 
 
+@pytest.mark.slow
 def test_a_constant_of_the_module_is_code_for_the_check_and_for_the_deploy(db, shop):
     job_id = enqueue(db.connect(), "flagged").id
     shop.write(FLAGGED)
@@ -382,6 +394,7 @@ def test_a_constant_of_the_module_is_code_for_the_check_and_for_the_deploy(db, s
     db.wait_for(f"select status from supervisor.jobs where id = {job_id}", "done", 30)
 
 
+@pytest.mark.slow
 def test_one_of_two_steps_with_a_computed_name_is_renamed_as_the_check_says(db, shop):
     twice = WAITS.replace('"first"', '"mail".upper()').replace("BETWEEN", "pass") + '    job.step("MAIL", int)'
     job_id = enqueue(db.connect(), "waits").id
@@ -394,6 +407,7 @@ def test_one_of_two_steps_with_a_computed_name_is_renamed_as_the_check_says(db, 
     db.wait_for(f"select status from supervisor.jobs where id = {job_id}", "done", 30)
 
 
+@pytest.mark.slow
 def test_the_check_gives_a_remedy_on_a_machine_that_cannot_block_system_calls(db, shop, tmp_path):
     enqueue(db.connect(), "waits")
     shop.write(WAITS.replace("BETWEEN", "pass"))
@@ -403,6 +417,7 @@ def test_the_check_gives_a_remedy_on_a_machine_that_cannot_block_system_calls(db
     assert ("Run the check on Linux" in said, "--canary" in said) == (True, False)
 
 
+@pytest.mark.slow
 def test_a_failure_handler_that_has_undone_a_step_passes(db, shop):
     undo = """from supervisor import Ended
 @handler("undo")
@@ -418,6 +433,7 @@ def undo(job: Job, ended: Ended):
     assert shop.found(code=0) == {"jobs": 1, "replayed": 1, "schedules": 0, "findings": []}
 
 
+@pytest.mark.slow
 def test_a_database_without_a_queue_passes_only_if_asked_for(db, shop):
     db.execute("drop schema supervisor cascade")
     shop.write("")
@@ -425,6 +441,7 @@ def test_a_database_without_a_queue_passes_only_if_asked_for(db, shop):
     assert shop.found("--if-migrated", code=0)["jobs"] == 0
 
 
+@pytest.mark.slow
 def test_the_check_lists_handlers_and_jobs_that_would_fail_strict_replay(db, shop):
     shop.write(
         "import asyncio\nfrom supervisor import Job, handler\n"
@@ -441,6 +458,7 @@ def test_the_check_lists_handlers_and_jobs_that_would_fail_strict_replay(db, sho
     assert "shop.py:4: gather" in of_handler["detail"]
 
 
+@pytest.mark.slow
 def test_the_check_explains_a_renamed_step_and_a_lambda_in_a_workflow(db, shop):
     source = (
         "from supervisor import Job, workflow\n"

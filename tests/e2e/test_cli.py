@@ -109,6 +109,7 @@ def test_a_job_from_the_shell_is_run_and_seen(cli: Cli, db: Database, service: C
     assert "shop" in cli("status").out
 
 
+@pytest.mark.slow
 def test_options_of_a_job_are_stored(cli: Cli, db: Database) -> None:
     words = (
         "--queue lab --priority 5 --in 1h30m --max-attempts 7 --timeout 2m --unique-key k --header a=b=c --header d=1"
@@ -125,6 +126,7 @@ def test_options_of_a_job_are_stored(cli: Cli, db: Database) -> None:
     assert '"note": "ü [bold]"' in cli("jobs", "show", str(added["id"])).out
 
 
+@pytest.mark.slow
 def test_keys_limits_and_parents_of_a_job_are_stored(cli: Cli, db: Database) -> None:
     parents = [cli("enqueue", "t.noop", "--json").document["id"] for _ in range(2)]
     words = (
@@ -150,12 +152,14 @@ def test_keys_limits_and_parents_of_a_job_are_stored(cli: Cli, db: Database) -> 
     assert (shown["status"], shown["ordering_key"], shown["waits_for"]) == ("queued", "o", "parents")
 
 
+@pytest.mark.slow
 def test_a_time_without_zone_is_local(cli: Cli) -> None:
     added = cli("enqueue", "t.noop", "--at", "2031-02-03T04:05:06", "--json", TZ="Europe/Paris").document
     run_at = cli("jobs", "show", str(added["id"]), "--json").document["run_at"]
     assert datetime.fromisoformat(run_at) == datetime(2031, 2, 3, 3, 5, 6, tzinfo=UTC)
 
 
+@pytest.mark.slow
 def test_a_unique_key_conflict_names_the_existing_job(cli: Cli) -> None:
     first = cli("enqueue", "t.noop", "--unique-key", "k", "--json").document
     again = cli("enqueue", "t.noop", "--unique-key", "k", "--json").document
@@ -165,6 +169,7 @@ def test_a_unique_key_conflict_names_the_existing_job(cli: Cli) -> None:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "named"),
     [
@@ -195,12 +200,14 @@ def test_bad_input_is_refused_before_the_database_is_asked(bare: Cli, words: lis
     bare("enqueue", *words, SUPERVISOR_DATABASE_URL=away).refused(exit_codes.USAGE, named)
 
 
+@pytest.mark.slow
 def test_a_missing_kind_is_named(bare: Cli) -> None:
     said = bare("enqueue", SUPERVISOR_DATABASE_URL="postgresql://127.0.0.1:1/none")
     said.refused(exit_codes.USAGE, "Missing argument")
     assert "kind" in said.err.lower()  # older releases of typer write it in capitals
 
 
+@pytest.mark.slow
 def test_an_unknown_parent_is_named(cli: Cli, db: Database) -> None:
     cli("enqueue", "t.noop", "--after", "99").refused(exit_codes.USAGE, "job refused: after: no job has the id 99")
     assert db.statuses() == {}
@@ -209,6 +216,7 @@ def test_an_unknown_parent_is_named(cli: Cli, db: Database) -> None:
 # -- looking ----------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_pages_hold_every_job_once_whatever_became_of_it(cli: Cli, db: Database) -> None:
     bury(db, 4)
     bury(db, 3, status="cancelled")
@@ -240,6 +248,7 @@ def test_pages_hold_every_job_once_whatever_became_of_it(cli: Cli, db: Database)
         assert len(cli("jobs", "list", "--json", *words).document["jobs"]) == count, words
 
 
+@pytest.mark.slow
 def test_counts_stop_at_a_limit(cli: Cli, db: Database) -> None:
     """Never a full count: the command must not slow down a queue of ten million jobs."""
     db.execute(
@@ -259,6 +268,7 @@ def test_counts_stop_at_a_limit(cli: Cli, db: Database) -> None:
     assert "20,000+" in cli("status").out
 
 
+@pytest.mark.slow
 def test_stored_texts_cannot_act_on_the_terminal(cli: Cli, db: Database) -> None:
     [job_id] = bury(db, 1, kind="[red]k", error="\x1b[2Jgone\x07 [bold]x[/nope]\nsecond line")
     for words in (["status"], ["jobs", "list"], ["jobs", "show", str(job_id)]):
@@ -269,6 +279,7 @@ def test_stored_texts_cannot_act_on_the_terminal(cli: Cli, db: Database) -> None
         assert "[bold]x[/nope]" in ran.out
 
 
+@pytest.mark.slow
 def test_an_unknown_job_is_reported(cli: Cli) -> None:
     cli("jobs", "show", "41").refused(exit_codes.FAILED, "job 41")
 
@@ -276,6 +287,7 @@ def test_an_unknown_job_is_reported(cli: Cli) -> None:
 # -- orders -----------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_retry_puts_back_by_ids_and_names_those_it_cannot(cli: Cli, db: Database) -> None:
     one, two = bury(db, 2)
     [holder] = bury(db, 1, key="k")
@@ -293,6 +305,7 @@ def test_retry_puts_back_by_ids_and_names_those_it_cannot(cli: Cli, db: Database
     ]
 
 
+@pytest.mark.slow
 def test_a_filter_needs_confirmation_and_works_in_batches(cli: Cli, db: Database) -> None:
     bury(db, 1200)
     bury(db, 5, kind="other")
@@ -310,6 +323,7 @@ def test_a_filter_needs_confirmation_and_works_in_batches(cli: Cli, db: Database
     assert db.statuses() == {"cancelled": 1200, "dead": 5}
 
 
+@pytest.mark.slow
 def test_cancel_notifies_a_running_job(cli: Cli, db: Database, service: Callable[..., Service]) -> None:
     service(processes=1)
     job_id = cli("enqueue", "t.sleep", '{"seconds": 60}', "--json").document["id"]
@@ -321,6 +335,7 @@ def test_cancel_notifies_a_running_job(cli: Cli, db: Database, service: Callable
     db.wait_for("select status from supervisor.jobs where id = %s", "cancelled", params=[job_id])
 
 
+@pytest.mark.slow
 def test_reschedule_moves_queued_jobs_and_names_the_others(
     cli: Cli, db: Database, service: Callable[..., Service]
 ) -> None:
@@ -348,6 +363,7 @@ def test_reschedule_moves_queued_jobs_and_names_the_others(
 # -- drain ------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_drain_waits_for_running_jobs(cli: Cli, db: Database, service: Callable[..., Service], tmp_path: Path) -> None:
     served = service(processes=2, concurrency=1, run_dir=tmp_path)
     cli("enqueue", "t.sleep", '{"seconds": 1}')
@@ -365,6 +381,7 @@ def test_drain_waits_for_running_jobs(cli: Cli, db: Database, service: Callable[
     cli("drain").refused(exit_codes.FAILED, "no supervisor runs here")
 
 
+@pytest.mark.slow
 def test_status_shows_a_change_at_once(cli: Cli, db: Database, service: Callable[..., Service], tmp_path: Path) -> None:
     """A ready service must not be shown as `starting`, nor a drained one as `ready`."""
 
@@ -378,6 +395,7 @@ def test_status_shows_a_change_at_once(cli: Cli, db: Database, service: Callable
     wait_until(lambda: state() == ("draining", 0), 3, "the service is shown draining, without workers")
 
 
+@pytest.mark.slow
 def test_drain_gives_up_in_time(cli: Cli, db: Database, service: Callable[..., Service], tmp_path: Path) -> None:
     served = service(processes=1, run_dir=tmp_path)
     cli("enqueue", "t.sleep", '{"seconds": 60}')
@@ -385,6 +403,7 @@ def test_drain_gives_up_in_time(cli: Cli, db: Database, service: Callable[..., S
     cli("drain", "--wait", "--timeout", "0.2").refused(exit_codes.FAILED, f"pid {served.parent_pid}", "0.2 s")
 
 
+@pytest.mark.slow
 def test_drain_does_not_signal_an_unrelated_process_with_the_same_pid(bare: Cli, tmp_path: Path) -> None:
     """A killed parent leaves its file, and another process gets its pid. SIGUSR1 would end that process."""
     with subprocess.Popen(["sleep", "60"]) as stranger:
@@ -398,6 +417,7 @@ def test_drain_does_not_signal_an_unrelated_process_with_the_same_pid(bare: Cli,
             stranger.kill()
 
 
+@pytest.mark.slow
 def test_drain_asks_which_supervisor_if_several_run(
     cli: Cli, db: Database, service: Callable[..., Service], tmp_path: Path
 ) -> None:
@@ -409,6 +429,7 @@ def test_drain_asks_which_supervisor_if_several_run(
     assert not second.events("supervisor.drained")
 
 
+@pytest.mark.slow
 def test_drain_works_while_the_database_is_down(
     cli: Cli, db: Database, service: Callable[..., Service], tmp_path: Path
 ) -> None:
@@ -423,6 +444,7 @@ def test_drain_works_while_the_database_is_down(
 # -- migrate, and a database that does not fit ------------------------------------------
 
 
+@pytest.mark.slow
 def test_migrate_says_what_it_did(blank_db: Database, bare: Cli) -> None:
     url = blank_db.conninfo
     bare("status", SUPERVISOR_DATABASE_URL=url).refused(exit_codes.CONFIG, "supervisor migrate")
@@ -438,6 +460,7 @@ def test_migrate_says_what_it_did(blank_db: Database, bare: Cli) -> None:
     assert "0001_queue" in bare("migrate", "--schema", "other", SUPERVISOR_DATABASE_URL=url).out
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", ["status", "jobs list", "enqueue t.noop", "migrate", "jobs cancel 1", "demo --json"])
 def test_an_unreachable_database_gives_a_one_line_error(bare: Cli, words: str) -> None:
     ran = bare(*words.split(), SUPERVISOR_DATABASE_URL="postgresql://u@127.0.0.1:1/none")
@@ -493,6 +516,7 @@ def test_no_secret_is_shown(db: Database, bare: Cli, tmp_path: Path, way: str, a
     assert "s3kr1t" not in ran.err
 
 
+@pytest.mark.slow
 def test_a_password_of_every_kind_connects(db: Database, bare: Cli) -> None:
     """The ordinary role of the tests has such a password; here it also comes raw, as pairs and as a flag."""
     raw = f"postgresql://{ROLE}:{PASSWORD}@127.0.0.1:{db.server.port}/{db.name}"
@@ -516,6 +540,7 @@ def run_with_flag(db: Database, tmp_path: Path) -> Iterator[subprocess.Popen[byt
         process.wait(20)
 
 
+@pytest.mark.slow
 def test_a_url_given_as_a_flag_leaves_the_process_title(run_with_flag: subprocess.Popen[bytes], db: Database) -> None:
     """`ps` shows every command line to every user of the machine."""
     db.wait_for("select count(*) from supervisor.parent", 1)
@@ -529,6 +554,7 @@ def test_a_url_given_as_a_flag_leaves_the_process_title(run_with_flag: subproces
 # -- small things -----------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_version_completion_and_typing_errors(bare: Cli) -> None:
     assert bare("--version").out.startswith("pg-supervisor ")
     script = bare("--show-completion", "bash", _TYPER_COMPLETE_TEST_DISABLE_SHELL_DETECTION="1")
@@ -560,6 +586,7 @@ def test_version_completion_and_typing_errors(bare: Cli) -> None:
     bare("status", SUPERVISOR_SCHEMA="No Such").refused(exit_codes.CONFIG, "SUPERVISOR_SCHEMA")
 
 
+@pytest.mark.slow
 def test_a_closed_output_pipe_is_no_error(cli: Cli, db: Database) -> None:
     db.execute("insert into supervisor.job (kind) select 'mail' from generate_series(1, 1500)")
     with warm.Popen(
@@ -580,6 +607,7 @@ def test_light_commands_load_nothing_of_the_service(bare: Cli) -> None:
     assert done.stdout.strip() == "[]", done.stderr
 
 
+@pytest.mark.slow
 def test_without_a_url_commands_work_on_the_embedded_server(bare: Cli, tmp_path: Path) -> None:
     """As root its data is shared by the machine, so the test has a schema of its own there."""
     schema = f"cli_test_{os.getpid()}"
@@ -605,6 +633,7 @@ def test_without_a_url_commands_work_on_the_embedded_server(bare: Cli, tmp_path:
         warm.run([sys.executable, "-c", drop], cwd=ROOT, env={**bare.env, **env}, check=True)
 
 
+@pytest.mark.slow
 def test_a_run_directory_that_cannot_be_written_is_named(bare: Cli) -> None:
     bare("run", SUPERVISOR_RUN_DIR="/proc/nowhere", SUPERVISOR_DATABASE_URL="postgresql://127.0.0.1:1/x").refused(
         78, "SUPERVISOR_RUN_DIR=/proc/nowhere", "writable directory"

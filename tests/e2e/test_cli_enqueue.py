@@ -3,9 +3,13 @@
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from tests.e2e.test_cli import Cli
 from tests.support.database import Database
 from tests.support.service import Service
+
+pytestmark = pytest.mark.slow
 
 
 def test_a_job_by_name_gets_the_options_that_the_running_service_declares(

@@ -74,6 +74,7 @@ def nothing_left(db: Database) -> None:
                 " 'pg-supervisor%%'", 0, params=[])  # fmt: skip
 
 
+@pytest.mark.slow
 def test_every_figure_is_as_the_article_says(db: Database, demo: Start, tmp_path: Path) -> None:
     """From a wheel, in a project with handlers of its own."""
     (tmp_path / "handlers").mkdir()
@@ -104,6 +105,7 @@ def test_every_figure_is_as_the_article_says(db: Database, demo: Start, tmp_path
     nothing_left(db)
 
 
+@pytest.mark.slow
 def test_slow_workers_do_not_fail_the_demo_and_it_ends_with_advice(demo: Start, tmp_path: Path) -> None:
     (tmp_path / "sitecustomize.py").write_text(
         "import os, time; os.register_at_fork(after_in_child=lambda: time.sleep(2))"
@@ -115,6 +117,7 @@ def test_slow_workers_do_not_fail_the_demo_and_it_ends_with_advice(demo: Start, 
     assert err.splitlines()[-4] == "What to try next:"
 
 
+@pytest.mark.slow
 def test_a_wrong_count_fails_the_demo(demo: Start, tmp_path: Path) -> None:
     (tmp_path / "sitecustomize.py").write_text(
         "import sys\nif 'demo' in sys.argv:\n    from supervisor.demo import setup\n    setup.CALLS += 1"
@@ -125,6 +128,7 @@ def test_a_wrong_count_fails_the_demo(demo: Start, tmp_path: Path) -> None:
     assert "handler_calls" in [one["key"] for one in json.loads(out)["figures"] if not one["ok"]]
 
 
+@pytest.mark.slow
 def test_a_run_that_stalls_is_named_and_repeated(db: Database, demo: Start) -> None:
     process = demo("--json")
     wait_until(lambda: services_of(db), DEADLINE_S, "the service runs")
@@ -150,6 +154,7 @@ def test_a_service_that_ends_is_a_failure_with_its_reason(db: Database, demo: St
     nothing_left(db)
 
 
+@pytest.mark.slow
 def test_an_interrupted_demo_leaves_nothing(db: Database, demo: Start) -> None:
     process = demo()
     [pid] = wait_until(lambda: services_of(db), DEADLINE_S, "the service runs")
@@ -161,6 +166,7 @@ def test_an_interrupted_demo_leaves_nothing(db: Database, demo: Start) -> None:
     nothing_left(db)
 
 
+@pytest.mark.slow
 def test_a_schema_that_is_not_a_demos_is_left_alone(db: Database, demo: Start) -> None:
     db.execute("create schema supervisor_demo")
     db.execute("create table supervisor_demo.accounts ()")
@@ -171,6 +177,7 @@ def test_a_schema_that_is_not_a_demos_is_left_alone(db: Database, demo: Start) -
     assert db.value("select to_regclass('supervisor_demo.accounts') is not null")
 
 
+@pytest.mark.slow
 def test_two_demos_do_not_interfere(db: Database, demo: Start) -> None:
     with db.connect() as other:
         other.execute("select pg_advisory_lock(hashtextextended('pg-supervisor demo', 0))")
@@ -180,6 +187,7 @@ def test_two_demos_do_not_interfere(db: Database, demo: Start) -> None:
     assert "another `supervisor demo`" in err
 
 
+@pytest.mark.slow
 def test_slow_jobs_are_a_hang_only_if_none_ends(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(setup, "time", Mock(monotonic=count(step=20).__next__))
     db, service = Mock(), Mock(exit_code=None, stalled=False, renewed_late=False)
@@ -197,6 +205,7 @@ def test_slow_jobs_are_a_hang_only_if_none_ends(monkeypatch: pytest.MonkeyPatch)
     assert service.stalled  # so the demo runs again, with a longer lease
 
 
+@pytest.mark.slow
 def test_one_wrong_figure_is_a_wrong_report() -> None:
     right, wrong = DemoReport(), DemoReport()
     for report in (right, wrong):

@@ -15,6 +15,8 @@ from tests.support.database import Database
 from tests.support.service import Service
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 KEY, OTHER = "b2xkIGtleSBvZiAzMiBieXRlcywgZm9yIHRlc3RzIS4=", "bmV3IGtleSBvZiAzMiBieXRlcywgZm9yIHRlc3RzIS4="
 HANDLERS = "tests.support.durable_handlers,tests.support.handlers"
 STORED = """

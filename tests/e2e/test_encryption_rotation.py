@@ -18,6 +18,8 @@ from tests.e2e.test_encryption import OTHER as NEW
 from tests.support.database import Database
 from tests.support.service import Service
 
+pytestmark = pytest.mark.slow
+
 OLD_ID, NEW_ID = encryption.Keyring(f"{OLD},{NEW}").ids
 
 

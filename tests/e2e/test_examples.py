@@ -45,6 +45,7 @@ def environment(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str, str]
     return find
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", PYTHONS)
 @pytest.mark.parametrize("example", EXAMPLES)
 def test_an_example_passes_its_tests(

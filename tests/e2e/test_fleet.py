@@ -26,6 +26,8 @@ from tests.support.proxy import Proxy
 from tests.support.servers import Server, Servers
 from tests.support.service import ROOT, Service
 
+pytestmark = pytest.mark.slow
+
 Fleet = dict[str, Database]
 NAMES = ("eu", "us", "asia")
 

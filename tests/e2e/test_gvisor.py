@@ -14,7 +14,7 @@ from supervisor.db.embedded.server import EmbeddedPostgres
 from supervisor.db.schema.migrate import migrate
 from tests.support.tools import missing, require
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(450)]  # system calls are slow in the sandbox
+pytestmark = [pytest.mark.deployment, pytest.mark.timeout(450)]  # system calls are slow in the sandbox
 
 HANDLERS = """
 import os, subprocess, urllib.request

@@ -25,6 +25,8 @@ from tests.support.receiver import Receiver, status
 from tests.support.service import Service
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 StartService = Callable[..., Service]
 
 DAY = date(2026, 11, 28)

@@ -31,6 +31,7 @@ EXTRAS: Final = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"][
 pytestmark = pytest.mark.timeout(600)  # installing waits for downloads
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("tool", "source"), WAYS)
 def test_an_installation_is_whole_and_gets_extras_without_its_source(
     tool: str, source: str, db: Database, tmp_path: Path

@@ -17,6 +17,8 @@ from tests.support.database import Database
 from tests.support.jobs import enqueue
 from tests.support.service import ROOT, Service
 
+pytestmark = pytest.mark.slow
+
 if TYPE_CHECKING:  # the import takes a second, and each process of the tests reads this file
     from mcp import Client
 

@@ -9,6 +9,8 @@ from tests.support.packages import NewUser, repository, wheel
 from tests.support.pages import examples
 from tests.support.sizes import FULL
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.timeout(600)  # installing waits for downloads
 @pytest.mark.parametrize("source", ["wheel", "clone"] if FULL else ["wheel"])

@@ -18,6 +18,8 @@ from tests.support.service import Service
 from tests.support.sizes import FULL
 from tests.support.tools import missing
 
+pytestmark = pytest.mark.slow
+
 MODULE = "tests.support.rehearsal_handlers"
 JOBS = 1_000 if FULL else 90
 KINDS = ("r.sync", "r.async", "r.steps")

@@ -18,6 +18,8 @@ from tests.support.database import Database
 from tests.support.service import ROOT
 from tests.support.terminal import CTRL_C, Terminal
 
+pytestmark = pytest.mark.slow
+
 HANDLERS: Final = """
 import logging, os
 from supervisor import Job, Snooze, handler

@@ -13,6 +13,8 @@ from tests.support.database import Database
 from tests.support.service import ROOT, Service
 from tests.support.terminal import CTRL_C, Terminal
 
+pytestmark = pytest.mark.slow
+
 HANDLERS: Final = "tests.e2e.tried_handlers"
 
 

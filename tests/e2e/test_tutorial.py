@@ -10,6 +10,8 @@ from tests.support import tutorial
 from tests.support.packages import NewUser, repository, wheel
 from tests.support.sizes import FULL
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.timeout(900)  # installing waits for downloads
 def test_a_newcomer_builds_the_shop_and_sees_what_the_page_shows(tmp_path: Path) -> None:

@@ -66,6 +66,7 @@ def python(windows: dict[str, str], tmp_path: Path) -> Python:
     return start
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600)  # it waits for downloads
 def test_the_package_and_its_extras_resolve_to_wheels() -> None:
     words = ["pip", "compile", "pyproject.toml", "--python-platform=windows", "--only-binary=:all:"]
@@ -145,6 +146,7 @@ def ends(python: Python, *lines: str) -> dict[str, tuple[int, str]]:
     return {line: (int(code), errors) for line, (errors, code) in zip(lines, said, strict=True)}
 
 
+@pytest.mark.slow
 def test_the_commands_that_talk_to_the_database_work(python: Python, db: Database) -> None:
     payload = json.dumps({"text": TEXT}, ensure_ascii=False)
     lines = [
@@ -162,12 +164,14 @@ def test_the_commands_that_talk_to_the_database_work(python: Python, db: Databas
     assert TEXT in json.dumps(json.loads(shown.encode("cp1252")), ensure_ascii=False)
 
 
+@pytest.mark.slow
 def test_the_doctor_examines_the_database(python: Python) -> None:
     report = python("-m", "supervisor", "doctor", "--json", code=3).stdout  # it warns of the server of the tests
     assert json.loads(report)["counts"]["problem"] == 0
     assert "cannot be imported" not in report
 
 
+@pytest.mark.slow
 def test_the_dashboard_serves_until_ctrl_c(windows: dict[str, str]) -> None:
     words = [sys.executable, "-m", "supervisor", "dashboard", "--port", "auto"]
     with subprocess.Popen(words, env=windows, stdout=subprocess.PIPE, text=True) as process:

@@ -22,6 +22,7 @@ STARTED = "select count(*) from effects where note = 'start'"
 OVERDUE = "select count(*) from supervisor.session where closed_at is null and expires_at < clock_timestamp()"
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(120)
 @pytest.mark.parametrize("supervisors", [1, 3])
 def test_pauses_longer_than_the_lease_cost_no_job_a_crash(db: Database, service: Start, supervisors: int) -> None:
@@ -50,6 +51,7 @@ def test_pauses_longer_than_the_lease_cost_no_job_a_crash(db: Database, service:
         assert one.stop() == 0
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(120)
 @pytest.mark.parametrize("other", ["was there", "is new"])
 def test_an_outage_longer_than_the_lease_charges_no_job_in_any_reconnect_order(
@@ -116,7 +118,7 @@ def test_running_jobs_are_stopped_before_their_lease_expires(
     second.send(signal.SIGKILL)
 
 
-@pytest.mark.release
+@pytest.mark.slow
 def test_jobs_that_an_outage_cuts_get_advice_on_the_lease(db: Database, service: Start, proxy: Proxy) -> None:
     one = service(processes=1, lease_s=20.0, env={"SUPERVISOR_DATABASE_URL": proxy.conninfo})
     enqueue(db.connect(), "t.stubborn_sync", {"seconds": 600})

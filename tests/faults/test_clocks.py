@@ -12,6 +12,8 @@ from tests.support.service import ROOT, Service
 from tests.support.sizes import FULL, within
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Service]
 
 # Found by every Python of the service (parent, fork server, workers) before anything else.

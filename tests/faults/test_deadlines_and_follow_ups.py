@@ -14,6 +14,8 @@ from tests.support.jobs import job
 from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 HANDLERS = "tests.faults.ending_handlers"
 WAYS = {  # by the reason: the act, and the options
     None: ("is done", {}),

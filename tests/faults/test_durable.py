@@ -30,6 +30,8 @@ from tests.support.service import Service
 from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Service]
 JOBS, KILLS, RESTARTS = (1_000, 300, 5) if FULL else (10, 5, 1)
 WORKERS = 4 if FULL else 2

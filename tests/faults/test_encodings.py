@@ -16,6 +16,8 @@ from tests.support.packages import psycopg2
 from tests.support.servers import Server
 from tests.support.service import Service
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def ascii_db(server: Server, request: pytest.FixtureRequest) -> Iterator[Database]:

@@ -181,6 +181,7 @@ class _Behind:
         self.port = port
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(120)
 def test_after_a_promotion_the_service_connects_through_the_pooler_beside_each_server() -> None:
     """Until it is reloaded, PgBouncer reports its server as a standby, because its first connection found one.
@@ -218,6 +219,7 @@ def test_after_a_promotion_the_service_connects_through_the_pooler_beside_each_s
 REFUSED_S = 20.0 if FULL else 3.0
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(180)
 def test_a_server_that_refuses_writes_is_left_and_found_again(db: Database, server: Server, service: Any) -> None:
     """B28: it is up and healthy, LISTEN works, and every write is refused, as by an operator before a switchover.

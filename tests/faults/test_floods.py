@@ -21,6 +21,8 @@ from tests.support.service import Service
 from tests.support.sizes import FULL, within
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 QUEUES = 5_000 if FULL else 1_000
 UNKNOWN = 100_000 if FULL else 4_000
 BIG = 6 if FULL else 3  # by each way

@@ -11,6 +11,8 @@ from tests.support.database import Database
 from tests.support.service import Service
 from tests.support.sizes import FULL
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Service]
 
 PROJECT: Final[dict[str, Any]] = {

@@ -58,6 +58,7 @@ def wait_prompt(db: Database, deadline_s: float) -> float:
         assert time.monotonic() - began < deadline_s, f"the last job took {took:.2f} s to start"
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_a_terminated_listener_is_back_within_seconds(db: Database, service: Start) -> None:
     """B24: its session is ended on the server, again and again; the gauge and readiness tell of it meanwhile."""
@@ -78,6 +79,7 @@ def test_a_terminated_listener_is_back_within_seconds(db: Database, service: Sta
     assert one.stop() == 0
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(180)
 def test_the_listener_reconnects_after_a_server_restart(db: Database, server: Server, service: Start) -> None:
     """B24: twice, once with a crash. While it is away: readiness says polling. Afterwards it uses next to no CPU."""
@@ -101,6 +103,7 @@ def test_the_listener_reconnects_after_a_server_restart(db: Database, server: Se
     assert one.stop() == 0
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(1200 if FULL else 200)
 def test_jobs_added_while_nobody_listens_do_not_wait_for_the_poll(db: Database, service: Start) -> None:
     """B25: the poll is a minute away; jobs fall into the gap of a reconnect, or just before or after it."""
@@ -128,6 +131,7 @@ grant execute on function supervisor.discover to public
 """
 
 
+@pytest.mark.slow
 def test_the_first_job_of_a_queue_is_found_after_a_reconnect_although_searches_are_slow(db, service):
     """After a search for new queues that took 2 s, the next regular one is 100 s away."""
     one = service(handlers=MODULES, processes=1, poll_every_s=60, poll_without_listen_s=60)
@@ -143,6 +147,7 @@ def test_the_first_job_of_a_queue_is_found_after_a_reconnect_although_searches_a
     assert one.stop() == 0
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(1200 if FULL else 200)
 def test_a_job_added_while_a_claim_comes_back_empty_starts_at_once(db: Database, service: Start) -> None:
     """B25: the wake-up arrives while the only worker ends a claim that saw nothing; it must look again."""
@@ -162,6 +167,7 @@ def test_a_job_added_while_a_claim_comes_back_empty_starts_at_once(db: Database,
     assert one.stop() == 0
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(120)
 def test_a_frozen_listener_is_found_by_its_probe(db: Database, service: Start) -> None:
     """B24: its server process is stopped, as behind a half-open connection: nothing arrives and no error does."""
@@ -202,6 +208,7 @@ def test_behind_a_transaction_pooler_the_listener_warns_and_polls(db: Database, 
         assert one.stop() == 0
 
 
+@pytest.mark.slow
 async def test_a_listener_that_hears_nothing_leaves_no_listen_in_the_pooler(db: Database, server: Server) -> None:
     """Otherwise the pooler would receive each notification and warn of it, even after the service has stopped."""
     with PgBouncer(server, pool=1) as pooler:
@@ -229,6 +236,7 @@ async def test_a_listener_that_hears_nothing_leaves_no_listen_in_the_pooler(db: 
         await asyncio.wait({running})
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(120)
 def test_a_direct_url_for_listening_makes_wake_ups_work_behind_a_pooler(
     db: Database, server: Server, service: Start
@@ -254,6 +262,7 @@ def test_a_direct_url_for_listening_makes_wake_ups_work_behind_a_pooler(
         assert one.stop() == 0
 
 
+@pytest.mark.slow
 def test_with_the_listen_url_of_another_database_the_listener_warns_and_polls(db: Database, service: Start) -> None:
     other = make_conninfo(db.conninfo, dbname="postgres")
     one = service(handlers=MODULES, processes=1, poll_every_s=60, poll_without_listen_s=0.2, listen_database_url=other)

@@ -78,6 +78,7 @@ def test_a_run_that_lost_its_lease_is_stopped_and_changes_nothing(db: Database, 
     assert first.stop() == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["f.slow", "t.stubborn", "t.block", "f.fail_late"])
 def test_a_result_that_comes_after_the_lease_is_dropped(db: Database, service: Start, kind: str) -> None:
     """B14: the first run's completion or failure arrives while the second one is under way: it changes nothing."""
@@ -101,6 +102,7 @@ def test_a_result_that_comes_after_the_lease_is_dropped(db: Database, service: S
     assert db.value("select count(*) from supervisor.job") == 0
 
 
+@pytest.mark.slow
 def test_a_release_after_the_lease_changes_nothing(db: Database, service: Start) -> None:
     """B14: A gets SIGTERM while it is frozen. All its jobs run in B, whether A had started them or not."""
     settings = {"handlers": MODULES, "processes": 1, "concurrency": 1, "lease_s": 2, "retry_base_s": 0.1}

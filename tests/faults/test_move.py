@@ -56,7 +56,7 @@ def begin_a_day_without_partitions(old):
 
 @pytest.mark.timeout(300)
 @pytest.mark.pg("15", "18")
-@pytest.mark.parametrize("via_root", [False, pytest.param(True, marks=pytest.mark.release)])
+@pytest.mark.parametrize("via_root", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_a_move_loses_no_effect_and_repeats_none(db, logical_servers, broker_url, via_root):  # noqa: F811
     def supervisor(database, **settings):
         return Service(

@@ -16,6 +16,8 @@ from tests.support.service import Service
 from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 JOBS = 10_000 if FULL else 1_500  # with fewer, all are tried at once, and the jobs with a bug become the probes
 AWAY_S = 120.0 if FULL else 6.0
 KILL_EVERY_S = 10.0 if FULL else 2.5

@@ -128,6 +128,7 @@ def all_done(db: Database, jobs: list[int], deadline_s: float = 30) -> None:
     assert set(jobs) <= done
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(300 if FULL else 150)
 def test_a_freeze_shorter_than_the_lease_costs_no_second_run(db: Database, server: Server, service: Start) -> None:
     """B18: frozen longer than every statement limit, shorter than the lease: each job done once."""
@@ -163,6 +164,7 @@ def test_a_freeze_shorter_than_the_lease_costs_no_second_run(db: Database, serve
     assert one.stop() == 0
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(300 if FULL else 150)
 @pytest.mark.parametrize("fence", [False, True], ids=["unfenced", "fenced"])
 def test_after_three_leases_of_silence_second_runs_are_lost_leases(
@@ -215,6 +217,7 @@ def test_after_three_leases_of_silence_second_runs_are_lost_leases(
     assert first.stop() == 0, "what was cut by a fence is no part of this stop"
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(150)
 def test_a_frozen_server_that_comes_back_finds_its_supervisor_before_its_reaper(
     db: Database, server: Server, service: Start
@@ -235,6 +238,7 @@ def test_a_frozen_server_that_comes_back_finds_its_supervisor_before_its_reaper(
     assert one.stop() == 0
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(150)
 def test_claims_stop_while_results_wait_at_their_limit(db: Database, service: Start, proxy: Proxy) -> None:
     """B18: a worker stops claiming while it cannot store results, so its memory is bounded.
@@ -276,6 +280,7 @@ def wait_settled(db: Database) -> int:
     return last
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(150)
 def test_a_service_starts_while_the_database_is_down(db: Database, server: Server, service: Start) -> None:
     """B29, B44: it waits with growing pauses, alive and not ready, and works as soon as there is a database."""
@@ -372,6 +377,7 @@ def assert_every_part_works(db: Database, service: Service) -> None:
     assert service.metric("supervisor_jobs_total", outcome="done") > 0
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(150)
 def test_half_of_all_connects_fail(db: Database, service: Start, proxy: Proxy, server: Server) -> None:
     """B29: connections are cut and every other attempt to connect is refused, then the server has no slots left."""

@@ -111,7 +111,7 @@ async def test_a_pool_that_cannot_log_in_says_why_and_recovers_without_a_waiter(
         await pools.close()
 
 
-@pytest.mark.release
+@pytest.mark.slow
 def test_readiness_names_the_error_with_which_the_database_rejects_claims(db, service):
     db.execute(
         "create function full_disk() returns trigger language plpgsql as $$ begin raise disk_full; end $$;"

@@ -26,6 +26,7 @@ BACKLOG = 120  # enough to keep the workers busy from one kill to the next
 HANDLERS = "pg-supervisor handler%"
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600 if FULL else 150)
 def test_a_pool_is_whole_after_jobs_were_cancelled_while_they_used_it(db: Database, service: Start) -> None:
     """B30: a pool of 2 for 10 slots; each job is cut off by its time limit after 0 to 30 ms, waiting or in use."""
@@ -86,6 +87,7 @@ def shown(rates: list[float]) -> str:
     return ", ".join(f"{rate:.0f}" for rate in rates)
 
 
+@pytest.mark.slow
 def test_a_pool_used_up_holds_up_no_probe_and_no_other_job(db: Database, service: Start) -> None:
     """B44: all pooled connections are taken; liveness and readiness stay, acks and claims do not need the pool."""
     one = service(handlers=MODULES, processes=1, concurrency=10, pool_size=1)
@@ -105,6 +107,7 @@ def test_a_pool_used_up_holds_up_no_probe_and_no_other_job(db: Database, service
     assert one.stop() == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["f.transaction", "f.transaction_sync"])
 def test_a_failing_transaction_leaves_nothing_and_the_job_is_retried(db: Database, service: Start, kind: str) -> None:
     """Promise 3: what a failed attempt wrote is undone with it; the attempt that commits ends the job."""
@@ -142,6 +145,7 @@ def test_effects_in_the_jobs_transaction_happen_exactly_once_under_kills(db: Dat
     assert db.effects("written") == dict.fromkeys(jobs, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["f.transaction", "f.transaction_sync"])
 def test_a_transaction_whose_lease_is_lost_meanwhile_is_rolled_back(
     db: Database, service: Start, proxy: Proxy, kind: str

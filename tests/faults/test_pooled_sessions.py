@@ -25,6 +25,8 @@ from tests.support.packages import psycopg2
 from tests.support.pgbouncer import PgBouncer
 from tests.support.service import ROOT
 
+pytestmark = pytest.mark.slow
+
 POOL = 6
 HANDLERS = "tests.faults.ending_handlers"
 # PgBouncer itself keeps the five settings for each client. The other two end with a transaction.

@@ -14,6 +14,8 @@ from tests.support.service import Service
 from tests.support.sizes import FULL
 from tests.support.writers import CLIENTS, FLOOD_S, SLICE_CLIENTS, SLICE_PER_S, SLICE_S, SLICES, Ear, commits_per_s
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Service]
 MOST_PER_S = 100 if FULL else 200  # a short flood has more of its beginning
 WRITE = "supervisor.enqueue('t.noop')"

@@ -259,7 +259,7 @@ def test_a_child_that_succeeds_after_its_workflow_was_cancelled_is_reversed(db, 
     assert db.rows("select what, cardinality(refunds) from booking order by 1") == [("charge", 1), ("flight", 1)]
 
 
-@pytest.mark.release
+@pytest.mark.slow
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("full", ["", "flight", "hotel"])
 def test_a_kill_at_any_step_keeps_or_reverses_each_booking_once(db, service, full):

@@ -15,6 +15,8 @@ from tests.support.database import Database
 from tests.support.service import Service
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 
 def test_nine_of_ten_forecasts_hold_while_workers_die(db: Database, service: Callable[..., Service]) -> None:
     conn = db.connect()

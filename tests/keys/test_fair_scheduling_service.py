@@ -14,6 +14,8 @@ from tests.support.database import Database
 from tests.support.service import Service
 from tests.support.sizes import FULL, within
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Service]
 Report = Callable[[str], None]
 

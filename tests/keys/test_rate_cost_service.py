@@ -5,9 +5,13 @@ Elsewhere: what it does to the next starts (test_rate_cost_sql.py).
 
 from collections.abc import Callable
 
+import pytest
+
 from supervisor import enqueue
 from tests.support.database import Database
 from tests.support.service import Service
+
+pytestmark = pytest.mark.slow
 
 KINDS = ("c.done", "c.done_sync", "c.result", "c.fail", "c.transaction", "c.transaction_sync")
 

@@ -141,6 +141,7 @@ def test_jobs_of_a_key_run_serially_in_order_despite_many_producers_and_crashes(
     )
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(900 if FULL else 180)
 def test_a_key_never_has_more_than_its_limit_running(db: Database, service: Start, report: Report) -> None:
     """Five keys with limits 1 to 3, failures and kills: by count in the table of starts and ends."""
@@ -176,6 +177,7 @@ def test_a_key_never_has_more_than_its_limit_running(db: Database, service: Star
     report(f"{LIMITED} jobs of 5 keys with limits 1 to 3, {len(killed)} kills: never more, and as many")
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(900 if FULL else 120)
 def test_starts_of_a_key_are_never_closer_than_its_rate(db: Database, service: Start, report: Report) -> None:
     """Every claim is noted by a trigger; retries and kills are starts like others."""
@@ -212,6 +214,7 @@ def test_starts_of_a_key_are_never_closer_than_its_rate(db: Database, service: S
     report(f"starts {starts} in {took:.1f} s, {len(killed)} kills; least gaps {[row[:2] for row in gaps]}")
 
 
+@pytest.mark.slow
 def test_gated_jobs_are_admitted_at_once_on_an_idle_system(db: Database, service: Start, report: Report) -> None:
     """A notification admits the job. It waits for no poll and no tick."""
     service(processes=1, poll_every_s=60.0)
@@ -228,12 +231,14 @@ def test_gated_jobs_are_admitted_at_once_on_an_idle_system(db: Database, service
     assert took[10] < within(0.5, busy_s=3)
 
 
+@pytest.mark.slow
 def test_a_rate_key_waits_for_no_poll_where_no_notification_comes(db: Database, service: Start) -> None:
     enqueue_many(db.connect(), [NewJob("t.effect", rate_key="r", rate_limit=20, rate_period=1)] * 10)
     service(processes=1, wake=False, poll_every_s=60.0, poll_without_listen_s=60.0)
     db.wait_for("select count(*)::int from supervisor.history", 10, 20)
 
 
+@pytest.mark.slow
 def test_a_child_runs_after_its_parents_and_a_delayed_job_at_its_time(db: Database, service: Start) -> None:
     service(processes=2, poll_every_s=60.0)
     conn = db.connect()

@@ -53,6 +53,7 @@ def article(site: Path, name: str) -> str:
     return re.split(r"</?article[^>]*>", (site / f"{name}.html").read_text(encoding="utf-8"))[1]
 
 
+@pytest.mark.slow
 def test_each_page_has_the_form_and_the_anchors_that_github_gives_it(site: Path) -> None:
     for name, page in PAGES.items():
         text, html = page.read_text(encoding="utf-8"), article(site, name)
@@ -60,6 +61,7 @@ def test_each_page_has_the_form_and_the_anchors_that_github_gives_it(site: Path)
         assert re.findall(r'<h\d id="([^"]*)"', html) == anchors(text), name
 
 
+@pytest.mark.slow
 def test_each_link_and_picture_of_the_site_leads_to_a_file_in_it(site: Path) -> None:
     for page in set(site.glob("*.html")) - {site / "404.html"}:
         html = page.read_text(encoding="utf-8")
@@ -68,6 +70,7 @@ def test_each_link_and_picture_of_the_site_leads_to_a_file_in_it(site: Path) -> 
         assert [path for path in {*loaded, *linked} if not (site / path).exists()] == [], page.name
 
 
+@pytest.mark.slow
 def test_the_files_for_models_have_every_page_and_its_whole_text(site: Path) -> None:
     listed = re.findall(r"(?m)^- \[.*?\]\((.*?)\)", (site / "llms.txt").read_text(encoding="utf-8"))
     assert {f"{name}.md" for name in PAGES} - set(listed) == {"pages.md"}
@@ -87,6 +90,7 @@ def small_project(root: Path, link: str) -> Path:
     return root
 
 
+@pytest.mark.slow
 def test_files_outside_of_the_manual_come_along_and_a_block_shows_its_name(tmp_path: Path) -> None:
     site = tmp_path / "site"
     build(small_project(tmp_path, "../deploy"), site)
@@ -96,6 +100,7 @@ def test_files_outside_of_the_manual_come_along_and_a_block_shows_its_name(tmp_p
     assert re.search(r'<div class="[^"]*fragment[^"]*"><span class="filename">orders.py<', article(site, "one"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("link", "said"),
     [
@@ -136,6 +141,7 @@ def chromium() -> Iterator[Browser]:
         yield browser
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "page"),
     [("pgbouncer", "postgresql.html"), ("wait_for_first", "api.html"), ("SUPERVISOR_LEASE_S", "settings.html")],
@@ -154,6 +160,7 @@ def test_the_search_finds_a_page_without_another_host(chromium: Browser, address
     assert [line for line in chromium.log() if "Failed to load" in line] == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("old", "new"),
     [
@@ -194,6 +201,7 @@ MISTYPED = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("questions", "least"), [(TUNING, 168), (HELD_OUT, 18), (MISTYPED, 3)], ids=["tuning", "held out", "mistyped"]
 )
@@ -209,6 +217,7 @@ def test_a_question_finds_its_page_among_the_first_three(chromium: Browser, addr
     assert len(questions) - len(missed) >= least, missed
 
 
+@pytest.mark.slow
 def test_the_vocabulary_of_the_search_names_places_that_exist(site: Path) -> None:
     known = vocabulary()
     for place in (*known["asked"], *known["ranks"], *known["reference"]):
@@ -216,6 +225,7 @@ def test_the_vocabulary_of_the_search_names_places_that_exist(site: Path) -> Non
         assert anchor in ("", *anchors((site / f"{page}.md").read_text(encoding="utf-8"))), place
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["index", "durable", "settings"])
 def test_a_page_fits_a_phone_and_follows_its_dark_mode(chromium: Browser, address: str, name: str) -> None:
     chromium.fresh()

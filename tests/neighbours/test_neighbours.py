@@ -10,7 +10,7 @@ from tests.neighbours.comparison import compare
     [
         ("sentry", "import"),
         *(
-            pytest.param(*one, marks=pytest.mark.release)
+            pytest.param(*one, marks=pytest.mark.slow)
             for one in (("gevent", "import"), ("anyio", "import"), ("structlog", "hook"))
         ),
     ],

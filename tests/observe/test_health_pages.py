@@ -21,6 +21,8 @@ from tests.support.service import Service
 from tests.support.sizes import FULL, within
 from tests.support.waiting import wait_slowly, wait_until
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Service]
 ROOT = Path(__file__).parents[2]
 AWAY_S = 120 if FULL else 6

@@ -14,6 +14,8 @@ from tests.support.observe_handlers import MODULES
 from tests.support.service import Service
 from tests.support.waiting import wait_slowly, wait_until
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Service]
 SOON_S = 40  # limits are 10 s and 15 s
 SETTINGS: dict[str, Any] = {"handlers": MODULES, "watch_every_s": None}  # no test here needs the database's figures

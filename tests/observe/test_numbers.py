@@ -3,6 +3,8 @@
 import re
 from collections.abc import Callable
 
+import pytest
+
 from supervisor import signal
 from supervisor.client.enqueueing import enqueue, enqueue_many
 from supervisor.model.new_job import NewJob
@@ -11,6 +13,8 @@ from tests.support.database import Database
 from tests.support.observe_handlers import MODULES
 from tests.support.service import Service
 from tests.support.waiting import wait_slowly, wait_until
+
+pytestmark = pytest.mark.slow
 
 Start = Callable[..., Service]
 DURABLE = "tests.support.durable_handlers"

@@ -31,6 +31,8 @@ from tests.support.prometheus import Prometheus, tool
 from tests.support.service import Service
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Service]
 TOPIC = "observed"
 WITH_BEAT = '{"task_acks_late": true, "beat_schedule": {"hourly": {"task": "echo", "schedule": 3600}}}'

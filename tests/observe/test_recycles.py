@@ -18,6 +18,8 @@ from tests.support.service import Service
 from tests.support.sizes import FULL, within
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Service]
 RECYCLES = 500 if FULL else 12
 EVERY_S = 1.0 if FULL else 0.2

@@ -5,6 +5,8 @@ import signal
 from collections.abc import Callable
 from typing import Any
 
+import pytest
+
 from supervisor import NewEvent, publish, publish_many
 from tests.support.arrivals import ground
 from tests.support.brokers import Broker, Kafka, Rabbit
@@ -41,6 +43,7 @@ async def test_events_arrive_once_in_order_per_key_as_cloud_events(
     assert relay.stop() == 0
 
 
+@pytest.mark.slow
 async def test_an_outage_parks_nothing_and_everything_arrives_in_order(
     db: Database, broker: Broker, name: str, role: Starter
 ) -> None:
@@ -91,6 +94,7 @@ async def test_an_event_that_the_broker_refuses_is_parked_and_blocks_no_other(
     assert {one.payload["n"] for one in await place.arrived()} == set(range(100))
 
 
+@pytest.mark.slow
 async def test_an_event_that_would_drop_the_broker_connection_blocks_nothing(
     db: Database, broker: Broker, name: str, role: Starter
 ) -> None:
@@ -127,6 +131,7 @@ async def test_an_event_that_would_drop_the_broker_connection_blocks_nothing(
     assert sorted(one.payload["n"] for one in await place.arrived()) == [*range(len(odd)), 99]
 
 
+@pytest.mark.slow
 async def test_the_event_that_closes_the_channel_is_found_among_others(
     db: Database, rabbit_server: Rabbit, name: str, role: Starter
 ) -> None:

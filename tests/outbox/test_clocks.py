@@ -20,6 +20,8 @@ from tests.support.relay import Role
 from tests.support.sizes import FULL, within
 from tests.support.tools import missing
 
+pytestmark = pytest.mark.slow
+
 SECONDS = 30.0 if FULL else 4.0
 RETRY_S = 5.0
 LATE_S = within(1, busy_s=5)  # a loaded machine is late; a wrong clock would be 90 s or an hour

@@ -22,7 +22,7 @@ from tests.support.waiting import wait_until_async
 Starter = Callable[..., Role]
 
 
-@pytest.mark.parametrize("broker", ["nats", "rabbit", pytest.param("kafka", marks=pytest.mark.release)], indirect=True)
+@pytest.mark.parametrize("broker", ["nats", "rabbit", pytest.param("kafka", marks=pytest.mark.slow)], indirect=True)
 async def test_each_event_becomes_one_job_though_the_consumer_is_killed(
     db: Database, broker: Broker, name: str, role: Starter
 ) -> None:
@@ -84,6 +84,7 @@ async def test_a_broker_delivers_an_event_again_unless_it_was_acknowledged(
     assert await first_received(acknowledge=True) == second
 
 
+@pytest.mark.slow
 async def test_an_event_published_twice_is_one_job(db: Database, nats: Nats, name: str, role: Starter) -> None:
     """Two rows of one event id, as after a relay's death."""
     place = ground(nats, name)
@@ -99,6 +100,7 @@ async def test_an_event_published_twice_is_one_job(db: Database, nats: Nats, nam
     db.wait_for("select count(*)::int from supervisor.job", 2)
 
 
+@pytest.mark.slow
 async def test_with_the_option_the_key_of_an_event_is_the_ordering_key_of_its_job(
     db: Database, broker: Broker, name: str, role: Starter
 ) -> None:
@@ -137,6 +139,7 @@ async def test_in_order_no_event_of_nats_overtakes_one_that_is_not_acknowledged(
     await client.close()
 
 
+@pytest.mark.slow
 async def test_events_fill_the_keys_of_their_jobs_before_they_are_encrypted(
     db: Database, nats: Nats, name: str, role: Starter
 ) -> None:
@@ -154,6 +157,7 @@ async def test_events_fill_the_keys_of_their_jobs_before_they_are_encrypted(
     assert "{tenant} cannot be filled" in db.value("select reason from supervisor.inbox_parked")
 
 
+@pytest.mark.slow
 async def test_two_producers_may_both_count_their_events_from_one(
     db: Database, nats: Nats, name: str, role: Starter
 ) -> None:
@@ -174,6 +178,7 @@ async def test_two_producers_may_both_count_their_events_from_one(
     await client.close()
 
 
+@pytest.mark.slow
 async def test_poison_is_parked_and_not_delivered_again(db: Database, nats: Nats, name: str, role: Starter) -> None:
     """Not JSON, no object, NUL in a text, headers too large: each is in a table with its reason, and acknowledged."""
     client = await nats_client.connect(nats.url)
@@ -214,6 +219,7 @@ async def test_poison_is_parked_and_not_delivered_again(db: Database, nats: Nats
     await client.close()
 
 
+@pytest.mark.slow
 async def test_poison_that_comes_alone_is_parked_too(db: Database, nats: Nats, name: str, role: Starter) -> None:
     """Only the database refuses this event, because of a constraint that the user has added."""
     db.execute("alter table supervisor.job add constraint no_nine check (payload ->> 'n' <> '9')")
@@ -237,6 +243,7 @@ async def test_poison_that_comes_alone_is_parked_too(db: Database, nats: Nats, n
     await client.close()
 
 
+@pytest.mark.slow
 async def test_a_consumer_of_an_exchange_has_a_queue_of_its_own(
     db: Database, rabbit_server: Rabbit, name: str, role: Starter
 ) -> None:
@@ -277,6 +284,7 @@ async def test_while_the_database_is_down_nothing_is_acknowledged(
     await client.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("pattern", "topic", "expected"),
     [

@@ -24,6 +24,8 @@ from tests.support.logical import db, logical_servers
 from tests.support.roles import Roles
 from tests.support.servers import ROLE
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["db", "logical_servers"]
 
 

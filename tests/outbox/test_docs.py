@@ -17,6 +17,8 @@ from tests.support.pages import examples
 from tests.support.relay import REPO
 from tests.support.servers import Server
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def billing(server: Server) -> Iterator[Database]:

@@ -18,6 +18,8 @@ from tests.support import warm
 from tests.support.arrivals import KafkaGround
 from tests.support.brokers import Kafka
 
+pytestmark = pytest.mark.slow
+
 KEYS = [f"order-{number}" for number in range(30)]
 
 

@@ -20,6 +20,8 @@ from tests.support.database import Database
 from tests.support.relay import Role
 from tests.support.sizes import FULL, within
 
+pytestmark = pytest.mark.slow
+
 WRITERS = 100 if FULL else 12
 SECONDS = 60.0 if FULL else 3.0
 HOLD_S = 2.0 if FULL else 1.0

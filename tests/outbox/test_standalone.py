@@ -18,6 +18,8 @@ from tests.support.servers import Server
 from tests.support.sizes import FULL
 from tests.support.waiting import wait_slowly, wait_until
 
+pytestmark = pytest.mark.slow
+
 Starter = Callable[..., Role]
 NO_BROKER = "the broker cannot be reached"
 NO_TOPIC = "a topic cannot be consumed (the log says why)"

@@ -15,6 +15,8 @@ from tests.support.servers import Server
 from tests.support.sizes import FULL
 from tests.support.writers import CLIENTS, FLOOD_S, SLICE_CLIENTS, SLICE_PER_S, SLICE_S, SLICES, Ear, commits_per_s
 
+pytestmark = pytest.mark.slow
+
 Starter = Callable[..., Role]
 MOST_PER_S = 100 if FULL else 200  # a short flood has more of its beginning
 CHANNEL = "supervisor.outbox"

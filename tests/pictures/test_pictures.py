@@ -42,6 +42,7 @@ def test_the_manual_shows_the_processes_of_today(service: Callable[..., Service]
     assert (ROOT / "docs" / "pictures" / "processes.svg").read_text() == drawn, "run `make pictures`"
 
 
+@pytest.mark.slow
 def test_the_screenshots_show_an_incident_and_nothing_of_this_machine(
     db: Database, service: Callable[..., Service], folder: Path
 ) -> None:

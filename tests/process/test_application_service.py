@@ -64,6 +64,7 @@ def test_the_service_runs_jobs_inside_the_block_and_leaves_the_process_unchanged
     assert {thread.name for thread in threading.enumerate()}.isdisjoint({"supervisor_service"})
 
 
+@pytest.mark.slow
 def test_a_fork_that_leaves_the_block_touches_neither_the_service_nor_its_own_files(
     db: Database, tmp_path: Path
 ) -> None:
@@ -90,6 +91,7 @@ def test_a_fork_that_leaves_the_block_touches_neither_the_service_nor_its_own_fi
     assert {path.read_bytes() for path in tmp_path.glob("own-*")} == {b"mine"}
 
 
+@pytest.mark.slow
 def test_the_service_finds_python_in_a_server_that_embeds_it(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "executable", "/usr/bin/uwsgi_python3")
     with supervisor_service():
@@ -99,6 +101,7 @@ def test_the_service_finds_python_in_a_server_that_embeds_it(db: Database, monke
         supervisor_service().__enter__()
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("forked")
 async def test_a_cancelled_start_leaves_nothing(db: Database) -> None:
     gate = db.connect(autocommit=False)
@@ -112,6 +115,7 @@ async def test_a_cancelled_start_leaves_nothing(db: Database) -> None:
     await wait_until_async(lambda: not services_of(os.getpid()), 40, "the service has left")
 
 
+@pytest.mark.slow
 def test_the_service_can_be_turned_off(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SUPERVISOR_APPLICATION_SERVICE", "off")
     with supervisor_service(handlers="nowhere") as service:
@@ -125,6 +129,7 @@ def taken_port() -> Iterator[int]:
         yield server.getsockname()[1]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("forked")
 def test_startup_errors_are_raised_at_the_start(db: Database, taken_port: int) -> None:
     causes: list[tuple[dict[str, object], type[SupervisorError], str]] = [
@@ -147,6 +152,7 @@ def test_startup_errors_are_raised_at_the_start(db: Database, taken_port: int) -
     assert services_of(os.getpid()) == []
 
 
+@pytest.mark.slow
 def test_the_processes_of_a_web_server_share_one_service_that_ends_with_them(db: Database) -> None:
     words = [sys.executable, "-m", "uvicorn", "tests.support.lifespan_app:app", "--workers=2", "--port=0"]
     with subprocess.Popen(words, cwd=ROOT, stdout=subprocess.PIPE, start_new_session=True, text=True) as server:

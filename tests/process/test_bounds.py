@@ -11,6 +11,8 @@ from tests.support.jobs import enqueue, job, wait_done
 from tests.support.queue import Holder
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 SETTINGS = {"handlers": "tests.process.bound_handlers", "processes": 1}
 
 

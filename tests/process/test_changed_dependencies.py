@@ -47,7 +47,7 @@ def with_renamed(place, package, name):
 
 
 def slow(*values):
-    return pytest.param(*values, marks=pytest.mark.release)
+    return pytest.param(*values, marks=pytest.mark.slow)
 
 
 @pytest.mark.parametrize(

@@ -13,9 +13,9 @@ HANDLERS = "tests.process.warm_handlers"
     [
         ("w.pay", {"how": "task", "seconds": 3}),
         ("w.pay", {"how": "sleep", "seconds": 600}),
-        pytest.param("w.pay", {"how": "gil", "seconds": 3}, marks=pytest.mark.release),
-        pytest.param("w.pay", {"how": "gil", "seconds": 600}, marks=pytest.mark.release),
-        pytest.param("w.match", {}, marks=pytest.mark.release),
+        pytest.param("w.pay", {"how": "gil", "seconds": 3}, marks=pytest.mark.slow),
+        pytest.param("w.pay", {"how": "gil", "seconds": 600}, marks=pytest.mark.slow),
+        pytest.param("w.match", {}, marks=pytest.mark.slow),
     ],
     ids=str,
 )

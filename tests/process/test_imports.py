@@ -25,6 +25,8 @@ from tests.support.jobs import enqueue, wait_done
 from tests.support.service import Service
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 HANDLERS = "tests.process.opening_handlers"
 Start = Callable[..., Service]
 

@@ -37,10 +37,10 @@ BETWEEN_STOPS_S = 1.0
     [
         ("uv", "command", signal.SIGTERM),
         ("tini", "manage.py", signal.SIGTERM),
-        pytest.param("uv", "command", signal.SIGINT, marks=pytest.mark.release),
-        pytest.param("uv", "manage.py", signal.SIGTERM, marks=pytest.mark.release),
-        pytest.param("uv", "reload", signal.SIGTERM, marks=pytest.mark.release),
-        pytest.param("tini", "command", signal.SIGINT, marks=pytest.mark.release),
+        pytest.param("uv", "command", signal.SIGINT, marks=pytest.mark.slow),
+        pytest.param("uv", "manage.py", signal.SIGTERM, marks=pytest.mark.slow),
+        pytest.param("uv", "reload", signal.SIGTERM, marks=pytest.mark.slow),
+        pytest.param("tini", "command", signal.SIGINT, marks=pytest.mark.slow),
     ],
 )
 def test_only_a_second_stop_interrupts_jobs(db, service, tmp_path, launcher, entry, stop):

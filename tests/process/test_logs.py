@@ -21,6 +21,8 @@ from tests.support.service import SLOW_PIPE_BYTES, Service
 from tests.support.sizes import FULL, within
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Service]
 
 

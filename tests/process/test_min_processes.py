@@ -94,8 +94,8 @@ def test_a_recycled_or_killed_process_is_replaced_and_the_supervisor_stays_ready
     ("fault", "error"),
     [
         ("raise", "model raised ConnectionError: no weights"),
-        pytest.param("hang", "its timeout of 2 s", marks=pytest.mark.release),
-        pytest.param("kill", "SIGKILL", marks=pytest.mark.release),
+        pytest.param("hang", "its timeout of 2 s", marks=pytest.mark.slow),
+        pytest.param("kill", "SIGKILL", marks=pytest.mark.slow),
     ],
 )
 def test_while_the_model_cannot_load_its_jobs_are_not_claimed_and_other_kinds_run(db, start, tmp_path, fault, error):
@@ -118,7 +118,7 @@ def test_while_the_model_cannot_load_its_jobs_are_not_claimed_and_other_kinds_ru
     assert supervisor.start_error() == ""
 
 
-@pytest.mark.release
+@pytest.mark.slow
 def test_its_jobs_never_fall_back_to_the_regular_workers(db, start, tmp_path):
     supervisor = start("port")
     supervisor.wait_event("isolation.suspended", DEADLINE_S)
@@ -158,7 +158,7 @@ def test_a_minimum_needs_reuse_and_must_not_exceed_the_maximum(options):
         handler("m.refused", min_processes=2, **options)(lambda: None)
 
 
-@pytest.mark.parametrize("minimum", ["0", pytest.param("1", marks=pytest.mark.release)])
+@pytest.mark.parametrize("minimum", ["0", pytest.param("1", marks=pytest.mark.slow)])
 def test_until_idle_fails_if_only_jobs_remain_whose_processes_cannot_start(db, start, tmp_path, minimum):
     [stuck], _ = embed(db), enqueue(db, "m.plain")
     supervisor = start("kill", env={"MINIMUM": minimum}, pause_s=2, until_idle_s=3)  # retries do not count as work
@@ -170,7 +170,7 @@ def test_until_idle_fails_if_only_jobs_remain_whose_processes_cannot_start(db, s
     assert (db.statuses(), job(db, stuck)["attempts"]) == ({"done": 1, "queued": 1}, 0)
 
 
-@pytest.mark.release
+@pytest.mark.slow
 def test_until_idle_waits_for_the_fallback_to_the_regular_workers(db, start):
     embed(db)
     supervisor = start("port", env={"MINIMUM": "0"}, pause_s=2, until_idle_s=0.2)

@@ -22,6 +22,8 @@ from tests.support.service import Service
 from tests.support.sizes import within
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Service]
 NEIGHBOURS: Final = ("t.effect", "t.effect_sync", "f.transaction", "f.transaction_sync")
 

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 import psycopg
+import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from supervisor import cancel_jobs
@@ -121,6 +122,7 @@ def test_a_worker_is_no_fork_and_its_death_ends_its_subprocesses(db: Database, s
     assert one.stop() == exit_codes.OK
 
 
+@pytest.mark.slow
 def test_a_spare_that_was_killed_or_signalled_costs_no_worker(db: Database, service: Start) -> None:
     one = service(processes=1, under=launcher())
     spare = spare_of(one)
@@ -139,6 +141,7 @@ def test_a_spare_that_was_killed_or_signalled_costs_no_worker(db: Database, serv
     wait_until(lambda: not one.processes(), 30, "worker and spare have followed their parent")
 
 
+@pytest.mark.slow
 def test_a_worker_that_starts_after_an_extra_worker_can_fill_its_slots(db, service, tmp_path):
     one = service(processes=1, under=launcher())
     [suspect] = enqueue(db, "t.effect", delay=3600)
@@ -154,6 +157,7 @@ def test_a_worker_that_starts_after_an_extra_worker_can_fill_its_slots(db, servi
     assert one.events("worker.failed") == []
 
 
+@pytest.mark.slow
 def test_a_dry_run_warns_if_it_cannot_block_connections() -> None:
     code = "from supervisor.rehearsal.outside_calls import refuse_outside_calls; refuse_outside_calls()"
     said = subprocess.run([*launcher(), sys.executable, "-c", code], capture_output=True, text=True)
@@ -162,6 +166,7 @@ def test_a_dry_run_warns_if_it_cannot_block_connections() -> None:
     assert "--canary" in said.stderr
 
 
+@pytest.mark.slow
 def test_the_subprocesses_of_a_process_of_multiprocessing_end_with_it(
     db: Database, service: Start, tmp_path: Path
 ) -> None:
@@ -192,6 +197,7 @@ def test_the_subprocesses_of_a_process_of_multiprocessing_end_with_it(
             proc.reap(pid)
 
 
+@pytest.mark.slow
 def test_a_worker_warns_if_its_files_differ_from_those_of_the_first(service: Start, tmp_path: Path) -> None:
     (tmp_path / "looking.py").write_text(f"import prices\n{HANDLERS}")
     prices = tmp_path / "prices.py"
@@ -211,6 +217,7 @@ def test_a_worker_warns_if_its_files_differ_from_those_of_the_first(service: Sta
     assert one.wait_event("worker.code_changed", 30, count=2)["files"] == [str(prices)]
 
 
+@pytest.mark.slow
 def test_the_metrics_include_process_statistics(tmp_path: Path) -> None:
     code = (
         "import os, sys; from supervisor import metrics; held = [os.pipe() for _ in range(50)];"

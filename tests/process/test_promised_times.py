@@ -10,7 +10,7 @@ from tests.support.jobs import enqueue, wait_done
 from tests.support.pgbouncer import PgBouncer
 from tests.support.sizes import within
 
-pytestmark = pytest.mark.release
+pytestmark = pytest.mark.slow
 A_SECOND_S = within(1.2, busy_s=20)  # includes the queries that follow the pause
 
 

@@ -2,10 +2,14 @@
 
 from pathlib import Path
 
+import pytest
+
 from tests.support.database import Database
 from tests.support.jobs import enqueue
 from tests.support.service import ROOT, Service
 from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 CODE = """
 from supervisor import Job, handler

@@ -26,6 +26,8 @@ from tests.support.roles import Roles
 from tests.support.servers import LOGINS
 from tests.support.service import ROOT, Service
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Service]
 ARGUMENTS: Final[dict[str, dict[str, object]]] = {
     "t.fail": {"times": 1},

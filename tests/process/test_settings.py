@@ -124,6 +124,7 @@ def culprits(db: Database, given: dict[str, object]) -> dict[str, str]:
     return found or {str(given): seen[:4000]}
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("end", [0, 1], ids=["least", "greatest"])
 def test_at_each_end_of_its_range_a_setting_starts_a_service_that_runs_a_job(db: Database, end: int) -> None:

@@ -44,6 +44,7 @@ def notes(db: Database, job_id: int) -> list[str]:
     return [note for (note,) in db.rows("select note from effects where job_id = %s order by at", [job_id])]
 
 
+@pytest.mark.slow
 @shares_service
 @pytest.mark.parametrize(
     ("kind", "way"),
@@ -68,6 +69,7 @@ def test_a_stopped_run_ends_its_subprocesses_and_no_others(db: Database, service
     assert one.events("worker.exited") == []
 
 
+@pytest.mark.slow
 @shares_service
 def test_a_subprocess_that_ignores_sigterm_is_killed_within_a_second(db: Database, service: Start) -> None:
     one = service(**ONE)
@@ -79,6 +81,7 @@ def test_a_subprocess_that_ignores_sigterm_is_killed_within_a_second(db: Databas
     until(db, stopped, "cancelled")
 
 
+@pytest.mark.slow
 @shares_service
 def test_a_retry_never_meets_the_subprocess_of_the_run_that_timed_out(db: Database, service: Start) -> None:
     one = service(**ONE)
@@ -90,6 +93,7 @@ def test_a_retry_never_meets_the_subprocess_of_the_run_that_timed_out(db: Databa
     assert "timeout: still running" in job(db, job_id)["last_error"]
 
 
+@pytest.mark.slow
 @shares_service
 @pytest.mark.parametrize("way", ["step", "step with a fork"])
 def test_a_step_whose_subprocess_was_ended_runs_again(db: Database, service: Start, way: str) -> None:
@@ -100,6 +104,7 @@ def test_a_step_whose_subprocess_was_ended_runs_again(db: Database, service: Sta
     assert notes(db, job_id) == []
 
 
+@pytest.mark.slow
 def test_at_the_deadline_of_a_drain_subprocesses_end_and_their_jobs_are_not_charged(
     db: Database, service: Start
 ) -> None:
@@ -111,6 +116,7 @@ def test_at_the_deadline_of_a_drain_subprocesses_end_and_their_jobs_are_not_char
     assert db.rows("select status, attempts, crashes from supervisor.jobs") == [("queued", 0, 0)] * 2
 
 
+@pytest.mark.slow
 @shares_service
 def test_a_run_whose_subprocess_was_ended_commits_nothing(db: Database, service: Start) -> None:
     one = service(**ONE)
@@ -120,6 +126,7 @@ def test_a_run_whose_subprocess_was_ended_commits_nothing(db: Database, service:
     assert notes(db, job_id) == []
 
 
+@pytest.mark.slow
 @shares_service
 def test_a_pool_of_all_jobs_survives_the_run_that_has_started_its_process(db: Database, service: Start) -> None:
     service(**ONE)
@@ -131,6 +138,7 @@ def test_a_pool_of_all_jobs_survives_the_run_that_has_started_its_process(db: Da
     assert notes(db, second) == notes(db, first)
 
 
+@pytest.mark.slow
 @shares_service
 def test_a_start_that_waits_holds_up_no_other(db: Database, service: Start) -> None:
     service(**ONE)
@@ -139,6 +147,7 @@ def test_a_start_that_waits_holds_up_no_other(db: Database, service: Start) -> N
     assert notes(db, job_id) == ["meanwhile"]
 
 
+@pytest.mark.slow
 @shares_service
 def test_os_system_still_returns_the_wait_status(db: Database, service: Start) -> None:
     service(**ONE)
@@ -147,6 +156,7 @@ def test_os_system_still_returns_the_wait_status(db: Database, service: Start) -
     assert notes(db, job_id) == [str([0, 3 << 8, 9])]
 
 
+@pytest.mark.slow
 @shares_service
 def test_a_signal_to_a_fork_ends_the_fork_and_not_the_worker(db: Database, service: Start) -> None:
     one = service(**ONE)
@@ -156,6 +166,7 @@ def test_a_signal_to_a_fork_ends_the_fork_and_not_the_worker(db: Database, servi
     assert one.events("worker.draining") == []
 
 
+@pytest.mark.slow
 @shares_service
 def test_a_fork_has_no_socket_lock_or_scoreboard_of_the_worker(db: Database, service: Start) -> None:
     one = service(**ONE)
@@ -174,6 +185,7 @@ def test_a_fork_has_no_socket_lock_or_scoreboard_of_the_worker(db: Database, ser
     assert [target[:7] for target in held(fork)] == ["socket:"]
 
 
+@pytest.mark.slow
 @shares_service
 @pytest.mark.parametrize("kind", ["l.raw_fork", "l.raw_fork_async"])
 @pytest.mark.parametrize(("how", "code"), [("return", "0"), ("exit", "7"), ("raise", "1")])

@@ -43,6 +43,7 @@ def test_the_culprit_among_neighbours_is_found_by_running_each_alone(db, service
     assert one.stop() == exit_codes.OK
 
 
+@pytest.mark.slow
 def test_a_suspect_does_not_wait_for_a_long_job_to_end(db, service, tmp_path: Path):
     end = tmp_path / "end"
     long = enqueue(db, "t.wait", {"file": str(end)})
@@ -61,6 +62,7 @@ def test_a_suspect_does_not_wait_for_a_long_job_to_end(db, service, tmp_path: Pa
     assert one.stop() == exit_codes.OK
 
 
+@pytest.mark.slow
 def test_long_suspects_run_side_by_side_and_leave_a_slot_free(db, service, tmp_path: Path):
     end = tmp_path / "end"
     long = enqueue(db, "t.wait", {"file": str(end)}, count=3)
@@ -80,6 +82,7 @@ def test_long_suspects_run_side_by_side_and_leave_a_slot_free(db, service, tmp_p
     assert db.rows("select id from supervisor.history where attempts <> 1 or crashes <> 0") == []
 
 
+@pytest.mark.slow
 def test_the_cause_is_found_although_older_suspects_are_long(db, service, tmp_path: Path):
     long = enqueue(db, "t.wait", {"file": str(tmp_path / "end")}, count=3)
     service(processes=1, extra_workers=1)
@@ -91,6 +94,7 @@ def test_the_cause_is_found_although_older_suspects_are_long(db, service, tmp_pa
     wait_status(db, long, "done")
 
 
+@pytest.mark.slow
 def test_a_suspect_that_waits_is_left_alone_by_a_stop(db, service, tmp_path: Path):
     """Without extra workers, it waits for the worker to become empty."""
     end = tmp_path / "end"
@@ -110,6 +114,7 @@ def test_a_suspect_that_waits_is_left_alone_by_a_stop(db, service, tmp_path: Pat
     assert (row["status"], row["attempts"], row["suspect"]) == ("queued", 0, True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("extra_workers", [None, 0])
 def test_a_flood_of_suspects_does_not_starve_the_rest(db, service, extra_workers):
     """Suspects wait in lanes of their own, and never keep a lone worker to themselves."""
@@ -130,6 +135,7 @@ def test_a_flood_of_suspects_does_not_starve_the_rest(db, service, extra_workers
     assert one.stop() == exit_codes.OK
 
 
+@pytest.mark.slow
 def test_a_suspect_that_ends_is_an_ordinary_job_again(db: Database, service: Start) -> None:
     [job_id] = enqueue(db, "t.fail", {"times": 1})
     db.execute("update supervisor.job set priority = priority + 1000 where id = %s", [job_id])
@@ -196,6 +202,7 @@ def test_a_second_lost_machine_makes_only_one_suspect_dead(db, service, kind, se
     assert db.statuses() == {"done": 2, "dead": 1}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("max_jobs", [None, 1])
 def test_short_suspects_take_turns_in_a_worker_that_was_slow_to_start(db, service, max_jobs):
     jobs = enqueue(db, "a.fragile", count=3)

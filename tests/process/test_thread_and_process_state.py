@@ -19,6 +19,8 @@ from tests.support.jobs import enqueue
 from tests.support.leaving_handlers import MODULES
 from tests.support.service import ROOT, Service
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Service]
 
 

@@ -6,10 +6,14 @@ from collections.abc import Callable
 from contextlib import closing
 from datetime import datetime
 
+import pytest
+
 from tests.support.database import Database
 from tests.support.jobs import enqueue, enqueue_all, wait_done
 from tests.support.service import Service
 from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
 
 Start = Callable[..., Service]
 ONE, OTHER = "tests.support.handlers", "tests.process.other_handlers"

@@ -16,6 +16,8 @@ from tests.support.jobs import enqueue, wait_done
 from tests.support.service import Service
 from tests.support.sizes import FULL, within
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Service]
 WAKES = 200_000 if FULL else 3_000
 

@@ -23,6 +23,8 @@ from tests.support.service import Service
 from tests.support.sizes import FULL, within
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Service]
 NOISE_S = 3.0
 SECOND = 1_000_000

@@ -22,7 +22,7 @@ from tests.support.queue import Claim, Conn, Holder, enqueue, work
 from tests.support.queues import count, limit, settings
 from tests.support.sizes import FULL
 
-pytestmark = shares_db
+pytestmark = [pytest.mark.slow, shares_db]
 
 Q = (Lane("q", 0),)
 BOTH = (Lane("q", 0), Lane("other", 0))

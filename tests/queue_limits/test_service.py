@@ -24,6 +24,8 @@ from tests.support.service import Service
 from tests.support.sizes import FULL, within
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Service]
 LEASE_S = 3.0
 REAP_S = 0.5

@@ -22,6 +22,8 @@ from tests.support.jobs import enqueue_all, job
 from tests.support.service import Service
 from tests.support.sizes import FULL, within
 
+pytestmark = pytest.mark.slow
+
 # ruff: noqa: F811 - the fixtures
 
 Start = Callable[..., Service]

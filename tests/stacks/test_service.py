@@ -19,6 +19,8 @@ from tests.support.jobs import job
 from tests.support.service import Service
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Service]
 
 HANDLERS = "tests.stacks.hanging_handlers"

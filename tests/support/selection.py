@@ -1,11 +1,11 @@
-"""Sorts the tests into those of `make test`, of CI and of `make test-release`, by two markers.
+"""Adds the markers that sort the tests into those of `make test`, of CI and of `make verify`.
 
-quick      the tests of quick.txt, on the default PostgreSQL                      make test
-release    the tests of release.txt, tests with `@pytest.mark.release`,           make test-release
-           and the runs on other versions of PostgreSQL, except those of quick.txt
-neither    all other tests, and so every new one                                  .ci/run, after make test
+quick            the tests of quick.txt, on the default PostgreSQL
+other_versions   the runs on other versions of PostgreSQL, except those of quick.txt
+release          the tests with one of the markers in NEEDS; CI runs all others
 """
 
+from collections.abc import Collection
 from pathlib import Path
 
 import pytest
@@ -20,21 +20,21 @@ def entries(name: str) -> list[str]:
     return [line for line in lines if line]
 
 
-def marker_of(test_id: str, on_default_version: bool, quick: set[str], slow: set[str]) -> str | None:
-    """The marker that the lists give to a test. In *slow*, a `!` keeps one test of a listed file in CI."""
+def added_markers(test_id: str, on_default_version: bool, quick: set[str], own: Collection[str]) -> set[str]:
+    """The markers that a test gets in addition to its *own*."""
     file, function = test_id.partition("::")[0], test_id.partition("[")[0]
     if quick & {file.rpartition("/")[0], file, function}:
-        return "quick" if on_default_version else None
-    if not on_default_version or (slow & {file, function} and f"!{function}" not in slow):
-        return "release"
-    return None
+        added = {"quick"} if on_default_version else set()
+    else:
+        added = set() if on_default_version else {"other_versions"}
+    return added if added.union(own).isdisjoint(NEEDS) else added | {"release"}
 
 
 def mark(items: list[pytest.Item], pg_version: str) -> None:
     """Add the markers. *pg_version* is the default version of PostgreSQL."""
-    quick, slow = set(entries("quick.txt")), set(entries("release.txt"))
+    quick = set(entries("quick.txt"))
     for item in items:
         given = item.callspec.params if hasattr(item, "callspec") else {}
         is_default = given.get("pg_version", pg_version) == pg_version
-        if marker := marker_of(item.nodeid, is_default, quick, slow):
+        for marker in added_markers(item.nodeid, is_default, quick, [own.name for own in item.iter_markers()]):
             item.add_marker(marker)

@@ -9,6 +9,8 @@ import pytest
 
 from tests.support.servers import Server
 
+pytestmark = pytest.mark.slow
+
 TESTS = """
 import psycopg
 import pytest

@@ -14,7 +14,7 @@ from supervisor.testing import survives
 from tests.db.shared import shares_db
 from tests.support.database import Database
 
-pytestmark = shares_db
+pytestmark = [pytest.mark.slow, shares_db]
 
 
 class Bank:

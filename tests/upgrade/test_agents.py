@@ -16,6 +16,8 @@ from tests.support.service import ROOT, Service
 from tests.support.waiting import wait_until
 from tests.upgrade import releases
 
+pytestmark = pytest.mark.slow
+
 CALLS = ("thought 0", "weighed 1", "weighed 2", "thought 1", "refunded", "thought 2")
 TWO = {"ann": "clerk", "bob": "clerk"}
 CASES = [

@@ -18,7 +18,7 @@ from supervisor.db.schema.script import script
 from tests.support.gates import bring_notes, look
 from tests.upgrade.releases import restore
 
-pytestmark = pytest.mark.pg("18")  # the server that wrote the dump
+pytestmark = [pytest.mark.slow, pytest.mark.pg("18")]  # the server that wrote the dump
 
 WAITING = "select count(*)::int from pg_stat_activity where datname = current_database() and wait_event = 'relation'"
 STRANDED = """

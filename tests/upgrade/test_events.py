@@ -16,6 +16,8 @@ from tests.support.relay import Role
 from tests.support.sizes import FULL
 from tests.upgrade import releases
 
+pytestmark = pytest.mark.slow
+
 BOTH_RUN_S = 120.0 if FULL else 2.0
 PAUSE_S = 0.01 if FULL else 0.04
 TOPIC = "upgrade"

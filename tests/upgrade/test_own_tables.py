@@ -12,6 +12,8 @@ from tests.support.database import Database
 from tests.support.servers import ROLE, Server, Servers
 from tests.support.service import ROOT
 
+pytestmark = pytest.mark.slow
+
 SCHEMA = ROLE  # as in compose.yaml
 VERSIONS = {"0.1.0": 11, "0.2.0": 29}
 

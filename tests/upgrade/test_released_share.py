@@ -13,7 +13,7 @@ NEWEST, *EARLIER = RELEASES
 LEAST_SHARE = 0.9  # of the test functions without internal code
 
 
-@pytest.mark.parametrize("release", [NEWEST, *(pytest.param(one, marks=pytest.mark.release) for one in EARLIER)])
+@pytest.mark.parametrize("release", [NEWEST, *(pytest.param(one, marks=pytest.mark.slow) for one in EARLIER)])
 def test_the_selection_is_large_and_its_exceptions_match_the_source(release):
     require("git", "git")
     selection = select(release, COMMITS[release])

@@ -18,6 +18,8 @@ from tests.upgrade import releases
 from tests.upgrade.rolling_handlers import CALLS
 from tests.upgrade.traffic import ANYTHING, Traffic
 
+pytestmark = pytest.mark.slow
+
 KILLS = int(os.environ.get("TEST_ROUNDS") or (20 if FULL else 1))
 HANDLERS = "tests.upgrade.rolling_handlers"
 EFFECTS_OF_CALLS = "select job_id, split_part(note, '=', 1), count(distinct note), count(*) from effects group by 1, 2"

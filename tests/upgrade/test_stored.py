@@ -100,6 +100,7 @@ def test_the_functions_are_those_of_a_new_database(stored, db):
     assert stored.rows(FUNCTIONS) == db.rows(FUNCTIONS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("function", ["enqueue", "set_queue"])
 def test_a_function_that_gains_parameters_keeps_the_rights_that_were_set_by_hand(stored, function):
     """These run with their owner's rights, and PostgreSQL lets every role call a new function."""
@@ -117,6 +118,7 @@ def upgrade(db, release, as_script):
     migrate(db.conninfo)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("as_script", [False, True])
 def test_a_right_on_all_objects_of_a_kind_covers_new_ones(stored, release, as_script):
     stored.execute("grant select on all tables in schema supervisor to pg_monitor with grant option")
@@ -150,6 +152,7 @@ def test_a_custom_role_with_the_rights_of_a_worker_has_exactly_those_after_the_u
     assert {one for one in difference if one[1] != "MAINTAIN"} == set()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", ["0.4.0"])
 def test_any_other_role_gets_only_the_new_functions_that_its_own_ones_call(stored):
     stored.execute("revoke all on all functions in schema supervisor from public")
@@ -162,6 +165,7 @@ def test_any_other_role_gets_only_the_new_functions_that_its_own_ones_call(store
     assert held == {"cancel_job", "start_afresh", "lock_runs"}, "cancel_job makes its calls as the owner"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("as_script", [False, True])
 def test_with_the_roles_public_gets_nothing_new_and_keeps_what_it_was_given(stored, release, as_script):
     stored.execute("update supervisor.migration set roles = 'never_made'")
@@ -176,6 +180,7 @@ def test_with_the_roles_public_gets_nothing_new_and_keeps_what_it_was_given(stor
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", ["0.1.0", "0.2.0", "0.3.0"])  # in later ones, the revoke would close `jobs_of` too
 def test_a_login_that_may_only_read_the_view_still_finds_its_jobs(stored, release):
     stored.execute("revoke all on all functions in schema supervisor from public")
@@ -190,6 +195,7 @@ def test_a_login_that_may_only_read_the_view_still_finds_its_jobs(stored, releas
         assert get_job(conn, stored.value("select min(id) from supervisor.history")).status == "done"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("as_script", [False, True])
 def test_functions_that_were_all_closed_by_hand_stay_so(stored, release, as_script):
     """Else a login that may only read could call the new functions that run with their owner's rights."""
@@ -200,6 +206,7 @@ def test_functions_that_were_all_closed_by_hand_stay_so(stored, release, as_scri
     assert held_by(stored, "-") == set()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", ["0.5.0"])
 def test_a_custom_producer_still_enqueues_many_jobs(stored):
     stored.execute("revoke all on all functions in schema supervisor from public")
@@ -215,6 +222,7 @@ def test_a_custom_producer_still_enqueues_many_jobs(stored):
             enqueue_many(conn, jobs[:1], on_conflict="raise")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", ["0.5.0"])
 @pytest.mark.parametrize(
     ("granted", "gained"),
@@ -240,6 +248,7 @@ def test_a_custom_role_gets_the_functions_that_its_clients_call(stored, granted,
     assert {name.split("(")[0].removeprefix("supervisor.") for name, _, _ in new} == gained
 
 
+@pytest.mark.slow
 def test_functions_that_were_open_stay_so_beside_one_that_was_closed(stored):
     stored.execute("revoke all on function supervisor.enqueue from public")
 
@@ -264,6 +273,7 @@ def test_the_functions_of_a_release_keep_their_results(stored):
     assert [form for form, result in before.items() if after.get(form, result) != result] == []
 
 
+@pytest.mark.slow
 def test_a_later_installation_of_the_functions_drops_none(stored):
     """A function that is dropped and made again loses the rights that were set by hand."""
     every_function = "select oid from pg_proc where pronamespace = 'supervisor'::regnamespace order by 1"
@@ -276,6 +286,7 @@ def test_a_later_installation_of_the_functions_drops_none(stored):
     assert stored.rows(every_function) == before
 
 
+@pytest.mark.slow
 def test_the_jobs_that_waited_run_and_the_paused_ones_stay(stored):
     migrate(stored.conninfo)
     # Jobs with a rate would take seconds each.
@@ -294,6 +305,7 @@ def test_the_jobs_that_waited_run_and_the_paused_ones_stay(stored):
     assert stored.rows(paused) == [("queued", 7)]
 
 
+@pytest.mark.slow
 def test_the_jobs_of_a_rate_key_go_on_when_the_last_start_is_long_enough_ago(stored):
     stored.execute("insert into supervisor.rate (key, started_at, until) values ('api', now(), now() + interval '1 h')")
     migrate(stored.conninfo)

@@ -24,6 +24,8 @@ from tests.upgrade import releases
 from tests.upgrade.test_stored import FUNCTIONS
 from tests.upgrade.traffic import ANYTHING, ENQUEUES, Traffic
 
+pytestmark = pytest.mark.slow
+
 ROUNDS = int(os.environ.get("TEST_ROUNDS") or (20 if FULL else 1))
 WAYS = [
     *((release, "command") for release in releases.SCHEMAS),

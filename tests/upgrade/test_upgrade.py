@@ -164,6 +164,7 @@ def test_both_releases_enqueue_and_run_during_a_migration(
     assert trouble(late) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("begun_by", ["the published release", "this tree"])
 def test_jobs_that_one_release_began_go_on_in_the_other_and_repeat_no_step(
     blank_db: Database, old: releases.Release, start: Start, begun_by: str
@@ -205,6 +206,7 @@ def test_jobs_that_one_release_began_go_on_in_the_other_and_repeat_no_step(
     assert trouble(first) == trouble(second) == []
 
 
+@pytest.mark.slow
 def test_jobs_whose_steps_the_published_release_cannot_follow_wait_for_this_one(db: Database, start: Start) -> None:
     """It would swap the values of two branches, charge again after a caught error, and wait past a time limit."""
     old, new = releases.of("0.2.0"), releases.Release(ROOT, "this tree")
@@ -233,6 +235,7 @@ def test_jobs_whose_steps_the_published_release_cannot_follow_wait_for_this_one(
     assert db.value("select value from supervisor.result where job_id = %s", [jobs["branches"]]) == ["ann", "bob"]
 
 
+@pytest.mark.slow
 def test_the_published_release_has_its_own_version(blank_db: Database, old: releases.Release) -> None:
     """If two releases have the same schema version, their own versions decide whose functions stay."""
     assert old.command(blank_db, "migrate").returncode == 0
@@ -240,6 +243,7 @@ def test_the_published_release_has_its_own_version(blank_db: Database, old: rele
     assert (old.root / f"pg_supervisor-{installed_by}.dist-info").exists()
 
 
+@pytest.mark.slow
 def test_the_published_release_works_on_this_schema_and_this_one_refuses_that_of_the_published(
     blank_db: Database, old: releases.Release, start: Start, tmp_path: Path
 ) -> None:
@@ -286,6 +290,7 @@ def test_the_published_release_works_on_this_schema_and_this_one_refuses_that_of
     assert trouble(service) == []
 
 
+@pytest.mark.slow
 def test_an_older_schema_is_refused_with_the_remedy(db: Database, start: Start) -> None:
     """It exits at once, by a code that says "configuration": a platform shows it, instead of jobs that fail."""
     new = releases.newer()
@@ -302,6 +307,7 @@ def test_an_older_schema_is_refused_with_the_remedy(db: Database, start: Start) 
     assert welcome.stop() == exit_codes.OK
 
 
+@pytest.mark.slow
 def test_an_older_migrate_leaves_a_newer_schema_alone(db: Database, old: releases.Release, start: Start) -> None:
     new = releases.newer()
     assert new.command(db, "migrate").returncode == 0
@@ -314,6 +320,7 @@ def test_an_older_migrate_leaves_a_newer_schema_alone(db: Database, old: release
         assert everything(db) == before
 
 
+@pytest.mark.slow
 def test_releases_with_the_same_schema_version_do_not_take_turns_with_their_functions(
     db: Database, start: Start, tmp_path: Path
 ) -> None:

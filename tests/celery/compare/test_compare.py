@@ -1,6 +1,6 @@
 """Each scenario has the expected effects on Celery with Redis and on a supervisor, apart from listed differences.
 
-CI runs the scenarios of QUICK. `make test-release` runs all, with and without Sentry, in each of ENVIRONMENTS.
+CI runs the scenarios of QUICK. `make verify` runs all, with and without Sentry, in each of ENVIRONMENTS.
 """
 
 import sys
@@ -33,7 +33,10 @@ QUICK = {
 }
 CASES = [
     pytest.param(
-        name, mode, environment, marks=[] if (environment, mode) == ("newest", QUICK.get(name)) else pytest.mark.release
+        name,
+        mode,
+        environment,
+        marks=[] if (environment, mode) == ("newest", QUICK.get(name)) else pytest.mark.other_versions,
     )
     for environment in ENVIRONMENTS
     for mode in ("plain", "sentry")

@@ -93,7 +93,7 @@ class Subject:
         return self.project.manage("supervisor", *map(str, words), code=code)
 
 
-@pytest.fixture(params=[pytest.param(way, marks=pytest.mark.release if way == "async_task" else ()) for way in WAYS])
+@pytest.fixture(params=[pytest.param(way, marks=pytest.mark.slow if way == "async_task" else ()) for way in WAYS])
 def subject(request, django_conn, db, tmp_path):
     made = Subject(request.param, django_conn, db, tmp_path)
     yield made
@@ -105,5 +105,5 @@ def ways(*names):
 
 
 only_tasks = ways("task", "async_task")
-in_processes = ways("task", *(pytest.param(way, marks=pytest.mark.release) for way in ("handler", "async_task")))
+in_processes = ways("task", *(pytest.param(way, marks=pytest.mark.slow) for way in ("handler", "async_task")))
 """For slow rows, of which CI runs one cell."""
