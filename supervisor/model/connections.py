@@ -47,6 +47,8 @@ class SqlAlchemyConnection(Protocol):
     def begin_twophase(self) -> Any: ...
     @property
     def exec_driver_sql(self) -> Any: ...
+    @property
+    def close(self) -> Callable[[], None]: ...  # its AsyncConnection has the other two as well
 
 
 class SqlAlchemySession(Protocol):
