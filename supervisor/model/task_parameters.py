@@ -106,7 +106,8 @@ class TaskParameters:
         self.positions = {
             name: index for names in (written_names, self.outermost.positional) for index, name in enumerate(names)
         }
-        is_wrapped = self.outermost.takes_any_count and (outermost is None or hasattr(function, "__wrapped__"))
+        self._has_open_decorator = self.outermost.takes_any_count and hasattr(function, "__wrapped__")
+        is_wrapped = outermost is None or self._has_open_decorator
         # A decorator that supplies an argument may shift the others. A call that passes all of these rules that out.
         self._required_for_positions = [name for name in self.written.required if is_wrapped and name in self.positions]
         self.provided: Mapping[str, StartHook[Any]] = {
@@ -152,5 +153,12 @@ class TaskParameters:
         return args, kwargs
 
     def document(self) -> dict[str, Any]:
-        """The parameters as a supervisor stores them, for `has_arguments` in SQL."""
+        """The parameters as a supervisor stores them, for `has_arguments` in SQL.
+
+        That filter selects jobs to delete, so behind a decorator it trusts a position only if no shift seems possible.
+        """
+        if self._has_open_decorator:
+            own, written = self.outermost.positional, self.written.positional
+            positions = self.positions if written[: len(own)] == own else {name: own.index(name) for name in own}
+            return {"positions": positions, "required": [name for name in written if name not in self.provided]}
         return {"positions": self.positions, "required": self._required_for_positions}

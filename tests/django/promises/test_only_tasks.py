@@ -96,6 +96,27 @@ def test_only_the_outermost_callable_refuses_a_call(subject):
 
 
 @ways("task")
+@pytest.mark.parametrize(
+    ("parameters", "decorator", "args"),
+    [
+        ("shop, user, order=0", WITH_SHOP, [1, 7]),
+        ("user, order=0", WITH_SHOP.replace('"shop", ', "").replace("*args, trace", "tenant, *args, trace"), [7, 1]),
+    ],
+    ids=["adds an argument", "takes an argument"],
+)
+def test_the_filter_erases_no_job_of_another_user_behind_a_decorator(subject, parameters, decorator, args):
+    subject.deploy(parameters=parameters, above=decorator, decorator="@with_shop")
+    enqueue(subject.conn, KIND, {"args": args, "kwargs": {}})
+
+    said = []
+    with redirected(said.append):
+        delete_jobs(subject.conn, arguments={"user": 7})
+
+    assert "may match but are left out" in "".join(said)
+    assert subject.results() == [1]
+
+
+@ways("task")
 def test_every_sort_of_parameter_is_bound(subject):
     subject.deploy("needs='n:{args}'", "a, /, b, *rest, c=3, **more", "return [a, b, rest, c, more]")
     job = enqueue(subject.conn, KIND, {"args": [1, 2, 9], "kwargs": {"a": 0}})
