@@ -26,8 +26,8 @@ class ChildJob:
             if bucket is not None:
                 cloud.delete_bucket(bucket.id)
 
-    Such a compensation also applies to child jobs that failed or were interrupted. See docs/endings.md. If it
-    compensates steps too, annotate the parameter as `ChildJob | None`.
+    If its result parameter accepts `None`, the compensation is also called for child jobs that failed or were
+    interrupted. See docs/endings.md. If it compensates steps too, annotate the parameter as `ChildJob | None`.
 
     `payload` and `step_key` raise `Cancel` if their data was not kept. That can happen if the `gather` started before
     you deployed the parameter, if the child job was deleted, or beyond 32 MiB of arguments in one workflow.
@@ -55,7 +55,7 @@ class ChildJob:
 
     @property
     def payload(self) -> Mapping[str, Any]:
-        """The arguments that were passed to the child job, by name and as plain JSON data."""
+        """The child job's arguments by name, as plain JSON data. Defaults are included if its handler is imported."""
         if self._payload is None:
             raise self._not_kept("arguments")
         return self._payload

@@ -11,16 +11,19 @@ from __future__ import annotations
 import inspect
 import math
 from collections.abc import Callable, Generator, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final, TypeAlias, cast
+
+from pydantic_core import PydanticUndefined, to_jsonable_python
 
 from supervisor.errors import InvalidHandler, InvalidStep
 from supervisor.model.annotations import inspect_signature
 from supervisor.model.child_job import ChildJob, ChildRecord
 from supervisor.model.compensation import Compensation
 from supervisor.model.ended import Ended, EndedJob, EndedStep
-from supervisor.model.handler import Handler, handler
+from supervisor.model.handler import Handler, handler, registry
 from supervisor.model.job import Job
 from supervisor.model.outcome import InDoubt
 from supervisor.model.steps import COMPENSATION_SUFFIX, RESOLVE_CHILD_STEP, inside_step
@@ -175,10 +178,23 @@ class _Rollback:
         job_id = job_id or 0  # releases before 0.8.0 kept only the first ids
         record, outcome = self._records.get(job_id, _NO_RECORD), self._children.get(job_id)
         keys = None if record.created_s is None else partial(self._job._steps().key_of_child, job_id, record)
-        return ChildJob(job_id, kind or record.kind or (outcome.kind if outcome else None), record.payload, keys)
+        kind = kind or record.kind or (outcome.kind if outcome else None)
+        return ChildJob(job_id, kind, None if record.payload is None else _defaults_of(kind) | record.payload, keys)
 
     def _call(self, step: EndedStep, value: object, child: ChildJob | None = None) -> tuple[Any, ...]:
         return self._compensations[step.name].call(self._job, self._ended, step, value, self._hook_values, child)
+
+
+def _defaults_of(kind: str | None) -> dict[str, Any]:
+    """The default arguments of a child job's handler, if this process has it. A payload does not store them."""
+    if (child_handler := registry().get(kind or "")) is None:
+        return {}
+    signature, defaults = child_handler.signature, {}
+    for name, field in signature.fields.items():
+        if (default := signature.model.model_fields[field].default) is not PydanticUndefined:
+            with suppress(ValueError):  # a client or a sentinel has no JSON form, and so is not an argument of the job
+                defaults[name] = to_jsonable_python(default, bytes_mode="base64")
+    return defaults
 
 
 def _next_call(calls: _Calls, answer: object) -> Any:

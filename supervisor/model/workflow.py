@@ -46,7 +46,8 @@ def workflow(
         compensate: A mapping from step names to the functions that reverse those steps. If the workflow becomes dead or
             is cancelled, a job of kind `KIND.compensate` calls these functions for the finished steps, in reverse
             order. For a `gather`, the function is called once for each child job that succeeded, and with a
-            `ChildJob` parameter also for failed ones. You cannot combine this with `when_dead`. See docs/endings.md.
+            `ChildJob` parameter and a result that accepts `None` also for failed ones.
+            You cannot combine this with `when_dead`. See docs/endings.md.
         keep_payload: Whether the job history keeps the arguments and step results after the workflow has finished. This
             overrides `SUPERVISOR_KEEP_PAYLOAD`.
         pass_on_priority: Give each job's priority to its child jobs (`job.gather`), and to its compensation or
