@@ -16,8 +16,6 @@ from tests.support.overdue import OVERDUE
 from tests.support.queue import Holder
 from tests.support.waiting import wait_slowly
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.mark.parametrize("seed", range(4))
 def test_a_count_is_exact_or_is_called_a_lower_bound(db, seed, monkeypatch):

@@ -19,7 +19,7 @@ from tests.db.test_kinds import declare
 from tests.support.database import Database
 from tests.support.queue import Conn, Holder
 
-pytestmark = [pytest.mark.slow, shares_db]
+pytestmark = shares_db
 
 ODD = ["NULL", "é" * 100, "a b", '"\\{x}%s', "Zebra", "a b"]
 STORED = "select distinct tags from supervisor.jobs"

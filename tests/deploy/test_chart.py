@@ -68,7 +68,6 @@ def test_the_files_of_kustomize_are_those_that_the_chart_generates() -> None:
     assert found == generate.files(tool("helm")), "change the chart, then run `make manifests`"
 
 
-@pytest.mark.slow
 def test_deployments_keep_the_names_and_selectors_of_the_first_release() -> None:
     """Kubernetes refuses a changed selector: in an upgrade by kustomize, and when the chart takes over."""
     names = {"supervisor": "supervisor", "supervisor-relay": "relay", "supervisor-dashboard": "dashboard"}
@@ -78,20 +77,17 @@ def test_deployments_keep_the_names_and_selectors_of_the_first_release() -> None
             assert selector == {"app.kubernetes.io/name": "pg-supervisor", "app.kubernetes.io/component": component}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("values", [CHART / "values.yaml", ROOT / "tests/deploy/kubernetes/full-values.yaml"])
 def test_helm_lint_finds_nothing(values: Path) -> None:
     shipped.run(tool("helm"), "lint", "--strict", CHART, "--values", values)
 
 
-@pytest.mark.slow
 def test_the_chart_has_the_version_of_the_package() -> None:
     about = yaml.safe_load((CHART / "Chart.yaml").read_text())
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     assert about["version"] == about["appVersion"] == project["version"]
 
 
-@pytest.mark.slow
 def test_the_migration_needs_nothing_that_helm_creates_after_it() -> None:
     early = hooks(full_chart())
     pod = pods(early)[MIGRATE]["spec"]
@@ -105,7 +101,6 @@ def test_the_migration_needs_nothing_that_helm_creates_after_it() -> None:
     assert account["metadata"]["annotations"]["example.com/role"] == "jobs"
 
 
-@pytest.mark.slow
 def test_the_check_of_a_release_runs_before_the_migration_with_all_that_it_has() -> None:
     pod = pods(hooks(chart("--set=check.enabled=true,migration.database.key=owner")))[MIGRATE]["spec"]
     [check], [migrate] = pod["initContainers"], pod["containers"]
@@ -124,7 +119,6 @@ def late_jobs(manifests: list[Manifest]) -> dict[str | None, Manifest]:
     return {variables(one["spec"]["template"])["SUPERVISOR_DATABASE_NAME"]: one for one in jobs}
 
 
-@pytest.mark.slow
 def test_a_database_that_is_down_stops_no_hook_and_has_a_job_that_tries_until_it_is_migrated() -> None:
     manifests = chart(FLEET, "--set=check.enabled=true,migration.database.key=owner")
     check = ["check", "--if-migrated", "--fail-on", "problem"]
@@ -149,7 +143,6 @@ def test_a_database_that_is_down_stops_no_hook_and_has_a_job_that_tries_until_it
     assert late_jobs(full_chart()) == late_jobs(chart(FLEET, "--set=migration.enabled=false")) == {}
 
 
-@pytest.mark.slow
 def test_the_job_of_a_database_has_a_new_and_valid_name_after_each_change() -> None:
     """Kubernetes cannot change a Job, and puts its name into a label."""
     changes = ("image.tag=v1", "image.tag=v2", "fullnameOverride=" + "x" * 53, "fullnameOverride=" + "x" * 45)
@@ -158,7 +151,6 @@ def test_the_job_of_a_database_has_a_new_and_valid_name_after_each_change() -> N
     assert all(re.fullmatch(r"[a-z][-a-z0-9]{0,61}[a-z0-9]", name) for name in names)
 
 
-@pytest.mark.slow
 def test_each_of_several_databases_has_its_own_pods_and_all_share_the_migration_and_the_dashboard() -> None:
     manifests = chart(FLEET)
     found = pods(manifests)
@@ -181,7 +173,6 @@ def test_each_of_several_databases_has_its_own_pods_and_all_share_the_migration_
             assert chosen == [one["metadata"]["name"]]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("database", "name"), OF_FLEET.items())
 def test_each_of_several_databases_is_scaled_by_its_own_backlog(database: str, name: str) -> None:
     hpa = of_kind(chart(FLEET, "--set=autoscaling.scaler=hpa"), "HorizontalPodAutoscaler", name)["spec"]
@@ -199,7 +190,6 @@ def test_each_of_several_databases_is_scaled_by_its_own_backlog(database: str, n
     assert (address["name"], address["key"]) == ("for-keda", database)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("values", "why"),
     [
@@ -215,7 +205,6 @@ def test_values_that_would_mix_several_databases_are_refused(values: str, why: s
         chart(FLEET, f"--set={values}")
 
 
-@pytest.mark.slow
 def test_two_releases_in_one_namespace_share_no_name_and_no_pod() -> None:
     other = chart(f"--values={ROOT}/tests/deploy/kubernetes/full-values.yaml", release="mail")
     for one in other:
@@ -227,14 +216,12 @@ def test_two_releases_in_one_namespace_share_no_name_and_no_pod() -> None:
     assert of_kind(other, "HorizontalPodAutoscaler")["spec"]["scaleTargetRef"]["name"] == "mail-supervisor"
 
 
-@pytest.mark.slow
 def test_keda_may_have_a_url_of_its_own() -> None:
     manifests = chart("--set=autoscaling.scaler=keda-postgres,autoscaling.database.secret=for-keda")
     [address] = of_kind(manifests, "TriggerAuthentication")["spec"]["secretTargetRef"]
     assert (address["name"], address["key"]) == ("for-keda", "url")
 
 
-@pytest.mark.slow
 def test_settings_arrive_as_written_and_a_change_replaces_the_pods() -> None:
     text = 'a: "b" # {{ .c }}\n$(HOME)'
     given = {"MAX_JOBS": 10_000_000, "DASHBOARD_READ_ONLY": False, "QUEUES": text, "PROCESSES": None, "SCHEMA": "user"}
@@ -252,7 +239,6 @@ def test_settings_arrive_as_written_and_a_change_replaces_the_pods() -> None:
         assert pods(manifests)[name] != before
 
 
-@pytest.mark.slow
 def test_each_part_may_have_its_own_login_to_the_database() -> None:
     found = {
         name: (pod["spec"]["volumes"][0]["secret"]["secretName"], variables(pod)["SUPERVISOR_DATABASE_URL_FILE"])
@@ -266,7 +252,6 @@ def test_each_part_may_have_its_own_login_to_the_database() -> None:
     }
 
 
-@pytest.mark.slow
 def test_monitors_and_rules_have_the_label_of_kube_prometheus_stack() -> None:
     found = [one for one in full_chart() + kustomized("production") if one["apiVersion"].startswith("monitoring.")]
     assert [one["metadata"]["labels"]["release"] for one in found] == ["kube-prometheus-stack"] * 5
@@ -274,7 +259,6 @@ def test_monitors_and_rules_have_the_label_of_kube_prometheus_stack() -> None:
     assert of_kind(found, "PrometheusRule")["spec"] == rules
 
 
-@pytest.mark.slow
 def test_the_chart_works_as_a_subchart_and_without_its_optional_parts(tmp_path: Path) -> None:
     shutil.copytree(CHART, tmp_path / "charts" / CHART.name)
     (tmp_path / "Chart.yaml").write_text("{apiVersion: v2, name: shop, version: 1.0.0}")
@@ -286,7 +270,6 @@ def test_the_chart_works_as_a_subchart_and_without_its_optional_parts(tmp_path: 
     assert pods(manifests)["shop-supervisor"]["spec"]["serviceAccountName"] == "shop"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("drain_s", [100.5, 100.6])
 def test_the_shortest_grace_that_passes_is_that_of_the_service(drain_s: float) -> None:
     """B07."""
@@ -297,7 +280,6 @@ def test_the_shortest_grace_that_passes_is_that_of_the_service(drain_s: float) -
         chart(settings=settings, terminationGracePeriodSeconds=least - 1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("value", "message"),
     [
@@ -318,7 +300,6 @@ def test_a_value_that_cannot_work_is_refused_with_its_cause(value: str, message:
         chart(f"--set={value}")
 
 
-@pytest.mark.slow
 def test_the_values_on_the_page_of_the_chart_render() -> None:
     default = chart()
     for page in ("kubernetes.md", "kubernetes-reference.md", "fleet.md"):
@@ -326,7 +307,6 @@ def test_the_values_on_the_page_of_the_chart_render() -> None:
             assert chart(**yaml.safe_load(example.code)) != default
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("release", list(COMMITS)[1:])
 def test_the_chart_renders_with_the_values_of_an_earlier_release(release: str, tmp_path: Path) -> None:
     """`helm upgrade --reuse-values` ignores the new chart's defaults."""

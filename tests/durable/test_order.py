@@ -15,7 +15,7 @@ from supervisor.inline import job_services
 from tests.db.shared import shares_db
 from tests.durable.stage import DAY, db, shared_dbs, stage, turned  # noqa: F401
 
-pytestmark = [pytest.mark.slow, shares_db]
+pytestmark = shares_db
 # ruff: noqa: F811 - the fixtures
 
 

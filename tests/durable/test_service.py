@@ -15,8 +15,6 @@ from tests.support.jobs import enqueue, job
 from tests.support.service import Service
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
-
 # ruff: noqa: F811 - the fixtures
 
 Start = Callable[..., Service]

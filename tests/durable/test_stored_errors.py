@@ -24,8 +24,6 @@ from supervisor.model.retry_on import apply_retry_rules
 from tests.durable import sample_errors as samples
 from tests.durable.sample_errors import SAMPLES, SECRET, Declined, Order, caught, having
 
-pytestmark = pytest.mark.slow
-
 RULES = {TimeoutError: Backoff(5), ValueError: None, httpx.HTTPError: Backoff(9)}
 
 

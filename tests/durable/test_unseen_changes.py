@@ -18,7 +18,7 @@ from supervisor import Job, NewJob, handler
 from tests.db.shared import shares_db
 from tests.durable.stage import DAY, db, shared_dbs, stage, turned  # noqa: F401
 
-pytestmark = [pytest.mark.slow, shares_db]
+pytestmark = shares_db
 # ruff: noqa: F811 - the fixtures
 
 

@@ -15,8 +15,6 @@ from tests.support.service import Service
 from tests.support.sizes import FULL, within
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
-
 Start = Callable[..., Service]
 OLDER = "tests.support.handlers"
 

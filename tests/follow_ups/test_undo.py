@@ -16,7 +16,7 @@ from tests.durable.test_items import for_each, replay_of
 from tests.follow_ups.test_when_dead import declared, undoing
 from tests.support.upkeep import remove_dead_jobs
 
-pytestmark = [pytest.mark.slow, shares_db]
+pytestmark = shares_db
 # ruff: noqa: F811 - the fixtures
 
 

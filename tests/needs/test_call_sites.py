@@ -12,8 +12,6 @@ from tests.support.jobs import enqueue_all
 from tests.support.queue import Holder, enqueue
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
-
 STATE = "select min(state) from supervisor.need"
 WAITING = "select count(*)::int from supervisor.jobs where waits_for = 'signal'"
 

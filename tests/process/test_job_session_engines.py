@@ -11,7 +11,7 @@ from tests.process.shared import shares_service
 from tests.support.database import Database
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.slow, shares_service]
+pytestmark = shares_service
 
 Run = Callable[..., tuple[int, str, str]]
 PAYMENTS = "select 'public', id from public.payment union all select 'tenant', id from tenant.payment order by 2"
