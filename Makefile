@@ -202,6 +202,7 @@ contract:
 ledger:
 	@sh scripts/venv.sh dev
 	@.venv/bin/python -m tests.durable.ledger $(ARGS)
+	@$(if $(ARGS),,.venv/bin/python -m tests.durable.ledger --nested --programs 1000)
 
 .PHONY: bad-neighbours
 bad-neighbours:

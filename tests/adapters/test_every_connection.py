@@ -189,7 +189,7 @@ def providers(conn: Any, _: Write) -> Script:
 
 
 SCRIPTS = {
-    providers: ("select payload ->> 'text' from supervisor.job", ("100% 'änn' \\",)),
+    providers: ("select array_agg(payload ->> 'text' order by id) from supervisor.job", (["100% 'änn' \\", None],)),
     queues: ("select paused_at is null, max_running, rate_limit from supervisor.queue", (True, 4, None)),
     entries: ("select count(*)::int from supervisor.job", (1,)),
     commands: ("select count(*)::int, count(distinct unique_key)::int from supervisor.job", (5, 5)),

@@ -24,10 +24,8 @@ from tests.support.pages import examples
 from tests.support.sizes import within
 from tests.support.waiting import wait_until
 
-pytestmark = [
-    pytest.mark.deployment,
-    pytest.mark.timeout(600),
-]  # the first test waits for an engine, images and a build
+# The first test waits for an engine, images and a build.
+pytestmark = [pytest.mark.deployment, pytest.mark.timeout(600)]
 
 LARGEST_MB = 260
 """The limit of the image's size, its base included. It catches sudden growth."""

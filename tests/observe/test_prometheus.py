@@ -41,7 +41,9 @@ VARIABLES = {"$job": "supervisor", "$database": "", "$instance": ".*", "$queue":
 
 def left_of_the_comparison(expression: str) -> str:
     """What an alert compares."""
-    bare = re.sub(r"^absent\((\w+)\).*", r"\1", expression.strip()).partition(" unless ")[0]
+    bare = re.sub(r"^absent\((\w+)\).*", r"\1", expression.strip())
+    heads = (bare[: unless.start()] for unless in re.finditer(" unless ", bare))
+    bare = next((head for head in heads if head.count("(") == head.count(")")), bare)
     return re.sub(r"\s*(==|>=?|<)\s*[0-9.e]+(?=$|\s+and\b)", "", bare)
 
 

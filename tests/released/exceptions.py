@@ -13,6 +13,8 @@ CORRECTED = {
 """These expect a wrong result."""
 
 ADDED = {
+    "8 django/test_front_end_parity.py::test_all_five_front_ends": "its table lacks the newer filter `arguments`",
+    "8 django/test_tasks.py::test_settings_of_a_task_become": "a declared timeout adds an internal header",
     "7 e2e/test_cli.py::test_version_completion_and_typing_errors": "there is a further command, `jobs discard`",
     "7 db/test_roles.py::test_the_page_gives_a_role_to_every_command": "there are more commands",
     "7 follow_ups/test_compensation.py::test_a_name_that_matches_no_step_fails_each_test"
@@ -26,6 +28,8 @@ WORDING = {}
 """These expect the words of a text for people."""
 
 INTERNAL = {
+    # It needs the OpenTelemetry SDK to pass on the errors of a processor, which that has stopped doing in 1.46.
+    "8 process/test_traces.py::test_a_broken_processor_harms_no_job": "traces.broken",
     # It watches an internal column for prefetched jobs with max_crashes=0. Recorded starts now make those safe.
     "7 process/test_prefetch_guard.py::test_guarded_jobs_never_wait": "new.had_slot",
     "78 e2e/test_install.py::test_an_installation_is_whole_and_gets_extras_without_its_source[pg18-uv-git": '"git"',
@@ -50,6 +54,8 @@ NOT_RUN = {
     "78 faults/test_pooled_sessions.py::test_only_modules_that": ("it checks the source", "FOR_A_SESSION.search"),
     "78 upgrade/test_compatibility.py::test_the_manual_has": ("it tests the release's manual", "docs/"),
     "78 upgrade/test_compatibility.py::test_the_changelog_asks": ("it tests the release's changelog", "CHANGELOG.md"),
+    "78 upgrade/test_events.py": ("it tests the upgrades to that release", "releases"),
+    "78 unit/test_selection.py": ("it checks the test suite", "quick.txt"),
     "78 upgrade/test_rolling.py": ("it tests the upgrades to that release", "releases"),
     "78 upgrade/test_under_load.py": ("it tests the upgrades to that release", "releases"),
     "78 unit/test_circles.py": ("it checks the source", "grimp"),
@@ -65,12 +71,19 @@ NOT_RUN = {
 }
 """Folders, files and tests that are not run: the reason, and a text in their source that confirms it."""
 
+_FILL_MEMBER = (
+    "; insert into supervisor.job_after (parent, child, failed, member)"
+    " select r.job_id, d.id, 'gather', r.value::jsonb from supervisor.result r, supervisor.dead_letter d limit 1"
+)
 EDITS = {
     # It fills each encrypted column by hand, and there is one more.
     "7 e2e/test_encryption_rotation.py": (
         "set identity = value",
-        "set identity = value; update supervisor.result set exact = value::json",
+        "set identity = value; update supervisor.result set exact = value::json" + _FILL_MEMBER,
     ),
+    "8 e2e/test_encryption_rotation.py": ("set exact = value::json", "set exact = value::json" + _FILL_MEMBER),
+    # It enqueues two jobs, and means the first. It failed in its own release too.
+    "8 adapters/test_every_connection.py": ("'text' from supervisor.job", "'text' from supervisor.job where id = 1"),
     # It reads the running tasks from an internal table, in which prefetched tasks now have a lease too.
     "7 celery/test_kills.py": ('{open_jobs}")', '{open_jobs} and j.had_slot")'),
     # It names an internal module, which has moved.

@@ -80,21 +80,16 @@ def hanging() -> TracerProvider:
 
 
 def broken() -> TracerProvider:
-    provider = TracerProvider()
-    provider.add_span_processor(BrokenProcessor())
-    return provider
+    """From its release 1.46 on, the SDK itself catches the errors of processors that were added in the usual way."""
+    return TracerProvider(active_span_processor=BrokenProcessor())
 
 
 def broken_later() -> TracerProvider:
-    provider = TracerProvider()
-    provider.add_span_processor(BrokenLater())
-    return provider
+    return TracerProvider(active_span_processor=BrokenLater())
 
 
 def broken_at_the_end() -> TracerProvider:
-    provider = TracerProvider()
-    provider.add_span_processor(BrokenAtTheEnd())
-    return provider
+    return TracerProvider(active_span_processor=BrokenAtTheEnd())
 
 
 def raising() -> TracerProvider:
