@@ -10,7 +10,7 @@ from typing import Final
 from supervisor.errors import SupervisorError
 
 OLDEST: Final = "3.2.4"
-NEWEST_TESTED: Final = "3.3.9"
+NEWEST_TESTED: Final = "3.3.11"
 
 
 class DriverUnsupported(SupervisorError):
