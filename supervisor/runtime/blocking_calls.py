@@ -21,6 +21,8 @@ _MAX_WAIT_S: Final = 1.0
 _SHORT_CALL_S: Final = 0.3
 
 runs_with_own_thread: Final[set[object]] = set()
+calls_by_thread: Final[dict[int, "BlockingCall"]] = {}
+"""The running calls, so that a job's stack trace can include their threads."""
 
 
 class BlockingCall:
@@ -50,7 +52,11 @@ class BlockingCall:
             self._has_started = True
             if self._on_start is not None:
                 self._on_start()
-        return self._context.run(self._function)
+        calls_by_thread[thread := threading.get_ident()] = self
+        try:
+            return self._context.run(self._function)
+        finally:
+            calls_by_thread.pop(thread, None)
 
     def withdraw(self) -> bool:
         """Make sure that the function never starts. Return False if it has started already."""
