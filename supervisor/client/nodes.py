@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
 from uuid import UUID
 
 from supervisor import adapters
-from supervisor.db.queries import citus as citus_sql
 from supervisor.errors import NodeUnknown
 from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 
@@ -146,6 +145,8 @@ def _require_expected_node(actual: CitusNode, expected: CitusNode, table: str) -
 
 
 def _find_node(table: str, tenant: str | None) -> Operation[CitusNode]:
+    from supervisor.db.queries import citus as citus_sql
+
     placements = yield from citus_sql.placements(table, tenant)
     if placements is None:
         raise NodeUnknown(table, "this database does not have the extension citus")

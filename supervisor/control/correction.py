@@ -20,7 +20,6 @@ from supervisor.control.jobs import ids_of
 from supervisor.db.queries.correction import run_edit_statement
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob, PayloadInvalid
-from supervisor.features.cron.api import MAX_BY_BYTES
 from supervisor.model.batch import BatchSignature
 from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.model.finders import find_handler
@@ -151,6 +150,8 @@ class Correction:
         from_step: str | None,
         by: str | None,
     ) -> None:
+        from supervisor.features.cron.api import MAX_BY_BYTES
+
         [self._id] = ids_of([job])
         if not isinstance(arguments, Mapping | None):
             raise InvalidJob(

@@ -22,12 +22,10 @@ from supervisor.control.text_search import build_search
 from supervisor.db.queries.failures import check_failure_id
 from supervisor.db.schema.constants import GATES
 from supervisor.errors import InvalidJob
-from supervisor.model.handler import registry
 from supervisor.model.job_options import check_seconds
 from supervisor.model.options import check_tags
 from supervisor.model.payload import check_key, check_name, check_text, encode_value, parse_json
 from supervisor.model.steps import WAIT_STEP_KINDS
-from supervisor.model.task_signature import TaskSignature
 from supervisor.runtime.durations import parse_seconds
 
 StatusWord: TypeAlias = Literal["queued", "scheduled", "waiting", "running", "done", "dead", "cancelled"]
@@ -118,11 +116,9 @@ def _payload_search(name: str, value: object) -> dict[str, object]:
 
 def argument_search(wanted: str) -> dict[str, object]:
     """Build the search for the arguments in the JSON object *wanted*, with the parameters of the imported tasks."""
-    tasks = {
-        kind: handler.signature.parameters.document()
-        for kind, handler in registry().items()
-        if isinstance(handler.signature, TaskSignature)
-    }
+    from supervisor.model.handler import registry
+
+    tasks = {kind: document for kind, handler in registry().items() if (document := handler.signature.task_document())}
     return {"json": wanted, "tasks": tasks}
 
 

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any, Literal
 from pydantic import BaseModel, Field, field_validator
 
 from supervisor.model.ended import decrypt_value
-from supervisor.model.items import check_item
 from supervisor.model.outcome import Cancel
 
 if TYPE_CHECKING:
@@ -66,6 +65,8 @@ class ChildJob:
         If the child job had several such steps, `number` selects one, starting at 1. For a step in a parallel branch,
         this is reliable only if the step has an `item`.
         """
+        from supervisor.model.items import check_item
+
         if self._keys is None:
             raise self._not_kept("idempotency keys")
         return self._keys(name, None if item is None else check_item(item), number)

@@ -9,7 +9,6 @@ from types import NoneType, UnionType
 from typing import Any, Final, Union, get_args, get_origin
 
 from supervisor.model.signature import Signature
-from supervisor.model.task_signature import TaskSignature
 
 _JSON_TYPES: Final = (
     (str, "string"), (int, "integer"), (float, "number"), (bool, "boolean"), (NoneType, "null"), (list, "array"),
@@ -29,8 +28,8 @@ def parameters_of(signature: Signature) -> dict[str, dict[str, Any]]:
         types = None if info.metadata else _types(info.annotation)  # a validator may take any type
         parameters[name] = {"required": name in signature.required and info.is_required(), "types": types}
         parameters[name]["plain"] = types is not None and not {"array", "object"} & {*types}
-    if isinstance(signature, TaskSignature):
-        parameters["args"]["task"] = signature.parameters.document()
+    if document := signature.task_document():
+        parameters["args"]["task"] = document
     return parameters
 
 

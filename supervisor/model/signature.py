@@ -139,6 +139,10 @@ class Signature:
         self.bind(text, None)
         return None
 
+    def task_document(self) -> dict[str, Any] | None:
+        """The parameters of a Django or Celery task, as SQL reads them. None for any other handler."""
+        return None
+
     def arguments_by_name(self, args: Sequence[object], kwargs: Mapping[str, object]) -> dict[str, object]:
         """Return the arguments of a call by name, as Python would assign them. The worker adds the Job later."""
         if len(args) > len(self.positional):

@@ -69,6 +69,10 @@ class TaskSignature(Signature):
         """Return *payload*, and also its arguments under the names of their parameters."""
         return self.parameters.by_name(*call_in(payload)) | payload
 
+    def task_document(self) -> dict[str, Any]:
+        """The task's parameters, as SQL reads them."""
+        return self.parameters.document()
+
     def encode(self, values: Mapping[str, object]) -> JsonText:
         """Return the payload for *values*, which may have both the envelope's keys and arguments by name."""
         envelope = {name: value for name, value in values.items() if name in self.fields}

@@ -11,7 +11,6 @@ from typing import Any, Unpack, cast
 
 from supervisor.errors import InvalidHandler
 from supervisor.model.handler import Handler, HandlerDecorator, HandlerOptions, handler
-from supervisor.model.rollback import declare_compensations
 
 
 def workflow(
@@ -75,6 +74,8 @@ def workflow(
         new_handler.keep_payload = bool(keep_payload)
         new_handler.pass_on_priority = bool(pass_on_priority)
         if compensate:
+            from supervisor.model.rollback import declare_compensations
+
             declare_compensations(new_handler, compensate)
         return new_handler
 

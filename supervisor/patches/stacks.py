@@ -31,7 +31,6 @@ from typing import Any, Final
 
 from supervisor.patches import Patch
 from supervisor.runtime import log
-from supervisor.runtime.blocking_calls import calls_by_thread
 
 DUMP_SIGNAL: Final = 59
 """Nothing sends a real-time signal without having a handler for it. Libraries take the first and the last ones."""
@@ -72,7 +71,7 @@ class Thread:
         self.positions = [_position(frame, line) for frame, line in stack]
         self.ident = ident
         self.mark = next((mark for *_, name in self.positions if (mark := mark_of(name)) is not None), None)
-        self.owner_id = id(call.run) if (call := calls_by_thread.get(ident)) else 0
+        self.owner_id = 0
         """The id of the run whose context it was given."""
         self.future_id = 0
         """The id of the future that a pool completes with its result."""

@@ -71,8 +71,6 @@ async def warn_of_shortage(link: Link, settings: Settings, handlers: Collection[
         if not limit.is_pooled and (reason := demand.shortage(limit.name, limit.allowed)):
             log.warning("connections.short", reason=reason, remedy=demand.remedy)
 
-    if django_connections() is None:
-        return
     try:
         (shared / _CHECKED_FILE).touch(exist_ok=False)
         await link.call(check)

@@ -66,9 +66,9 @@ from supervisor.worker.claiming.claim_order import LaneMarks
 from supervisor.worker.claiming.claim_reports import ClaimReports
 from supervisor.worker.claiming.claim_size import prefetch_of
 from supervisor.worker.claiming.session import Session
-from supervisor.worker.django_demand import warn_of_shortage
 from supervisor.worker.drain import WorkerDrain, close_quietly
 from supervisor.worker.features import WorkerFeatures, declarations
+from supervisor.worker.frameworks import django_connections
 from supervisor.worker.hooks import RunningHooks, in_one_context
 from supervisor.worker.isolation.crash_suspects import isolate
 from supervisor.worker.isolation.fitness import ProcessReuseCheck
@@ -263,7 +263,10 @@ class Worker:
                 self._board.set_header(state=WorkerState.READY)
                 self._channel.send(self._ready())
                 self._claim_loop.wake()
-                await warn_of_shortage(link, settings, self._handlers.values(), Path(config.metrics_dir))
+                if django_connections() is not None:
+                    from supervisor.worker.django_demand import warn_of_shortage
+
+                    await warn_of_shortage(link, settings, self._handlers.values(), Path(config.metrics_dir))
                 await self._until_draining()
             exit_code = await self._shut_down(claim_loop, link, pools)
             return exit_codes.SOFTWARE if drain_reason == "start_hook" else exit_code

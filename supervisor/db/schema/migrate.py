@@ -31,19 +31,7 @@ from psycopg.rows import tuple_row
 from supervisor.compatibility import VIA_0_4, changed_meaning, legacy_behaviours_of
 from supervisor.db import statements
 from supervisor.db.connections.link import connect_sync, first_line, service_conninfo
-from supervisor.db.schema import (
-    carried_rights,
-    citus,
-    door,
-    expected_release,
-    installing,
-    late_indexes,
-    locking,
-    naming,
-    own_tables,
-    ownership,
-    roles,
-)
+from supervisor.db.schema import citus, door, expected_release, late_indexes, locking, naming, ownership, roles
 from supervisor.db.schema.locking import LOCK_WAIT_S
 from supervisor.db.schema.rights import TABLES
 from supervisor.errors import CitusUnsupported, DatabaseUnavailable, SchemaMissing, SchemaTooNew, SettingsInvalid
@@ -300,6 +288,8 @@ def _migrate(
     role_prefix: str | None,
     database_name: str | None,
 ) -> MigrationReport:
+    from supervisor.db.schema import carried_rights, installing, own_tables
+
     conn = cur.connection
     name = sql.Identifier(schema)
     _run_block(cur, schema, BOOKKEEPING)

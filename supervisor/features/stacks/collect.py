@@ -17,6 +17,7 @@ from typing import Any, Final, Protocol
 from supervisor.features.stacks.model import Stack, build_stacks, format_stacks_for_error
 from supervisor.patches.stacks import ProcessSnapshot, Thread, future_ids_awaited_by, patch, positions_of_task
 from supervisor.runtime import log
+from supervisor.runtime.blocking_calls import calls_by_thread
 
 _SNAPSHOT_TTL_S: Final = 0.05
 
@@ -95,6 +96,8 @@ def last_stack(run: InspectedRun) -> str:
 
 
 def _thread_works_for(thread: Thread, run: InspectedRun, awaited: set[int]) -> bool:
+    if (call := calls_by_thread.get(thread.ident)) is not None:
+        return call.run is run
     branch = _branch(run, thread.ident)
     is_job_branch = branch is not None and branch.tree.job_id == run.job.id
     return is_job_branch or thread.owner_id == id(run) or thread.future_id in awaited or thread.ident in awaited
