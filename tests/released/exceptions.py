@@ -13,7 +13,6 @@ CORRECTED = {
 """These expect a wrong result."""
 
 ADDED = {
-    "8 django/test_front_end_parity.py::test_all_five_front_ends": "its table lacks the newer filter `arguments`",
     "8 django/test_tasks.py::test_settings_of_a_task_become": "a declared timeout adds an internal header",
     "7 e2e/test_cli.py::test_version_completion_and_typing_errors": "there is a further command, `jobs discard`",
     "7 db/test_roles.py::test_the_page_gives_a_role_to_every_command": "there are more commands",
@@ -43,7 +42,7 @@ NOT_RUN = {
     "78 deploy/": ("it tests the release's deployment files", "deploy"),
     **dict.fromkeys(
         ("7 manual/", "8 manual/test_pages", "8 manual/test_re", "8 manual/test_site"),
-        ("it tests the release's manual", "docs"),
+        ("it tests the release's manual", "manual"),
     ),
     "78 pictures/": ("it tests the pictures of the release's manual", "pictures"),
     "78 chaos/": ("it tests the release's chaos run", "tests.chaos"),
