@@ -62,7 +62,7 @@ class Selection:
         return wrong
 
 
-def select(release: str, commit: str) -> Selection:
+def select(release: str, commit: str, *, with_fingerprints: bool = True) -> Selection:
     archive = subprocess.run(["git", "archive", commit, "tests"], cwd=ROOT, stdout=subprocess.PIPE, check=True).stdout
     with tarfile.open(fileobj=BytesIO(archive)) as files:
         sources = {one.name: files.extractfile(one).read().decode() for one in files if one.name.endswith(".py")}
@@ -70,7 +70,7 @@ def select(release: str, commit: str) -> Selection:
     try:
         new_wording = rewordings.listed()
         suite = Suite({path: rewordings.reworded(text, new_wording) for path, text in sources.items()})
-        uses_by_test, fingerprints = suite.internal_uses(), fingerprints_of(suite)
+        uses_by_test, fingerprints = suite.internal_uses(), fingerprints_of(suite) if with_fingerprints else {}
     finally:
         gc.enable()
     found, places = Selection(release, sources, [], {}, {}, fingerprints), of_release(release, NOT_RUN)

@@ -16,7 +16,7 @@ LEAST_SHARE = 0.9  # of the test functions without internal code
 @pytest.mark.parametrize("release", [NEWEST, *(pytest.param(one, marks=pytest.mark.slow) for one in EARLIER)])
 def test_the_selection_is_large_and_its_exceptions_match_the_source(release):
     require("git", "git")
-    selection = select(release, COMMITS[release])
+    selection = select(release, COMMITS[release], with_fingerprints=False)
     assert selection.wrong_entries() == []
     assert len(selection.to_run) >= LEAST_SHARE * selection.public_count
     assert selection.public_count > len(selection.internal), "most tests count as internal"
