@@ -6,7 +6,7 @@
 create or replace function {schema}.stored_cron(p_cron text) returns text
 language sql immutable as $fn$
     select regexp_replace(p_cron collate "C",
-                          '(?<=[[:space:],])(MON|TUE|WED|THU|FRI|SAT|[1-6])-(?:SUN|0)(?=(?:[,/][^[:space:]]*)?[[:space:]]*$)',
+                          '(?<=[[:space:],])(MON|TUE|WED|THU|FRI|SAT|[1-6])-(SUN|0)(?=(?:[,/][^[:space:]]*)?[[:space:]]*$)',
                           E'\\1-7', 'gi')
 $fn$;
 
