@@ -12,6 +12,7 @@ from supervisor import (
     Backoff,
     Batch,
     Cancel,
+    ChildJob,
     Chunk,
     CitusNode,
     Cron,
@@ -306,3 +307,7 @@ async def talk(sync: Connection[Any], aio: AsyncConnection[Any], ended: Ended) -
     assert_type(signal_many(sync, {"approval:7": True}), set[str])
     assert_type(remove_signal(sync, "approval:7"), bool)
     assert_type(why_not_strict(charge_all), list[str])
+
+
+def key_of_booking(booking: str | None, child: ChildJob) -> str:
+    return booking or child.step_key("book", item=child.payload["leg"])

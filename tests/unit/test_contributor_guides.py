@@ -49,7 +49,7 @@ def known() -> set[str]:
 
 
 def missing(text: str, known: set[str]) -> list[str]:
-    paths = {path.lstrip("./") for path in re.findall(rf"(?<![\w/*.-])(?:{FILE}|{FOLDER})", text)}
+    paths = {re.sub(r"^(\.*/)+", "", path) for path in re.findall(rf"(?<![\w/*.-])(?:{FILE}|{FOLDER})", text)}
     return sorted(path for path in paths - known if not NOT_IN_THE_REPOSITORY.search(path))
 
 
