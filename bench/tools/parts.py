@@ -33,10 +33,10 @@ from supervisor.model.claims import Lane, Mark
 from supervisor.model.handler import registry
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.results.run_metrics import RunMetrics
-from supervisor.worker.run import Run
 from supervisor.worker.running.executor import Executor
-from supervisor.worker.shared_services import SharedServices
-from supervisor.worker.transactions import Transactions
+from supervisor.worker.services.shared_services import SharedServices
+from supervisor.worker.services.transactions import Transactions
+from supervisor.worker.state.run import Run
 
 WORKER: Final = ("claim", "take", "run", "task", "ack", "count")
 SERVER: Final = ("claim", "ack")

@@ -22,7 +22,7 @@ from supervisor.wire.companion import READY_TIMEOUT_S
 
 if TYPE_CHECKING:
     from supervisor.settings import Settings
-    from supervisor.worker.celery_companion import Companion
+    from supervisor.worker.lifecycle.celery_companion import Companion
 
 _STOP_TIMEOUT_S: Final = 2.0
 _FILE_SCHEDULER: Final = "celery.beat:PersistentScheduler"

@@ -24,10 +24,10 @@ from supervisor.patches.stacks import in_debugger
 from supervisor.runtime import exit_codes, log
 from supervisor.runtime.formatting import escaped
 from supervisor.runtime.secrets import mask
-from supervisor.worker.starting.patch_probes import probe
+from supervisor.worker.lifecycle.patch_probes import probe
 
 if TYPE_CHECKING:
-    from supervisor.worker.run import Run
+    from supervisor.worker.state.run import Run
 
 _INTERNAL_PATH_PREFIXES: Final = (
     os.path.dirname(os.path.dirname(__file__)) + os.sep,

@@ -90,7 +90,7 @@ def _django_databases() -> list[DjangoDatabase]:
     from supervisor.errors import SettingsInvalid
     from supervisor.model.handler import registry
     from supervisor.settings import Settings
-    from supervisor.worker.django_demand import django_databases
+    from supervisor.worker.lifecycle.django_demand import django_databases
 
     try:
         return django_databases(Settings.load(), registry().values())
@@ -102,7 +102,7 @@ def _subprocess_main(modules: Sequence[str]) -> None:
     from supervisor.control.correction import check_with_handler
     from supervisor.errors import HandlersFailed, InvalidJob
     from supervisor.model.handler import registry
-    from supervisor.worker.handler_import import import_handlers
+    from supervisor.worker.starting.handler_import import import_handlers
 
     job_json = sys.stdin.read()
     try:

@@ -158,8 +158,8 @@ def _import_handler(kind: str, settings: Settings) -> Handler[...]:
     from supervisor.model.finders import find_handler
     from supervisor.model.handler import registry
     from supervisor.runtime.application_log import leave_root_logger
-    from supervisor.worker import legacy_overrides
-    from supervisor.worker.handler_import import import_handlers
+    from supervisor.worker.leftovers import legacy_overrides
+    from supervisor.worker.starting.handler_import import import_handlers
 
     if os.getcwd() not in sys.path:
         sys.path.insert(0, os.getcwd())
@@ -230,7 +230,7 @@ def _run_in_foreground(foreground: ForegroundRunner, handler: Handler[...], payl
     """Run the job, and report what keeps it from ending."""
     from supervisor.cli import debugging
     from supervisor.inline.foreground import TransactionEnded
-    from supervisor.worker.hooks import StartFailed
+    from supervisor.worker.hooks.running_hooks import StartFailed
 
     try:
         with debugging.treat_quit_as_interrupt(foreground.current_run):

@@ -10,7 +10,7 @@ Always true: without OpenTelemetry, or with neither a provider nor a current tra
 lookup: nothing is imported, and no headers are added. An error in tracing never fails the enqueue. A span holds only
 names, ids and the type of an error, never a payload, a unique key or an error's text.
 
-Elsewhere: the spans of runs (worker/tracing.py); what users read (docs/dashboard.md#tracing-with-opentelemetry).
+Elsewhere: the spans of runs (worker/hooks/tracing.py); what users read (docs/dashboard.md#tracing-with-opentelemetry).
 """
 
 from __future__ import annotations

@@ -6,7 +6,8 @@
 
 Always true: if the evidence does not single out a cause, none is named. Workers of earlier releases report nothing.
 
-Elsewhere: how a worker knows its bottleneck (worker/bottleneck.py); its report (parent/dispatch/heartbeat.py).
+Elsewhere: how a worker knows its bottleneck (worker/lifecycle/bottleneck.py); its report
+(parent/dispatch/heartbeat.py).
 """
 
 from collections import Counter

@@ -35,7 +35,7 @@ from supervisor.errors import HandlersFailed, SupervisorError
 from supervisor.model.finders import finders, settings_checks
 from supervisor.model.hooks import hooks
 from supervisor.runtime.log import get_logger
-from supervisor.worker.handler_import import failed_imports, import_handlers
+from supervisor.worker.starting.handler_import import failed_imports, import_handlers
 
 _NO_APPLICATION: Final = (
     "The settings send Celery's tasks here, but the project imports no application that reads them. Set "

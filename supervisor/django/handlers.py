@@ -9,7 +9,7 @@ from django.apps import apps
 
 from supervisor.django.discovery import declare_celery_tasks, declare_tasks, import_tasks, import_urls, log_skipped
 from supervisor.model.finders import settings_checks
-from supervisor.worker.starting import gevent_check
+from supervisor.worker.lifecycle import gevent_check
 
 if not apps.ready:
     django.setup()

@@ -9,7 +9,7 @@ from typing import Any, NoReturn
 
 from supervisor.model.job import Job
 from supervisor.model.run_services import LibraryTransactionFactory
-from supervisor.worker.frameworks import atomic_blocks
+from supervisor.worker.leftovers.frameworks import atomic_blocks
 
 
 def job_of(kind: str, queue: str) -> Job:

@@ -33,7 +33,7 @@ from supervisor.model.retry_on import apply_retry_rules
 from supervisor.model.task_signature import DjangoTaskSignature
 from supervisor.model.transitions import JobEvent
 from supervisor.patches import django_internals
-from supervisor.worker.run import Run
+from supervisor.worker.state.run import Run
 
 _NO_HOOK_VALUES: Final[dict[str, Any]] = {}
 _senders: Final[dict[str, type]] = {}

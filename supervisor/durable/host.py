@@ -4,8 +4,8 @@
     Store       the storage for steps
     Host        the services that all runs share
 
-Elsewhere: the worker's implementations (worker/run.py, durable/worker/step_store.py, worker/shared_services.py); the
-stores for tests (inline/job_services.py).
+Elsewhere: the worker's implementations (worker/state/run.py, durable/worker/step_store.py,
+worker/services/shared_services.py); the stores for tests (inline/job_services.py).
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ T = TypeVar("T")
 
 
 class HostedRun(Protocol):
-    """One run of a job. `Run` in worker/run.py describes the attributes."""
+    """One run of a job. `Run` in worker/state/run.py describes the attributes."""
 
     # The engine reads these:
     job: ClaimedJob

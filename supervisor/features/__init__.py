@@ -11,8 +11,8 @@ Start with the `__init__.py` of a folder. The other files have the same names in
     queries.py        a typed function for each statement that Python sends          on the layer of db/
     queries.sql       those statements that are more than a call of one SQL function
     api.py            its public functions                                           on the layer of control/
-    worker.py         what it does in a worker                                       connected in worker/features.py
-    parent.py         what it does in the parent                                     connected in parent/features.py
+    worker.py         what it does in a worker                                       see worker/services/features.py
+    parent.py         what it does in the parent                                     see parent/features.py
 
 Any other module is a helper for these, and imports nothing above db/ and wire/. Commands and pages are in cli/ and
 dashboard/. The larger features have their own packages: durable/ (workflows), outbox/ and celery/.
@@ -20,6 +20,7 @@ dashboard/. The larger features have their own packages: durable/ (workflows), o
 Always true:
 
 * An `__init__.py` imports nothing, so a producer that uses a feature loads none of its code for workers.
-* A `worker.py` imports the worker's modules only as types. So any module of the worker may import worker/features.py.
+* A `worker.py` imports the worker's modules only as types. So any module of the worker may import
+worker/services/features.py.
 * pyproject.toml has these layers as import contracts.
 """

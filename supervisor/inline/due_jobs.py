@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from supervisor.adapters import Adapter
     from supervisor.adapters.operation import Operation
     from supervisor.model.claims import ClaimedJob
-    from supervisor.worker.shared_services import SharedServices
+    from supervisor.worker.services.shared_services import SharedServices
 
 _ABORTED: Final = Outcome(
     JobEvent.FAILED,

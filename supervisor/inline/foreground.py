@@ -44,8 +44,8 @@ if TYPE_CHECKING:
     from supervisor.inline.ran import Ran
     from supervisor.model.claims import ClaimedJob
     from supervisor.model.handler import Handler
-    from supervisor.worker.run import Run
-    from supervisor.worker.shared_services import SharedServices
+    from supervisor.worker.services.shared_services import SharedServices
+    from supervisor.worker.state.run import Run
 
 _UNDECLARED_KIND: Final = "supervisor try"
 MAX_REAL_WAIT_S: Final = 10.0

@@ -34,8 +34,8 @@ from supervisor.inline import own_loop
 from supervisor.inline.savepoints import Savepoints
 from supervisor.model.handler import registry
 from supervisor.model.steps import inside_workflow
-from supervisor.worker.shared_services import SharedServices
-from supervisor.worker.transactions import Transactions
+from supervisor.worker.services.shared_services import SharedServices
+from supervisor.worker.services.transactions import Transactions
 
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter

@@ -30,16 +30,16 @@ from supervisor.model.inherited import shared_batch_headers
 from supervisor.model.job_timeout import effective_timeout
 from supervisor.model.outcome import Outcome
 from supervisor.model.progress_timeout import progress_timeout_of
-from supervisor.worker.hooks import RunningHooks, SyncCaller, call_on_loop, in_one_context
-from supervisor.worker.job_services import WorkerRunServices
-from supervisor.worker.run import Run
+from supervisor.worker.hooks.running_hooks import RunningHooks, SyncCaller, call_on_loop, in_one_context
 from supervisor.worker.running.invoke import failure_of, job_of, outcome_of_error, reject_generator
+from supervisor.worker.services.job_services import WorkerRunServices
+from supervisor.worker.state.run import Run
 
 if TYPE_CHECKING:
     from supervisor.inline.job_services import InlineStore
     from supervisor.model.claims import ClaimedJob
     from supervisor.model.hooks import Hooks
-    from supervisor.worker.shared_services import SharedServices
+    from supervisor.worker.services.shared_services import SharedServices
 
 _warning_registry: Final[dict[Any, Any]] = {}  # the registry in which `warnings` notes what it has shown
 

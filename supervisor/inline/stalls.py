@@ -26,7 +26,7 @@ from supervisor.runtime.formatting import first_line, format_duration
 
 if TYPE_CHECKING:
     from supervisor.db.queries.foreground import LockWait
-    from supervisor.worker.run import Run
+    from supervisor.worker.state.run import Run
 
 _POLL_S: Final = 1.0
 

@@ -1,6 +1,7 @@
 """What keeps a worker from running more jobs.
 
-Elsewhere: how a worker finds out (worker/bottleneck.py); what the dashboard makes of it (dashboard/bottlenecks.py).
+Elsewhere: how a worker finds out (worker/lifecycle/bottleneck.py); what the dashboard makes of it
+(dashboard/bottlenecks.py).
 """
 
 from enum import IntEnum

@@ -25,7 +25,7 @@ hooks of `on_enqueue`.
 Always true: a start hook's value is injected into parameters whose default is `hook.provided`. Such a parameter is
 never part of a payload. A middleware cannot call a handler twice, because it only yields.
 
-Elsewhere: when hooks run (worker/hooks.py); hooks in the tests of applications (inline/hooks.py).
+Elsewhere: when hooks run (worker/hooks/running_hooks.py); hooks in the tests of applications (inline/hooks.py).
 """
 
 from __future__ import annotations

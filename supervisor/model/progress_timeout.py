@@ -1,6 +1,6 @@
 """Reads a job's own `progress_timeout`. It is stored as a header, so that other jobs have no overhead.
 
-Elsewhere: writing the header (`enqueue` and `new_job` in SQL); applying the limit (worker/running/timeouts.py).
+Elsewhere: writing the header (`enqueue` and `new_job` in SQL); applying the limit (worker/services/timeouts.py).
 """
 
 import json

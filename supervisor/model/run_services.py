@@ -1,6 +1,7 @@
 """The interfaces to which a `Job` delegates: the services of its run, its steps and its transactions.
 
-Elsewhere: the handler's API (job.py); the worker's implementations (worker/job_services.py, durable/calls/steps.py).
+Elsewhere: the handler's API (job.py); the worker's implementations (worker/services/job_services.py,
+durable/calls/steps.py).
 """
 
 from __future__ import annotations

@@ -45,8 +45,8 @@ from supervisor.rehearsal.outside_calls import CannotRefuse, refuse_outside_call
 from supervisor.rehearsal.process import read_only
 from supervisor.runtime import encryption, log
 from supervisor.runtime.platform import has_proc, loops
-from supervisor.worker.handler_import import import_handlers
 from supervisor.worker.starting.fork_hazards import PreImportSnapshot, describe_hazards
+from supervisor.worker.starting.handler_import import import_handlers
 from supervisor.worker.starting.sharing import ForkSafetyCheck, has_celery
 
 if TYPE_CHECKING:

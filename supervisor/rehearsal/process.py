@@ -45,14 +45,14 @@ from supervisor.rehearsal.file_changes import (
 )
 from supervisor.rehearsal.outside_calls import is_blocked_network_error, outside_calls, refuse_outside_calls
 from supervisor.rehearsal.unseen import SideEffectWatcher
-from supervisor.worker.handler_import import import_handlers
-from supervisor.worker.starting.patch_probes import probe
+from supervisor.worker.lifecycle.patch_probes import probe
+from supervisor.worker.starting.handler_import import import_handlers
 
 if TYPE_CHECKING:
     from supervisor.inline.ran import Ran
     from supervisor.model.claims import ClaimedJob
     from supervisor.model.handler import Handler
-    from supervisor.worker.shared_services import SharedServices
+    from supervisor.worker.services.shared_services import SharedServices
 
 _FILES_COMPATIBILITY: Final = "rehearsal_files"
 _DEFAULT_TIMEOUT_S: Final = 60.0

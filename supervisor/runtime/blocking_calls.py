@@ -5,7 +5,8 @@ Then the queue moves by itself, and more threads would only open more database c
 
 Always true: a job has at most one thread of its own. A call either starts or is withdrawn, never both.
 
-Elsewhere: the threads of steps and hooks (worker/shared_threads.py), and of tools (pydantic_ai/tool_threads.py).
+Elsewhere: the threads of steps and hooks (worker/services/shared_threads.py), and of tools
+(pydantic_ai/tool_threads.py).
 """
 
 import contextvars

@@ -13,8 +13,9 @@ compress ciphertext.
 Always true: no error quotes a key or a value. `key_id` is a prefix of the key's hash, and reveals nothing about the
 key.
 
-Elsewhere: the setting (settings/fields.py); payloads (model/new_job.py, model/signature.py); results (worker/run.py,
-features/results/queries.py); steps (durable/queries/steps.py); key rotation (db/queries/encryption_keys.py).
+Elsewhere: the setting (settings/fields.py); payloads (model/new_job.py, model/signature.py); results
+(worker/state/run.py, features/results/queries.py); steps (durable/queries/steps.py); key rotation
+(db/queries/encryption_keys.py).
 """
 
 from __future__ import annotations

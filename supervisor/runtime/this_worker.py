@@ -31,7 +31,7 @@ class Integration(Protocol):
         """Called after the import of all handlers: before the first fork, or in each process that imports them."""
 
     def run_companion(self, companion: Any, settings: Any) -> None:
-        """The work of the companion process (worker/celery_companion.py). It returns when the supervisor stops."""
+        """The work of the companion process (celery_companion.py). It returns when the supervisor stops."""
 
 
 integration: Integration | None = None

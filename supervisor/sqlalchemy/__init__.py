@@ -8,7 +8,7 @@ inside that transaction.
 Always true: a session writes on the job's connection or not at all, and that connection is returned unchanged. Only
 `async with` imports SQLAlchemy's async classes, which need greenlet.
 
-Elsewhere: enqueueing on a session (adapters/sqlalchemy.py); the transaction (worker/transactions.py).
+Elsewhere: enqueueing on a session (adapters/sqlalchemy.py); the transaction (worker/services/transactions.py).
 """
 
 from __future__ import annotations

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from supervisor.inline.perform import InlineRun
     from supervisor.model.claims import ClaimedJob
     from supervisor.model.new_job import NewJob
-    from supervisor.worker.shared_services import SharedServices
+    from supervisor.worker.services.shared_services import SharedServices
 
 AT_THE_END: Final = "after the end of the handler, before that is stored"
 

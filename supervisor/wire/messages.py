@@ -137,7 +137,7 @@ class Isolate:
 class Drain:
     """Stop claiming, release jobs that have not started, finish running jobs until *deadline*, and send Drained.
 
-    Unless the *reason* is a shutdown, the deadline does not apply while a protected job runs (worker/run.py).
+    Unless the *reason* is a shutdown, the deadline does not apply while a protected job runs (worker/state/run.py).
     """
 
     deadline: float
@@ -200,7 +200,7 @@ class Stop:
 
 @dataclass(frozen=True, slots=True)
 class CompanionWanted:
-    """The handlers need a companion process (worker/celery_companion.py). *tasks* are the kinds of Celery."""
+    """The handlers need a companion process (worker/lifecycle/celery_companion.py). *tasks* are the kinds of Celery."""
 
     tasks: tuple[str, ...] = ()
     t: Literal["companion_wanted"] = "companion_wanted"

@@ -37,7 +37,7 @@ class WorkerConfig:
     metrics_dir: str
     as_release: str
     is_companion: bool = False
-    """Whether it is the companion process (worker/celery_companion.py), which runs no jobs."""
+    """Whether it is the companion process (worker/lifecycle/celery_companion.py), which runs no jobs."""
     role: Role = Role.REGULAR
     alias: int | None = None
     """A number that no living worker has, if a retired worker still uses `number`."""

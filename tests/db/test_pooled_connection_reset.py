@@ -15,7 +15,7 @@ from supervisor.db.connections import lent_connection
 from supervisor.db.connections.handler_pools import HandlerPools
 from supervisor.db.queries.last_statement import send_last, send_last_sync
 from supervisor.runtime.log import LogThrottle
-from supervisor.worker.run import Run
+from supervisor.worker.state.run import Run
 from tests.db.test_pooled_connections import claimed, ending, of_one
 from tests.faults.test_pooled_sessions import POOL, left_behind
 from tests.support.pgbouncer import PgBouncer

@@ -12,10 +12,10 @@ from supervisor.model.claims import Lane, Mark, mark_at
 from supervisor.wire.hand_over_messages import Offer
 from supervisor.worker.claiming import read_ahead
 from supervisor.worker.claiming.claim_order import LaneMarks
-from supervisor.worker.claiming.claim_plan import ClaimPlan, HeldKinds
 from supervisor.worker.claiming.claim_route import Route
 from supervisor.worker.claiming.read_ahead import ReadAhead
-from supervisor.worker.isolation.offered_room import OfferedRoom
+from supervisor.worker.state.claim_plan import ClaimPlan, HeldKinds
+from supervisor.worker.state.offered_room import OfferedRoom
 from tests.support.database import Database
 from tests.support.jobs import enqueue
 

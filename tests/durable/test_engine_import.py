@@ -114,7 +114,7 @@ def test_an_engine_that_a_deploy_has_replaced_is_not_imported(tmp_path):
     shutil.copytree(ROOT / "supervisor", tmp_path / "supervisor")
     code = """
 import pathlib, sys
-from supervisor.worker import workflow_engine
+from supervisor.worker.services import workflow_engine
 with pathlib.Path("supervisor/durable/root.py").open("a") as file:
     file.write("RELEASE = 'next'")
 try:

@@ -19,7 +19,7 @@ from supervisor.model.handler import registry
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.results.run_metrics import RunMetrics
 from supervisor.worker.running.executor import Executor
-from supervisor.worker.shared_services import SharedServices
+from supervisor.worker.services.shared_services import SharedServices
 from tests.support.database import Database
 from tests.support.jobs import enqueue
 from tests.support.queue import Holder

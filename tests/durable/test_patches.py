@@ -13,7 +13,7 @@ import pytest
 from supervisor import Job, middleware, patches
 from supervisor.durable.inferred.watch import watch
 from supervisor.model.hooks import hooks
-from supervisor.worker.starting import patch_probes
+from supervisor.worker.lifecycle import patch_probes
 from tests.durable.stage import DAY, stage  # noqa: F401
 from tests.support.jobs import enqueue
 

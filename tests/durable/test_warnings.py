@@ -12,8 +12,8 @@ from structlog.testing import capture_logs
 from supervisor import AsyncJob, Job, Reject, SyncJob, enqueue, handler, signal, workflow
 from supervisor.errors import WorkflowWarning
 from supervisor.testing import drain
-from supervisor.worker import orm_statements
-from supervisor.worker.shared_services import SharedServices
+from supervisor.worker.hooks import orm_statements
+from supervisor.worker.services.shared_services import SharedServices
 from tests.durable.stage import stage  # noqa: F401
 from tests.support.libraries import url
 from tests.support.library_fixtures import engine, shop  # noqa: F401

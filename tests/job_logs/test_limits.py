@@ -10,7 +10,7 @@ from supervisor.db.connections.link import Link
 from supervisor.features.job_logs import worker as log_store
 from supervisor.features.job_logs.model import MAX_LOG_BYTES, MIN_LOG_BYTES, Excerpt, read_lines
 from supervisor.features.job_logs.queries import job_logs
-from supervisor.worker.run import Run
+from supervisor.worker.state.run import Run
 from tests.support.database import Database
 from tests.support.jobs import enqueue
 from tests.support.logs import store_log

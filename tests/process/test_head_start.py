@@ -202,7 +202,7 @@ NEVER = {
         (
             "import supervisor.cli.root, supervisor.cli.service, supervisor.parent.service",
             323,
-            {"supervisor.worker.main"},
+            {"supervisor.worker.lifecycle.main"},
         ),
         ("import supervisor.worker.starting.preload", 331, {"typer", "supervisor.parent", "supervisor.cli"}),
     ],

@@ -12,7 +12,7 @@ MOVED: dict[str, str | None] = {
     "supervisor.db.roles:names": "supervisor.db.schema.roles:names",
     "supervisor.db:queues": "supervisor.features.queue_limits:queries",
     "supervisor.worker.durable.patience:Patience": "supervisor.durable.inferred.busy_branches:InferredRest",
-    "supervisor.worker.job_services:Offers": "supervisor.worker.shared_services:SharedServices",
+    "supervisor.worker.job_services:Offers": "supervisor.worker.services.shared_services:SharedServices",
     "supervisor.db:schedules": "supervisor.features.cron:queries",
     "supervisor.db:outbox": "supervisor.outbox.queries:operator",
     "supervisor.db.queries:outbox": "supervisor.outbox.queries:operator",
@@ -27,7 +27,7 @@ MOVED: dict[str, str | None] = {
         "supervisor.parent.workers.processes.worker_states:ProcessEvent"
     ),
     "supervisor.parent.parts:Parts": "supervisor.parent.background_tasks:BackgroundTasks",
-    "supervisor.worker.starting:probes": "supervisor.worker.starting:patch_probes",
+    "supervisor.worker.starting:probes": "supervisor.worker.lifecycle:patch_probes",
     "supervisor.worker:lane_marks": "supervisor.worker.claiming:claim_order",
     "supervisor.worker:log_store": "supervisor.features.job_logs:worker",
     "supervisor.doctor:Limits": "supervisor.doctor:Thresholds",

@@ -22,13 +22,13 @@ from supervisor.settings import Settings
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.claiming.claim_loop import ClaimLoop
 from supervisor.worker.claiming.claim_order import LaneMarks
-from supervisor.worker.claiming.session import Session
-from supervisor.worker.recycling import WorkerLimits
 from supervisor.worker.results.run_metrics import RunMetrics
 from supervisor.worker.running.executor import Executor
 from supervisor.worker.running.start_recorder import StartRecorder
-from supervisor.worker.shared_services import SharedServices
-from supervisor.worker.transactions import Transactions
+from supervisor.worker.services.shared_services import SharedServices
+from supervisor.worker.services.transactions import Transactions
+from supervisor.worker.state.recycling import WorkerLimits
+from supervisor.worker.state.session import Session
 
 
 @dataclass(frozen=True, slots=True)

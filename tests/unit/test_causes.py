@@ -14,7 +14,7 @@ from supervisor.model.outcome import Outcome, is_failure
 from supervisor.model.retry_on import apply_retry_rules
 from supervisor.runtime.causes import cause_in_attribute, leaf_errors, with_causes
 from supervisor.testing import run
-from supervisor.worker.frameworks import AsyncConnections
+from supervisor.worker.leftovers.frameworks import AsyncConnections
 
 IN_ORDER = [
     (InDoubt(), "dead", "in_doubt"),

@@ -202,7 +202,7 @@ def test_importing_the_package_loads_nothing_of_the_service() -> None:
 def test_the_parent_loads_no_code_that_runs_jobs():
     code = "import sys, supervisor.cli.app, supervisor.parent.service; print(*sys.modules)"
     loaded = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
-    assert not {"supervisor.durable", "supervisor.worker.run"} & set(loaded)
+    assert not {"supervisor.durable", "supervisor.worker.state.run"} & set(loaded)
 
 
 def test_a_producer_loads_only_what_it_uses_and_keeps_its_mocks():

@@ -27,13 +27,13 @@ from supervisor.settings import PREFETCH, PREFETCH_SHORT
 from supervisor.wire.hand_over_messages import HandlerCall, HandOver, Offer, ProcessNeeds
 from supervisor.wire.scoreboard import Phase, Scoreboard
 from supervisor.wire.worker_config import Role
+from supervisor.worker.claiming.crash_suspects import reserve, resume
 from supervisor.worker.claiming.session_recovery import SessionRecovery
-from supervisor.worker.isolation.crash_suspects import reserve, resume
-from supervisor.worker.isolation.hand_overs import HandOvers
 from supervisor.worker.results.run_metrics import RunMetrics
-from supervisor.worker.run import Run
 from supervisor.worker.running.executor import Executor
-from supervisor.worker.shared_services import SharedServices
+from supervisor.worker.services.shared_services import SharedServices
+from supervisor.worker.state.hand_overs import HandOvers
+from supervisor.worker.state.run import Run
 from tests.support.waiting import wait_until_async
 
 

@@ -19,7 +19,7 @@ from pydantic import BaseModel, Field, field_validator
 from supervisor import Backoff, Job, enqueue, handler
 from supervisor.errors import HandlersFailed, InvalidHandler, InvalidJob, PayloadInvalid
 from supervisor.model.handler import Handler, registry
-from supervisor.worker.handler_import import import_handlers
+from supervisor.worker.starting.handler_import import import_handlers
 
 handler_module = importlib.import_module("supervisor.model.handler")
 

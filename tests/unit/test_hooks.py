@@ -12,7 +12,7 @@ from supervisor import Cancel, Job, Retry, Snooze, handler, middleware, on_error
 from supervisor.errors import InvalidHook, InvalidJob
 from supervisor.model.hooks import hooks
 from supervisor.testing import provide, run, run_async, run_job
-from supervisor.worker.hooks import RunningHooks, StartFailed
+from supervisor.worker.hooks.running_hooks import RunningHooks, StartFailed
 from tests.support.pages import examples
 
 tenant: contextvars.ContextVar[str] = contextvars.ContextVar("tenant", default="none")

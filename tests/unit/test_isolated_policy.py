@@ -19,8 +19,8 @@ from supervisor.parent.workers.isolation.extra_policy import (
 from supervisor.parent.workers.isolation.offers import divide, level
 from supervisor.wire.hand_over_messages import Offer
 from supervisor.wire.worker_config import Role
-from supervisor.worker.isolation import offered_room
-from supervisor.worker.isolation.offered_room import OfferedRoom
+from supervisor.worker.state import offered_room
+from supervisor.worker.state.offered_room import OfferedRoom
 
 PDF = CallRequirements("pdf", run_bytes=300, process_bytes=50)
 

@@ -26,7 +26,7 @@ from supervisor.parent.workers.recovery.crash_policy import runs_missing_from_me
 from supervisor.wire.scoreboard import Phase, Scoreboard, ScoreboardEntry
 from supervisor.worker.results import run_metrics
 from supervisor.worker.results.run_metrics import RunMetrics
-from supervisor.worker.run import Run
+from supervisor.worker.state.run import Run
 from tests.unit.test_executor import claimed
 
 BOUNDS = (0.1, 1.0, 5.0)

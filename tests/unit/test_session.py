@@ -7,7 +7,7 @@ import pytest
 from supervisor.db.queries import sessions as sessions_sql
 from supervisor.errors import DatabaseUnavailable
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.claiming.session import Session
+from supervisor.worker.state.session import Session
 
 
 class Link:

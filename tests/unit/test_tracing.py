@@ -12,9 +12,9 @@ import pytest
 from supervisor.model.outcome import Outcome
 from supervisor.settings import Settings
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker import tracing
-from supervisor.worker.run import Run
-from supervisor.worker.tracing import NO_SPAN, Traces
+from supervisor.worker.hooks import tracing
+from supervisor.worker.hooks.tracing import NO_SPAN, Traces
+from supervisor.worker.state.run import Run
 from tests.unit.test_executor import Returned, claimed, executor
 
 

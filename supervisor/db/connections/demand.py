@@ -1,6 +1,6 @@
 """How many connections a supervisor may open: its own, and those that Django opens for its jobs.
 
-Elsewhere: reading Django's settings (worker/django_demand.py); the doctor's check (doctor/checks/server.py).
+Elsewhere: reading Django's settings (worker/lifecycle/django_demand.py); the doctor's check (doctor/checks/server.py).
 """
 
 from collections.abc import Sequence

@@ -11,7 +11,7 @@ Always true: a loan begins with the connection as it was opened: the same settin
 factories, and no temporary tables, cursors, advisory locks, LISTEN or PREPARE. During the loan, `commit()`,
 `rollback()` and their SQL statements are rejected. The handler's connection object sends nothing after its loan.
 
-Elsewhere: the pools (handler_pools.py); the statements (session_state.py, worker/transactions.py); what is
+Elsewhere: the pools (handler_pools.py); the statements (session_state.py, worker/services/transactions.py); what is
 different for programs of release 0.2.0 (lasting.py).
 """
 

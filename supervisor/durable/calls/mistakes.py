@@ -7,7 +7,7 @@ Always true: such a program may work, so a mistake never changes what the run do
 mistake once for a kind. The exception is a test whose transaction a thread would bypass, which is stopped before it
 writes.
 
-Elsewhere: the hooks of the ORMs (worker/orm_statements.py); mistakes that the source shows (inline/mistakes.py).
+Elsewhere: the hooks of the ORMs (worker/hooks/orm_statements.py); mistakes that the source shows (inline/mistakes.py).
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@
 Always true: a block that exits after its timeout is not committed. The timeout is disarmed before a commit or rollback
 is sent, so it interrupts neither.
 
-Elsewhere: the transaction (transaction_block.py); a block that never exits (worker/running/timeouts.py).
+Elsewhere: the transaction (transaction_block.py); a block that never exits (worker/services/timeouts.py).
 """
 
 from __future__ import annotations

@@ -2,5 +2,6 @@
 
 Always true: this is the only folder of the engine that imports the worker.
 
-Elsewhere: when a worker imports the engine (worker/workflow_engine.py); the interface of a store (durable/host.py).
+Elsewhere: when a worker imports the engine (worker/services/workflow_engine.py); the interface of a store
+(durable/host.py).
 """

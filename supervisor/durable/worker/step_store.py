@@ -40,8 +40,8 @@ from supervisor.durable.worker.child_job_store import WorkerChildren
 from supervisor.errors import DatabaseUnavailable, InvalidStep, LeaseLost, SchemaMissing
 from supervisor.model.steps import WAIT_STEP_KINDS
 from supervisor.runtime.log import LogThrottle, get_logger
-from supervisor.worker.run import Run
-from supervisor.worker.running.timeouts import RunTimeouts
+from supervisor.worker.services.timeouts import RunTimeouts
+from supervisor.worker.state.run import Run
 
 T = TypeVar("T")
 

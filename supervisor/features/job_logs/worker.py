@@ -26,7 +26,7 @@ from supervisor.features.job_logs.queries import LogNote, SharedCall, store_logs
 from supervisor.runtime.log import LogThrottle, get_logger
 
 if TYPE_CHECKING:
-    from supervisor.worker.run import Run, RunKey
+    from supervisor.worker.state.run import Run, RunKey
 
 _STORE_EVERY_S: Final = 1.0
 _BYTES_PER_S: Final = 16 * 1024  # each write replaces the whole log of a run, so long logs are written less often

@@ -31,7 +31,7 @@ from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import LogThrottle, get_logger
 
 if TYPE_CHECKING:
-    from supervisor.worker.run import Run
+    from supervisor.worker.state.run import Run
 
 _RETRY_S: Final = 1.0
 _WATCHED_REPORT_EVERY_S: Final = 0.5

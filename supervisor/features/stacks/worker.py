@@ -29,7 +29,7 @@ from supervisor.runtime.log import get_logger
 from supervisor.runtime.platform import has_proc, this_process
 
 if TYPE_CHECKING:
-    from supervisor.worker.run import Run, RunKey
+    from supervisor.worker.state.run import Run, RunKey
 
 log = get_logger("worker")
 

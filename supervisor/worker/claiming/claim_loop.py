@@ -35,14 +35,14 @@ from supervisor.wire.hand_over_messages import Offer, TakeOver
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.claiming.claim_order import LaneMarks
 from supervisor.worker.claiming.claimer import NO_CLAIM, Claimer
-from supervisor.worker.claiming.session import Session
 from supervisor.worker.claiming.session_recovery import SessionRecovery
 from supervisor.worker.claiming.unknown_floods import UnknownKindFloods
 from supervisor.worker.isolation.taken_calls import TakenCalls
 from supervisor.worker.results.result_writer import ResultWriter
 from supervisor.worker.results.run_metrics import RunMetrics
-from supervisor.worker.run import Run, RunKey
 from supervisor.worker.running.executor import Executor
+from supervisor.worker.state.run import Run, RunKey
+from supervisor.worker.state.session import Session
 
 _PAUSE_S: Final = (0.05, 2.0)  # the shortest and the longest pause after a failure
 _ONE_ACKNOWLEDGED: Final = WorkAnswer([], {}, acked=1, lost=[], short=False, next_s=None, now=0.0)

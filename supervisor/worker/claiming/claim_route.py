@@ -11,7 +11,7 @@ anyway if it is about to expire.
 
 Always true: nothing here has an effect or reads a clock.
 
-Elsewhere: reading the lanes (read_ahead.py); the room in extra workers (isolation/offered_room.py); pacing (pacing/).
+Elsewhere: reading the lanes (read_ahead.py); the room in extra workers (state/offered_room.py); pacing (pacing/).
 """
 
 import math
@@ -20,9 +20,9 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from supervisor.model.claims import DueJobs, Lane, Mark
-from supervisor.worker.claiming.claim_plan import ClaimPlan, HeldKinds
 from supervisor.worker.claiming.queue_turns import QueueTurns
-from supervisor.worker.isolation.offered_room import RoomLeft
+from supervisor.worker.state.claim_plan import ClaimPlan, HeldKinds
+from supervisor.worker.state.offered_room import RoomLeft
 
 
 class SkippedKinds(NamedTuple):

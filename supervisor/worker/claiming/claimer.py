@@ -29,15 +29,15 @@ from supervisor.model.transitions import JobEvent
 from supervisor.settings import Settings
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.claiming.claim_order import LaneMarks
-from supervisor.worker.claiming.claim_plan import ClaimPlan, plan_claim
 from supervisor.worker.claiming.claim_route import Route
 from supervisor.worker.claiming.read_ahead import ReadAhead
-from supervisor.worker.claiming.session import Session
 from supervisor.worker.claiming.session_recovery import SessionRecovery
 from supervisor.worker.results.result_writer import ResultWriter, acks_of
 from supervisor.worker.results.run_metrics import RunMetrics
-from supervisor.worker.run import Run
 from supervisor.worker.running.executor import Executor
+from supervisor.worker.state.claim_plan import ClaimPlan, plan_claim
+from supervisor.worker.state.run import Run
+from supervisor.worker.state.session import Session
 
 NO_CLAIM: Final = ClaimPlan(0, 0, 0)
 

@@ -26,9 +26,9 @@ from supervisor.db.queries import worker as worker_sql
 from supervisor.model.batch import MAX_BATCH
 from supervisor.model.claims import ClaimedJob, Lane, Mark, Scan, mark_at
 from supervisor.worker.claiming.claim_order import LOOKBACK_S, LaneMarks
-from supervisor.worker.claiming.claim_plan import ClaimPlan, HeldKinds
 from supervisor.worker.claiming.claim_route import LaneFront, Route, SkippedKinds, choose_lane
-from supervisor.worker.isolation.offered_room import OfferedRoom, RoomLeft
+from supervisor.worker.state.claim_plan import ClaimPlan, HeldKinds
+from supervisor.worker.state.offered_room import OfferedRoom, RoomLeft
 
 _ROWS: Final = 5000  # of one scan
 _REREAD_AFTER_S: Final = 5.0  # for every _ROWS that were passed

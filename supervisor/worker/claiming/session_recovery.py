@@ -11,10 +11,10 @@ Elsewhere: when this happens (claim_loop.py); the session itself (session.py).
 from collections.abc import Callable
 
 from supervisor.runtime.log import get_logger
-from supervisor.worker.claiming.session import Session
 from supervisor.worker.results.result_writer import ResultWriter
-from supervisor.worker.run import Run
 from supervisor.worker.running.executor import Executor
+from supervisor.worker.state.run import Run
+from supervisor.worker.state.session import Session
 
 log = get_logger("worker")
 

@@ -14,7 +14,7 @@ from supervisor.metrics import metrics
 from supervisor.model.transitions import JobEvent
 from supervisor.settings import Settings
 from supervisor.worker.claiming.claim_order import LaneMarks
-from supervisor.worker.run import Run
+from supervisor.worker.state.run import Run
 
 _MIN_FLOOD_JOBS: Final = 10  # a batch with at least this many jobs of unknown kinds can count as a flood
 _FLOOD_ROWS: Final = 5000  # rows that one `put_back` statement examines during a flood

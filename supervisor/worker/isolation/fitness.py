@@ -20,7 +20,7 @@ from typing import Any, Final, ParamSpec, TypeVar
 
 from supervisor.runtime.platform.threads import has_clocks, processor_s
 from supervisor.worker.isolation.run_leftovers import application_threads
-from supervisor.worker.shared_threads import SharedThreads
+from supervisor.worker.services.shared_threads import SharedThreads
 
 P = ParamSpec("P")
 T = TypeVar("T")

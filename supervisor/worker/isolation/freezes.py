@@ -23,7 +23,7 @@ from supervisor.patches.stacks import owner_of
 from supervisor.runtime.platform.threads import processor_s
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.pacing.meter import this_thread
-from supervisor.worker.run import Run, RunKey
+from supervisor.worker.state.run import Run, RunKey
 
 _FROZEN_S: Final = 1.5  # without a tick; the parent calls a worker blocked after the same time
 _SAMPLE_S: Final = 0.25

@@ -9,10 +9,10 @@ from collections.abc import Callable, Container, Iterable
 from supervisor.model.handler import Handler
 from supervisor.wire.hand_over_messages import CallKey, HandlerCall
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.claiming.claim_size import Capacity
-from supervisor.worker.isolation.hand_overs import handler_call_of
-from supervisor.worker.run import Run
-from supervisor.worker.running.worker_jobs import WorkerJobs
+from supervisor.worker.state.claim_size import Capacity
+from supervisor.worker.state.hand_overs import handler_call_of
+from supervisor.worker.state.run import Run
+from supervisor.worker.state.worker_jobs import WorkerJobs
 
 
 class SlotLending:

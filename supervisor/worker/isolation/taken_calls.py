@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable
 
 from supervisor.model.claims import ClaimedJob
 from supervisor.wire.hand_over_messages import CallEnded, HandlerCall, TakeOver, TookOver
-from supervisor.worker.run import Run
+from supervisor.worker.state.run import Run
 
 
 class TakenCalls:

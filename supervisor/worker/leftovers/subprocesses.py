@@ -32,7 +32,7 @@ from supervisor.patches import programs as program_patch
 from supervisor.runtime import log
 from supervisor.runtime.platform.marks import LimitMarks
 from supervisor.wire import program_marks
-from supervisor.worker import legacy_overrides
+from supervisor.worker.leftovers import legacy_overrides
 
 GRACE_S: Final = 1.0
 """From SIGTERM to SIGKILL."""

@@ -18,7 +18,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
 from supervisor.runtime.platform import threads
-from supervisor.worker.run import Run
+from supervisor.worker.state.run import Run
 
 _BUSY_SHARE: Final = 0.9
 """The share of a core from which the interpreter is used up. The rest is noise, such as the worker's own timers."""

@@ -21,13 +21,13 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from supervisor.db.connections.handler_pools import HandlerPools
-from supervisor.worker.claiming.claim_plan import HeldKinds, PacingAllowance
 from supervisor.worker.pacing import rule
 from supervisor.worker.pacing.connections import ConnectionRule
 from supervisor.worker.pacing.meter import InterpreterMeter
 from supervisor.worker.pacing.thread_switching import ThreadSwitching
-from supervisor.worker.run import Run
-from supervisor.worker.running.worker_jobs import WorkerJobs
+from supervisor.worker.state.claim_plan import HeldKinds, PacingAllowance
+from supervisor.worker.state.run import Run
+from supervisor.worker.state.worker_jobs import WorkerJobs
 
 _CLAIM_GROWTH: Final = 4
 """Each light job that ends lets claims grow by this many. A stream of short jobs is at full speed after four claims."""

@@ -15,7 +15,7 @@ Elsewhere: applying the rule (pacer.py); measuring (meter.py); the same for conn
 
 from typing import Final, NamedTuple
 
-from supervisor.worker.run import RunKey
+from supervisor.worker.state.run import RunKey
 
 HEAVY_S: Final = 0.05
 """The processor time of a heavy run. Ten lighter runs, the default concurrency, delay each other by half a second."""

@@ -29,7 +29,7 @@ from supervisor.model.claims import SettledJob
 from supervisor.model.outcome import REJECTED
 from supervisor.model.transitions import RUN_ENDS, JobEvent
 from supervisor.runtime.log import LogThrottle, enabled, get_logger, is_short_format, reader_keeps_up
-from supervisor.worker.run import Run
+from supervisor.worker.state.run import Run
 
 _THROTTLE_S: Final = 1.0
 _MAX_LINES_PER_S: Final = 1000  # lines of one worker in a second, in the format `short`

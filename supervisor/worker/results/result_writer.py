@@ -41,10 +41,10 @@ from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.tracebacks import cut_middle
 from supervisor.settings import Settings
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.claiming.session import Session
 from supervisor.worker.results.outcome_log import OutcomeLog
 from supervisor.worker.results.run_metrics import RunMetrics
-from supervisor.worker.run import Run
+from supervisor.worker.state.run import Run
+from supervisor.worker.state.session import Session
 
 _MAX_BATCH_SIZE: Final = 500
 _MAX_LOOP_TURNS: Final = 30

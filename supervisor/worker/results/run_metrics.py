@@ -27,7 +27,7 @@ from supervisor.metrics.counters import BATCH_SIZE_BUCKETS, ROUND_TRIP_BUCKETS, 
 from supervisor.model.steps import STEP_KINDS
 from supervisor.model.transitions import JobEvent
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.run import Run
+from supervisor.worker.state.run import Run
 
 _ALERTED_OUTCOMES: Final = ("done", "failed", "dead", "crashed")
 _SAMPLES_EVERY_S: Final = 1.0

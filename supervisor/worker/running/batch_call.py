@@ -22,10 +22,10 @@ from supervisor.model.batch import Batch, BatchSignature, split_batch_result
 from supervisor.model.handler import Handler
 from supervisor.model.inherited import shared_batch_headers
 from supervisor.runtime.log import bind
-from supervisor.worker.hooks import HandlerThread, MiddlewareStack
-from supervisor.worker.run import Run
+from supervisor.worker.hooks.running_hooks import HandlerThread, MiddlewareStack
+from supervisor.worker.hooks.tracing import RunSpan
 from supervisor.worker.running.invoke import Invoker
-from supervisor.worker.tracing import RunSpan
+from supervisor.worker.state.run import Run
 
 _MAX_LOGGED_IDS = 20
 

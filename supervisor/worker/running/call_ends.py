@@ -20,8 +20,8 @@ from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.leftovers.subprocesses import RunSubprocesses
-from supervisor.worker.run import Run, RunKey
 from supervisor.worker.running.invoke import Invoker
+from supervisor.worker.state.run import Run, RunKey
 
 _NO_MEMORY_RETRY_S = 0.05
 _UNKNOWN_END = Outcome(

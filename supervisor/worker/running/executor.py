@@ -20,7 +20,7 @@ Always true:
 * If a job cannot start for lack of threads or memory, it is released without a charge, and starts pause briefly.
 
 Elsewhere: the jobs and slots (worker_jobs.py); calling handlers (handler_calls.py); jobs that run in extra workers
-(isolation/lending.py); what to claim (claiming/claim_plan.py); storing outcomes (results/result_writer.py).
+(isolation/lending.py); what to claim (state/claim_plan.py); storing outcomes (results/result_writer.py).
 """
 
 import asyncio
@@ -42,21 +42,21 @@ from supervisor.model.outcome import Outcome
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.claiming.claim_plan import WorkerRoom
-from supervisor.worker.claiming.claim_size import Capacity
-from supervisor.worker.features import KnownNeeds
-from supervisor.worker.isolation.hand_overs import HandOvers
 from supervisor.worker.isolation.lending import SlotLending
 from supervisor.worker.pacing.pacer import Pacer
-from supervisor.worker.recycling import WorkerLimits
 from supervisor.worker.results.run_metrics import RunMetrics
-from supervisor.worker.run import Run
 from supervisor.worker.running.handler_calls import HandlerCalls, JobWithdrawn
 from supervisor.worker.running.main_thread import MainThread
 from supervisor.worker.running.start_recorder import StartRecorder
 from supervisor.worker.running.threads import NoThread
-from supervisor.worker.running.worker_jobs import WorkerJobs
-from supervisor.worker.shared_services import SharedServices
+from supervisor.worker.services.features import KnownNeeds
+from supervisor.worker.services.shared_services import SharedServices
+from supervisor.worker.state.claim_plan import WorkerRoom
+from supervisor.worker.state.claim_size import Capacity
+from supervisor.worker.state.hand_overs import HandOvers
+from supervisor.worker.state.recycling import WorkerLimits
+from supervisor.worker.state.run import Run
+from supervisor.worker.state.worker_jobs import WorkerJobs
 
 _LEASE_RECHECK_S = 0.05
 _STARVED_FOR_S = 0.5

@@ -20,21 +20,21 @@ from supervisor.patches.stacks import MarkedCopies
 from supervisor.runtime.clock import to_ns
 from supervisor.runtime.log import enabled, get_logger
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.frameworks import IDLE_S, release_connections, release_pooled_connections
-from supervisor.worker.hooks import HandlerThread, run_without_loop
+from supervisor.worker.hooks.running_hooks import HandlerThread, run_without_loop
 from supervisor.worker.isolation.freezes import FreezeWatch
 from supervisor.worker.leftovers import context
 from supervisor.worker.leftovers.directory import WorkingDirectoryRestorer
+from supervisor.worker.leftovers.frameworks import IDLE_S, release_connections, release_pooled_connections
 from supervisor.worker.pacing.meter import this_thread
 from supervisor.worker.results.run_metrics import RunMetrics
-from supervisor.worker.run import Run
 from supervisor.worker.running.batch_call import call_batch
 from supervisor.worker.running.call_ends import CallEnds
 from supervisor.worker.running.invoke import Invoker
 from supervisor.worker.running.main_thread import MainThread
 from supervisor.worker.running.threads import Threads
-from supervisor.worker.running.worker_jobs import WorkerJobs
-from supervisor.worker.shared_services import SharedServices
+from supervisor.worker.services.shared_services import SharedServices
+from supervisor.worker.state.run import Run
+from supervisor.worker.state.worker_jobs import WorkerJobs
 
 _HANG_UP_BEFORE_KILL_S = 1.5
 

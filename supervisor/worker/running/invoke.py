@@ -43,15 +43,15 @@ from supervisor.model.steps import FOLLOW_UP_SOURCE_JOB_HEADER, INHERITED_HEADER
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import bind, get_logger
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker import workflow_engine
-from supervisor.worker.features import reclassify
-from supervisor.worker.frameworks import AsyncConnections, close_stale_connections, release_pooled_connections
-from supervisor.worker.hooks import HandlerThread, run_without_loop
+from supervisor.worker.hooks.running_hooks import HandlerThread, run_without_loop
+from supervisor.worker.hooks.tracing import NO_SPAN, RunSpan
 from supervisor.worker.isolation.fitness import ProcessReuseCheck
 from supervisor.worker.leftovers import forks, subprocesses
-from supervisor.worker.run import Run
-from supervisor.worker.shared_services import SharedServices
-from supervisor.worker.tracing import NO_SPAN, RunSpan
+from supervisor.worker.leftovers.frameworks import AsyncConnections, close_stale_connections, release_pooled_connections
+from supervisor.worker.services import workflow_engine
+from supervisor.worker.services.features import reclassify
+from supervisor.worker.services.shared_services import SharedServices
+from supervisor.worker.state.run import Run
 
 _ENQUEUE_HOOKS: Final = hooks().enqueues
 

@@ -20,8 +20,8 @@ from supervisor.db.connections.link import Link
 from supervisor.db.queries import sessions as sessions_sql
 from supervisor.model.claims import Ack
 from supervisor.model.handler import Handler
-from supervisor.worker.claiming.session import Session
-from supervisor.worker.run import Run
+from supervisor.worker.state.run import Run
+from supervisor.worker.state.session import Session
 
 
 def recorded_kinds(handlers: Mapping[str, Handler[...]]) -> frozenset[str]:

@@ -36,9 +36,9 @@ from supervisor.wire.messages import (
 )
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
 from supervisor.wire.worker_config import COMPANION, WorkerConfig
-from supervisor.worker import celery_companion, legacy_overrides
-from supervisor.worker.leftovers import forks, subprocesses
-from supervisor.worker.main import Worker
+from supervisor.worker.leftovers import forks, legacy_overrides, subprocesses
+from supervisor.worker.lifecycle import celery_companion
+from supervisor.worker.lifecycle.main import Worker
 from supervisor.worker.running.main_thread import MainThread, needs_main_thread
 
 _MIN_EXIT_S: Final = 0.5

@@ -17,7 +17,7 @@ before its fork, unless a Celery application expects that.
 
 Elsewhere: what cannot be shared (fork_hazards.py), and Celery's exceptions (sharing.py); replacing the fork server
 (parent/workers/processes/fork_server.py); files that have changed since the start (changed_code.py); when the workflow
-engine is imported (worker/workflow_engine.py); waiting for a parent that is still starting (go_ahead.py).
+engine is imported (worker/services/workflow_engine.py); waiting for a parent that is still starting (go_ahead.py).
 """
 
 import contextlib
@@ -45,9 +45,10 @@ from supervisor.runtime import exit_codes, log, this_worker
 from supervisor.runtime.application_log import leave_root_logger
 from supervisor.runtime.platform.this_process import resident_bytes
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
-from supervisor.worker import legacy_overrides, workflow_engine
-from supervisor.worker.handler_import import import_handlers
-from supervisor.worker.starting import changed_code, gevent_check, go_ahead
+from supervisor.worker.leftovers import legacy_overrides
+from supervisor.worker.lifecycle import gevent_check
+from supervisor.worker.services import workflow_engine
+from supervisor.worker.starting import changed_code, go_ahead
 from supervisor.worker.starting.fork_hazards import (
     Hazard,
     HazardRole,
@@ -56,6 +57,7 @@ from supervisor.worker.starting.fork_hazards import (
     describe_hazards,
     needs_one_process,
 )
+from supervisor.worker.starting.handler_import import import_handlers
 from supervisor.worker.starting.preload_names import (
     IMPORT_AFTER_FORK_MARKER,
     LIBRARIES_VARIABLE,

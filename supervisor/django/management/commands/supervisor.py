@@ -46,7 +46,7 @@ from supervisor.errors import HandlersFailed, SettingsInvalid
 from supervisor.runtime import exit_codes
 from supervisor.runtime.address_setting import note_copied_from
 from supervisor.runtime.suggestions import PROGRAM_VARIABLE
-from supervisor.worker.handler_import import import_handlers
+from supervisor.worker.starting.handler_import import import_handlers
 from supervisor.worker.starting.preload_names import DJANGO_VARIABLE
 
 _DJANGO_OPTIONS = ("--settings", "--pythonpath")

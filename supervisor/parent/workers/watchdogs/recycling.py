@@ -1,6 +1,6 @@
 """Recycles (drains and replaces) workers that exceed a limit on jobs, age or memory.
 
-    it has reached a limit, and its last job has ended (worker/recycling.py) --.
+    it has reached a limit, and its last job has ended (worker/state/recycling.py) --.
     it is too old, or has grown too much --------------------------------------+--> drain --> gone
                                                                                       '-- still there after the drain
                                                                                           timeout --> killed
@@ -16,8 +16,8 @@ For the limits in the supervisor's settings, one worker is recycled at a time, s
 limit also varies by up to a tenth between workers. A worker that has reached SUPERVISOR_MAX_JOBS takes no more jobs
 anyway, so it waits for its turn only briefly. The limits of Celery take effect at once.
 
-Always true: recycling never interrupts a protected run (worker/run.py). The drain timeout begins when the last one has
-ended, and other workers are recycled in the meantime.
+Always true: recycling never interrupts a protected run (worker/state/run.py). The drain timeout begins when the last
+one has ended, and other workers are recycled in the meantime.
 
 A job that outlives every worker would restart forever. So its third consecutive interruption uses an attempt, as does
 each further one (`move_jobs` in db/schema/functions/060_settle.sql).

@@ -8,8 +8,8 @@ from supervisor.db.connections.link import Link
 from supervisor.metrics import metrics
 from supervisor.runtime.platform.this_process import resident_bytes
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.bottleneck import BottleneckWatch
 from supervisor.worker.claiming.claim_loop import ClaimLoop
+from supervisor.worker.lifecycle.bottleneck import BottleneckWatch
 from supervisor.worker.running.executor import Executor
 
 

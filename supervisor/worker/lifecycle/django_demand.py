@@ -16,7 +16,7 @@ from supervisor.db.queries import worker as worker_sql
 from supervisor.model.handler import Handler
 from supervisor.runtime.log import get_logger
 from supervisor.settings import Settings
-from supervisor.worker.frameworks import django_connections
+from supervisor.worker.leftovers.frameworks import django_connections
 
 _DEFAULT_POOL_SIZE: Final = 4  # of psycopg_pool
 _CHECKED_FILE: Final = "connections-checked"

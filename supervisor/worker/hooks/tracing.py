@@ -44,7 +44,7 @@ from supervisor.runtime.secrets import mask
 from supervisor.runtime.tracebacks import shorten_traceback
 from supervisor.runtime.version import VERSION
 from supervisor.settings import Settings
-from supervisor.worker.run import Run
+from supervisor.worker.state.run import Run
 
 if TYPE_CHECKING:
     from opentelemetry.sdk.trace import TracerProvider

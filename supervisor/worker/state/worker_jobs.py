@@ -12,8 +12,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Literal
 
-from supervisor.worker.isolation.hand_overs import HandOvers
-from supervisor.worker.run import Run, RunKey
+from supervisor.worker.state.hand_overs import HandOvers
+from supervisor.worker.state.run import Run, RunKey
 
 PauseReason = Literal["drain", "starved", "reserving", "emptying", "completing_batch"]
 

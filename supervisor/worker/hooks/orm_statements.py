@@ -13,7 +13,7 @@ from typing import Any
 
 from supervisor.model.steps import inside_workflow
 from supervisor.runtime.log import get_logger
-from supervisor.worker.frameworks import django_connections
+from supervisor.worker.leftovers.frameworks import django_connections
 
 
 def watch_sqlalchemy() -> None:

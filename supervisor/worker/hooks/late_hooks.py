@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from supervisor.model.hooks import Hooks, StartHook
-from supervisor.worker.hooks import RunningHooks
+from supervisor.worker.hooks.running_hooks import RunningHooks
 
 
 class LateHooks:

@@ -15,7 +15,7 @@ from typing import Final
 from supervisor.model.claims import DueJobs
 from supervisor.model.handler import Handler
 from supervisor.wire.hand_over_messages import Offer
-from supervisor.worker.run import Run
+from supervisor.worker.state.run import Run
 
 _EXPECTED_FOR_S: Final = 10.0
 _READS_PER_S: Final = 20

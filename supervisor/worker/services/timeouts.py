@@ -21,7 +21,7 @@ from typing import Final
 
 from supervisor.runtime.clock import to_ns
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.run import Run
+from supervisor.worker.state.run import Run
 
 _LONGEST_PAUSE_S: Final = 60.0
 """Pauses are capped, so that a worker is still killed if a handler blocks its event loop during one."""

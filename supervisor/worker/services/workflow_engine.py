@@ -29,15 +29,15 @@ if TYPE_CHECKING:
     from supervisor.db.connections.link import Link
     from supervisor.durable.host import Store
     from supervisor.model.handler import Handler
-    from supervisor.worker.claiming.session import Session
-    from supervisor.worker.job_services import WorkerRunServices
     from supervisor.worker.results.run_metrics import RunMetrics
-    from supervisor.worker.running.timeouts import RunTimeouts
+    from supervisor.worker.services.job_services import WorkerRunServices
+    from supervisor.worker.services.timeouts import RunTimeouts
+    from supervisor.worker.state.session import Session
 
-_PACKAGE: Final = Path(__file__).parents[1]
+_PACKAGE: Final = Path(__file__).parents[2]
 _ENGINE: Final = (
     "durable/**/*.py",
-    "worker/job_services.py",
+    "worker/services/job_services.py",
     "adapters/step_writes.py",
     "model/items.py",
     "db/connections/cancelling.py",
@@ -83,7 +83,7 @@ def load() -> None:
             "started. Restart the supervisor"
         )
     import supervisor.durable.worker.step_store
-    import supervisor.worker.job_services  # noqa: F401
+    import supervisor.worker.services.job_services  # noqa: F401
 
     _loaded = True
 
@@ -91,7 +91,7 @@ def load() -> None:
 def run_services() -> type[WorkerRunServices]:
     """The class behind each `Job` object. This loads the engine."""
     load()
-    from supervisor.worker.job_services import WorkerRunServices
+    from supervisor.worker.services.job_services import WorkerRunServices
 
     return WorkerRunServices
 

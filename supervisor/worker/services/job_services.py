@@ -13,9 +13,9 @@ from supervisor.durable.calls.transaction import StepBlock, writes_of_caller
 from supervisor.durable.inferred.root import InferredRoot
 from supervisor.durable.root import Root
 from supervisor.model.run_services import JobTransaction, LibraryTransactionFactory
-from supervisor.worker.run import Run
-from supervisor.worker.shared_services import SharedServices
-from supervisor.worker.transactions import FinishingTransaction
+from supervisor.worker.services.shared_services import SharedServices
+from supervisor.worker.services.transactions import FinishingTransaction
+from supervisor.worker.state.run import Run
 
 _OUTSIDE_OF_STEP: Final = (
     "a workflow may open job.transaction(), job_session or job_atomic only inside a step, even to read. Move the block "

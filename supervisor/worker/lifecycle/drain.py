@@ -21,8 +21,8 @@ from supervisor.runtime.clock import remaining
 from supervisor.runtime.log import get_logger
 from supervisor.wire.messages import Drained
 from supervisor.worker.claiming.claim_loop import ClaimLoop
-from supervisor.worker.claiming.session import Session
 from supervisor.worker.running.executor import Executor
+from supervisor.worker.state.session import Session
 
 _PROTECTED_POLL_S: Final = 0.05
 _CUT_GRACE_S: Final = 0.5

@@ -3,8 +3,8 @@
 Always true: one call of a hook is in progress at most, however many jobs ask. It belongs to no job: it has its own
 task and context, so stopping a job ends neither the call nor its subprocesses.
 
-Elsewhere: all other hooks (hooks.py); extra workers, which call the hooks of their kind at once
-(starting/start_hooks.py).
+Elsewhere: all other hooks (running_hooks.py); extra workers, which call the hooks of their kind at once
+(lifecycle/start_hooks.py).
 """
 
 import asyncio

@@ -16,14 +16,14 @@ from supervisor.model.handler import Handler
 from supervisor.model.hooks import StartHook
 from supervisor.model.run_services import LibraryTransactionFactory
 from supervisor.patches import sync_to_async
-from supervisor.worker import orm_statements
-from supervisor.worker.frameworks import atomic_blocks, release_connections
-from supervisor.worker.hooks import RunningHooks
-from supervisor.worker.late_hooks import LateHooks
-from supervisor.worker.run import Run
-from supervisor.worker.running.timeouts import RunTimeouts
-from supervisor.worker.tracing import Traces
-from supervisor.worker.transactions import StepCommit, Transactions
+from supervisor.worker.hooks import orm_statements
+from supervisor.worker.hooks.late_hooks import LateHooks
+from supervisor.worker.hooks.running_hooks import RunningHooks
+from supervisor.worker.hooks.tracing import Traces
+from supervisor.worker.leftovers.frameworks import atomic_blocks, release_connections
+from supervisor.worker.services.timeouts import RunTimeouts
+from supervisor.worker.services.transactions import StepCommit, Transactions
+from supervisor.worker.state.run import Run
 
 if TYPE_CHECKING:
     from supervisor.durable.host import HostedRun, Store

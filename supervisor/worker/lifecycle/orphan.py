@@ -7,7 +7,7 @@ from supervisor.db.connections.link import DatabaseError, Link
 from supervisor.db.queries import sessions as sessions_sql
 from supervisor.errors import DatabaseUnavailable
 from supervisor.settings import Settings
-from supervisor.worker.claiming.session import Session
+from supervisor.worker.state.session import Session
 
 
 async def keep_alive(link: Link, session: Session, settings: Settings) -> None:

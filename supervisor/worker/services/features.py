@@ -24,10 +24,10 @@ from supervisor.model.outcome import Outcome
 from supervisor.runtime import log
 from supervisor.wire.messages import Message, NeedStates
 from supervisor.wire.worker_config import WorkerConfig
-from supervisor.worker import orm_statements
+from supervisor.worker.hooks import orm_statements
 
 if TYPE_CHECKING:
-    from supervisor.worker.run import Run, RunKey
+    from supervisor.worker.state.run import Run, RunKey
 
 __all__ = ["KnownNeeds", "WorkerFeatures", "declarations", "reclassify"]
 

@@ -17,7 +17,7 @@ from typing import Final
 from supervisor.model.handler import Handler
 from supervisor.runtime.platform.this_process import peak_resident_bytes, resident_bytes
 from supervisor.settings import Settings
-from supervisor.worker.run import Run
+from supervisor.worker.state.run import Run
 
 _UNLIMITED: Final = sys.maxsize
 

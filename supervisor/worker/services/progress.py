@@ -18,7 +18,7 @@ from supervisor.db.connections.link import DatabaseError, Link, first_line
 from supervisor.db.queries import run_ends as run_ends_sql
 from supervisor.errors import DatabaseUnavailable
 from supervisor.runtime.log import LogThrottle, get_logger
-from supervisor.worker.run import Run, RunKey
+from supervisor.worker.state.run import Run, RunKey
 
 _STORE_INTERVAL_S: Final = 1.0
 _MAX_BATCH_SIZE: Final = 500

@@ -9,7 +9,7 @@ from importlib.util import find_spec
 from typing import Final
 
 from supervisor.runtime.log import get_logger
-from supervisor.worker.shared_threads import SharedThreads
+from supervisor.worker.services.shared_threads import SharedThreads
 
 ADVICE: Final = "monkey.patch_all(thread=False, queue=False, subprocess=False, os=False, signal=False)"
 _HARM: Final = {

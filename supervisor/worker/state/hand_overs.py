@@ -16,8 +16,8 @@ from supervisor.model.handler import Handler
 from supervisor.wire.hand_over_messages import CallKey, HandlerCall, HandOver, Offer, ProcessNeeds
 from supervisor.wire.scoreboard_layout import scoreboard_kind
 from supervisor.wire.worker_config import Role
-from supervisor.worker.isolation.offered_room import OfferedRoom
-from supervisor.worker.run import Run
+from supervisor.worker.state.offered_room import OfferedRoom
+from supervisor.worker.state.run import Run
 
 
 class LentSlot(NamedTuple):

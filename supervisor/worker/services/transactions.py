@@ -38,8 +38,8 @@ from supervisor.db.queries.last_statement import LastStatement, send_last, send_
 from supervisor.db.queries.run_ends import Cost, ack_statement, store_rate_costs, store_rate_costs_sync
 from supervisor.errors import LeaseLost
 from supervisor.model.run_services import LibraryTransactionFactory
-from supervisor.worker.run import Run
-from supervisor.worker.running.timeouts import RunTimeouts
+from supervisor.worker.services.timeouts import RunTimeouts
+from supervisor.worker.state.run import Run
 
 if TYPE_CHECKING:
     from supervisor.durable.calls.steps import WorkerSteps

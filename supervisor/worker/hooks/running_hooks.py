@@ -7,7 +7,7 @@
 Always true: whatever the middleware does, a handler is called at most once, and a failure cannot become a success. An
 exception from a stop hook or an error hook is logged and has no other effect.
 
-Elsewhere: declaring hooks (model/hooks.py); when they run (starting/start_hooks.py, invoke.py); the timeout of a start
+Elsewhere: declaring hooks (model/hooks.py); when they run (lifecycle/start_hooks.py, invoke.py); the timeout of a start
 hook (parent/workers/watchdogs/stuck_workers.py); lazy hooks (lazy_hooks.py).
 """
 
@@ -27,8 +27,8 @@ from supervisor.model.hooks import Hook, Hooks, StartHook
 from supervisor.model.job import Job
 from supervisor.runtime.blocking_calls import BlockingCall
 from supervisor.runtime.log import LogThrottle, get_logger
-from supervisor.worker.frameworks import flask_middleware
-from supervisor.worker.lazy_hooks import LazyHooks, in_new_thread
+from supervisor.worker.hooks.lazy_hooks import LazyHooks, in_new_thread
+from supervisor.worker.leftovers.frameworks import flask_middleware
 
 T = TypeVar("T")
 

@@ -9,7 +9,7 @@ from supervisor.model.bottleneck import Bottleneck
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.worker.pacing.connections import LONG_WAIT_S
 from supervisor.worker.pacing.pacer import Pacer
-from supervisor.worker.running.worker_jobs import WorkerJobs
+from supervisor.worker.state.worker_jobs import WorkerJobs
 
 _REMEMBERED_TICKS: Final = 20
 _WARN_AFTER_TICKS: Final = 4

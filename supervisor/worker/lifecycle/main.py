@@ -60,40 +60,41 @@ from supervisor.wire.messages import (
 )
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
 from supervisor.wire.worker_config import Role, WorkerConfig
-from supervisor.worker import celery_companion, legacy_overrides, tracing, workflow_engine
 from supervisor.worker.claiming.claim_loop import ClaimLoop
 from supervisor.worker.claiming.claim_order import LaneMarks
 from supervisor.worker.claiming.claim_reports import ClaimReports
-from supervisor.worker.claiming.claim_size import prefetch_of
-from supervisor.worker.claiming.session import Session
-from supervisor.worker.drain import WorkerDrain, close_quietly
-from supervisor.worker.features import WorkerFeatures, declarations
-from supervisor.worker.frameworks import django_connections
-from supervisor.worker.hooks import RunningHooks, in_one_context
-from supervisor.worker.isolation.crash_suspects import isolate
+from supervisor.worker.claiming.crash_suspects import isolate
+from supervisor.worker.hooks import tracing
+from supervisor.worker.hooks.lazy_hooks import in_handler_thread
+from supervisor.worker.hooks.running_hooks import RunningHooks, in_one_context
 from supervisor.worker.isolation.fitness import ProcessReuseCheck
 from supervisor.worker.isolation.freezes import FreezeWatch
-from supervisor.worker.isolation.hand_overs import HandOvers, process_needs_of
 from supervisor.worker.isolation.intake import QuarantineCapacityReporter
 from supervisor.worker.isolation.run_leftovers import RunLeftovers
 from supervisor.worker.isolation.taken_calls import TakenCalls
-from supervisor.worker.lazy_hooks import in_handler_thread
-from supervisor.worker.leftovers import subprocesses
-from supervisor.worker.orphan import keep_alive
-from supervisor.worker.progress import Progress
-from supervisor.worker.recycling import WorkerLimits
+from supervisor.worker.leftovers import legacy_overrides, subprocesses
+from supervisor.worker.leftovers.frameworks import django_connections
+from supervisor.worker.lifecycle import celery_companion, gevent_check
+from supervisor.worker.lifecycle.drain import WorkerDrain, close_quietly
+from supervisor.worker.lifecycle.orphan import keep_alive
+from supervisor.worker.lifecycle.patch_probes import probe_patches
+from supervisor.worker.lifecycle.start_hooks import StartHooks
+from supervisor.worker.lifecycle.vitals import WorkerStatusPublisher
 from supervisor.worker.results.run_metrics import RunMetrics
 from supervisor.worker.running.executor import Executor
 from supervisor.worker.running.main_thread import MainThread, needs_main_thread
 from supervisor.worker.running.start_recorder import StartRecorder, recorded_kinds
-from supervisor.worker.running.timeouts import RunTimeouts
-from supervisor.worker.shared_services import SharedServices
-from supervisor.worker.shared_threads import SharedThreads
-from supervisor.worker.starting import gevent_check
-from supervisor.worker.starting.patch_probes import probe_patches
-from supervisor.worker.starting.start_hooks import StartHooks
-from supervisor.worker.transactions import Transactions
-from supervisor.worker.vitals import WorkerStatusPublisher
+from supervisor.worker.services import workflow_engine
+from supervisor.worker.services.features import WorkerFeatures, declarations
+from supervisor.worker.services.progress import Progress
+from supervisor.worker.services.shared_services import SharedServices
+from supervisor.worker.services.shared_threads import SharedThreads
+from supervisor.worker.services.timeouts import RunTimeouts
+from supervisor.worker.services.transactions import Transactions
+from supervisor.worker.state.claim_size import prefetch_of
+from supervisor.worker.state.hand_overs import HandOvers, process_needs_of
+from supervisor.worker.state.recycling import WorkerLimits
+from supervisor.worker.state.session import Session
 
 _TICK_S: Final = 0.25
 _LINK_NAME: Final = "pg-supervisor worker"
@@ -264,7 +265,7 @@ class Worker:
                 self._channel.send(self._ready())
                 self._claim_loop.wake()
                 if django_connections() is not None:
-                    from supervisor.worker.django_demand import warn_of_shortage
+                    from supervisor.worker.lifecycle.django_demand import warn_of_shortage
 
                     await warn_of_shortage(link, settings, self._handlers.values(), Path(config.metrics_dir))
                 await self._until_draining()

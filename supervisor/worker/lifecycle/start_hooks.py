@@ -4,7 +4,8 @@ The worker has no jobs yet, so synchronous hooks may block the event loop.
 
 Always true: a drain interrupts the hooks, even one that blocks the loop.
 
-Elsewhere: their order and values (worker/hooks.py); their timeout (parent/workers/watchdogs/stuck_workers.py).
+Elsewhere: their order and values (worker/hooks/running_hooks.py); their timeout
+(parent/workers/watchdogs/stuck_workers.py).
 """
 
 import asyncio
@@ -21,7 +22,7 @@ from supervisor.wire.messages import (
     Message,
     Starting,
 )
-from supervisor.worker.hooks import RunningHooks, StartFailed
+from supervisor.worker.hooks.running_hooks import RunningHooks, StartFailed
 
 logger = get_logger("worker")
 

@@ -18,7 +18,11 @@ from typing import Any, NamedTuple, ParamSpec, TypeVar
 
 from supervisor.runtime.blocking_calls import CHECK_EVERY_S, BlockingCall, ThreadWait, runs_with_own_thread
 from supervisor.runtime.log import LogThrottle, get_logger
-from supervisor.worker.frameworks import close_all_connections, close_stale_connections, release_pooled_connections
+from supervisor.worker.leftovers.frameworks import (
+    close_all_connections,
+    close_stale_connections,
+    release_pooled_connections,
+)
 
 P = ParamSpec("P")
 T = TypeVar("T")

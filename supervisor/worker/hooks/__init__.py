@@ -1,0 +1,1 @@
+"""What surrounds a handler's call: the application's hooks, spans, and the hooks of ORMs."""

@@ -1,0 +1,1 @@
+"""How a worker connects its parts, reports its state and ends."""

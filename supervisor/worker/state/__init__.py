@@ -1,0 +1,1 @@
+"""What a worker holds: its session, its jobs, and its room for more."""
