@@ -14,8 +14,7 @@ from supervisor.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.parent.workers.recovery import leases
 from supervisor.settings import Settings
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.lifecycle.orphan import keep_alive
-from supervisor.worker.state.session import Session
+from supervisor.worker.state.session import Session, keep_alive
 from tests.support.virtual_time import in_virtual_time, running, stand_still
 
 LEASE_S = 100.0  # so that a time is also a percentage of the lease

@@ -17,7 +17,6 @@ from typing import Any
 from supervisor.metrics import metrics
 from supervisor.model.hooks import StartHook
 from supervisor.runtime.log import get_logger
-from supervisor.worker.running.threads import Threads
 
 log = get_logger("hooks")
 
@@ -81,8 +80,3 @@ async def in_new_thread(call: Callable[[], Any]) -> Any:
     result.set_running_or_notify_cancel()
     threading.Thread(target=lambda: result.set_result(call()), name="start-hook", daemon=True).start()
     return await asyncio.wrap_future(result)
-
-
-async def in_handler_thread(threads: Threads, call: Callable[[], Any]) -> Any:
-    """Run *call* in the only thread of *threads*. If that is occupied, adding a second would move later jobs to it."""
-    return await (in_new_thread(call) if threads.busy else threads.result_of(call))

@@ -12,8 +12,10 @@ from collections import deque
 from collections.abc import Callable, Iterable
 
 from supervisor.model.claims import ClaimedJob
-from supervisor.wire.hand_over_messages import CallEnded, HandlerCall, TakeOver, TookOver
+from supervisor.wire.hand_over_messages import CallEnded, HandlerCall, TakeOver, Takes, TookOver
+from supervisor.worker.pacing.pacer import Pacer
 from supervisor.worker.state.run import Run
+from supervisor.worker.state.worker_jobs import WorkerJobs
 
 
 class TakenCalls:
@@ -47,3 +49,26 @@ class TakenCalls:
             self.watched.remove(call)
             self.before_end()
             self._send(CallEnded(call.key))
+
+
+class QuarantineCapacityReporter:
+    """Tells the parent how many calls pacing lets the quarantine worker for *kind* hold."""
+
+    def __init__(self, jobs: WorkerJobs, pacer: Pacer, kind: str, send: Callable[[Takes], object]) -> None:
+        self._jobs = jobs
+        self._pacer = pacer
+        self._kind = kind
+        self._send = send
+        self._reported_calls = 1
+
+    def report(self) -> None:
+        """Send the figure if it has changed."""
+        jobs, pacer = self._jobs, self._pacer
+        calls = min(jobs.concurrency, pacer.connections.limits.get(self._kind, jobs.concurrency))
+        if pacer.is_on and self._kind not in pacer.interpreter.light:
+            allowance = pacer.allowance(jobs.concurrency - jobs.calls)
+            pacer.note_allowance(allowance)
+            calls = min(calls, jobs.calls + allowance.starts)
+        if (calls := max(1, calls)) != self._reported_calls:
+            self._reported_calls = calls
+            self._send(Takes(calls))

@@ -9,7 +9,7 @@
                leftover subprocesses, and exits.
 
 Elsewhere: process setup and exit (starting/boot.py); claiming jobs (claim_loop.py); running them (executor.py); storing
-results (result_writer.py); renewing the lease without a parent (orphan.py).
+results (result_writer.py); renewing the lease without a parent (state/session.py).
 """
 
 import asyncio
@@ -65,18 +65,15 @@ from supervisor.worker.claiming.claim_order import LaneMarks
 from supervisor.worker.claiming.claim_reports import ClaimReports
 from supervisor.worker.claiming.crash_suspects import isolate
 from supervisor.worker.hooks import tracing
-from supervisor.worker.hooks.lazy_hooks import in_handler_thread
 from supervisor.worker.hooks.running_hooks import RunningHooks, in_one_context
 from supervisor.worker.isolation.fitness import ProcessReuseCheck
 from supervisor.worker.isolation.freezes import FreezeWatch
-from supervisor.worker.isolation.intake import QuarantineCapacityReporter
 from supervisor.worker.isolation.run_leftovers import RunLeftovers
-from supervisor.worker.isolation.taken_calls import TakenCalls
+from supervisor.worker.isolation.taken_calls import QuarantineCapacityReporter, TakenCalls
 from supervisor.worker.leftovers import legacy_overrides, subprocesses
 from supervisor.worker.leftovers.frameworks import django_connections
 from supervisor.worker.lifecycle import celery_companion, gevent_check
 from supervisor.worker.lifecycle.drain import WorkerDrain, close_quietly
-from supervisor.worker.lifecycle.orphan import keep_alive
 from supervisor.worker.lifecycle.patch_probes import probe_patches
 from supervisor.worker.lifecycle.start_hooks import StartHooks
 from supervisor.worker.lifecycle.vitals import WorkerStatusPublisher
@@ -84,6 +81,7 @@ from supervisor.worker.results.run_metrics import RunMetrics
 from supervisor.worker.running.executor import Executor
 from supervisor.worker.running.main_thread import MainThread, needs_main_thread
 from supervisor.worker.running.start_recorder import StartRecorder, recorded_kinds
+from supervisor.worker.running.threads import in_handler_thread
 from supervisor.worker.services import workflow_engine
 from supervisor.worker.services.features import WorkerFeatures, declarations
 from supervisor.worker.services.progress import Progress
@@ -94,7 +92,7 @@ from supervisor.worker.services.transactions import Transactions
 from supervisor.worker.state.claim_size import prefetch_of
 from supervisor.worker.state.hand_overs import HandOvers, process_needs_of
 from supervisor.worker.state.recycling import WorkerLimits
-from supervisor.worker.state.session import Session
+from supervisor.worker.state.session import Session, keep_alive
 
 _TICK_S: Final = 0.25
 _LINK_NAME: Final = "pg-supervisor worker"
@@ -280,7 +278,9 @@ class Worker:
         self._claim_loop.stop_claiming()
         self._claim_loop.taken_calls = taken_calls = TakenCalls(self._send, lambda: None)
         if config.role is Role.QUARANTINE:
-            taken_calls.publish = QuarantineCapacityReporter(self._executor, config.kind, self._send).report
+            taken_calls.publish = QuarantineCapacityReporter(
+                self._executor.jobs, self._executor.pacer, config.kind, self._send
+            ).report
         elif self._settings.max_rss_mb:
             taken_calls.publish = self._vitals.publish_counts_and_rss
         if config.role is Role.ISOLATED:

@@ -19,6 +19,8 @@ from contextlib import suppress
 from queue import Empty, SimpleQueue  # by name: gevent may replace them in their module later
 from typing import Any
 
+from supervisor.worker.hooks.lazy_hooks import in_new_thread
+
 _NO_MEMORY_RETRY_S = 0.05
 _Call = tuple[Callable[[bool], None], Callable[..., None], tuple[Any, ...]]
 
@@ -134,3 +136,8 @@ class Threads:
                 self._pause.wait(_NO_MEMORY_RETRY_S)
             except RuntimeError:  # the event loop is closed: the process is about to exit
                 return
+
+
+async def in_handler_thread(threads: Threads, call: Callable[[], Any]) -> Any:
+    """Run *call* in the only thread of *threads*. If that is occupied, adding a second would move later jobs to it."""
+    return await (in_new_thread(call) if threads.busy else threads.result_of(call))

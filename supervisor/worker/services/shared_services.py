@@ -7,17 +7,18 @@ Elsewhere: how a run's `Job` uses them (job_services.py).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+import asyncio
+import math
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from supervisor.model.handler import Handler
-from supervisor.model.hooks import StartHook
+from supervisor.model.hooks import Hooks, StartHook
 from supervisor.model.run_services import LibraryTransactionFactory
 from supervisor.patches import sync_to_async
 from supervisor.worker.hooks import orm_statements
-from supervisor.worker.hooks.late_hooks import LateHooks
 from supervisor.worker.hooks.running_hooks import RunningHooks
 from supervisor.worker.hooks.tracing import Traces
 from supervisor.worker.leftovers.frameworks import atomic_blocks, release_connections
@@ -28,6 +29,33 @@ from supervisor.worker.state.run import Run
 if TYPE_CHECKING:
     from supervisor.durable.host import HostedRun, Store
     from supervisor.durable.queries.steps import StepNote
+
+
+class LateHooks:
+    """The start hooks that steps need in a test or a dry run, which has started only those of its handler.
+
+    Use it on the event loop of those steps.
+    """
+
+    running: RunningHooks | None = None
+
+    async def load(self, hooks: Iterable[StartHook[Any]], values: dict[StartHook[Any], Any]) -> None:
+        """Call those of *hooks* that are not in *values*, and add their values to it."""
+        if self.running is None:
+            self.running = RunningHooks(asyncio.to_thread)
+            self._lock = asyncio.Lock()
+            self.running.start_values = values
+        for hook in hooks:
+            if hook not in values:
+                await self.load(hook.takes.values(), values)
+                async with self._lock:
+                    await self.running.start(Hooks([hook], [], []), one_run=True)
+
+    async def stop(self) -> None:
+        """Run their teardown."""
+        running, self.running = self.running, None
+        if running is not None:
+            await running.stop(lambda: math.inf)
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,7 @@ so the parent can close the session if this worker dies. If the reply to an open
 retried with the same id, so no stray session is left holding jobs. Both the startup code and the claim loop may call
 `open`, but only one session is opened.
 
-Elsewhere: renewing it (parent/workers/recovery/leases.py; orphan.py once the parent is gone).
+Elsewhere: renewing it while the parent lives (parent/workers/recovery/leases.py).
 """
 
 import asyncio
@@ -17,8 +17,10 @@ import secrets
 import time
 from collections.abc import Sequence
 
-from supervisor.db.connections.link import Link
+from supervisor.db.connections.link import DatabaseError, Link
 from supervisor.db.queries import sessions as sessions_sql
+from supervisor.errors import DatabaseUnavailable
+from supervisor.settings import Settings
 from supervisor.wire.scoreboard import Scoreboard
 
 
@@ -135,3 +137,19 @@ class Session:
         if self.id:
             await self._link.call(lambda conn: sessions_sql.close_session(conn, self._schema, session=self.id))
             self.id = 0
+
+
+async def keep_alive(link: Link, session: Session, settings: Settings) -> None:
+    """Renew *session* in place of a parent that has died, until this task is cancelled or the session is closed."""
+    while session.id:
+        sent_at = time.monotonic()
+        try:
+            renewed = await link.call(
+                lambda conn: sessions_sql.renew(conn, settings.schema_, sessions=[session.id], lease_s=settings.lease_s)
+            )
+            if session.id in renewed:
+                session.note_renewal(sent_at)
+        except (DatabaseUnavailable, DatabaseError):
+            await asyncio.sleep(min(0.2, settings.renew_every_s))
+            continue
+        await asyncio.sleep(settings.renew_every_s)
