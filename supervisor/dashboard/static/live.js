@@ -6,7 +6,7 @@
 //
 // It pauses while the window is hidden, and while the user types, selects text, or has filled in a field or checked a box
 // in a live element. It also waits while the pointer moves over a table, so that no row slips away under a click.
-import { Idiomorph } from "./idiomorph.js";
+import { update } from "./update.js";
 
 const refreshSeconds = Number(document.body.dataset.refresh);
 const notice = document.getElementById("stale");
@@ -16,9 +16,6 @@ const POINTER_IDLE_MS = 1_000;
 let failures = 0;
 let frozen = false;
 let pointedAt = -Infinity;
-
-// The user decides whether a <details> is open, not the new page.
-const callbacks = { beforeAttributeUpdated: (name, node) => !(name === "open" && node.matches("details")) };
 
 function isPaused() {
   const active = document.activeElement;
@@ -48,13 +45,10 @@ async function refresh() {
     return;
   }
   document.dispatchEvent(new CustomEvent("fetched", { detail: page }));
-  const focused = document.activeElement;
   for (const part of document.querySelectorAll("[data-live]")) {
     const newPart = page.getElementById(part.id);
-    if (newPart) Idiomorph.morph(part, newPart, { morphStyle: "outerHTML", ignoreActiveValue: true, callbacks });
+    if (newPart) update(part, newPart);
   }
-  // Some browsers drop the focus of a row that has moved.
-  if (focused.isConnected && focused !== document.activeElement) focused.focus({ preventScroll: true });
   document.dispatchEvent(new Event("refreshed"));
 }
 
