@@ -7,6 +7,7 @@ from tests.cron.test_sql import declare, entry
 from tests.support.browser import Browser
 from tests.support.dashboard import Dashboard
 from tests.support.database import Database
+from tests.support.service import Service
 
 MARKUP = "<script>alert(1)</script>{{ 7*7 }}"
 Start = Callable[..., Dashboard]
@@ -57,3 +58,17 @@ def test_odd_commands_are_refused_and_read_only_changes_nothing(db: Database, da
     assert 'value="run"' not in quiet.get("/schedules").text
     assert db.value("select paused_at from supervisor.schedule") is None
     assert db.value("select count(*)::int from supervisor.job") == 0
+
+
+def test_the_page_says_so_while_no_supervisor_fires_schedules(
+    dashboard: Start, service: Callable[..., Service]
+) -> None:
+    notice = "No supervisor fires schedules"
+    service(processes=1, fire_schedules="off")
+    page = dashboard()
+    page.wait_json("/schedules", lambda data: data.get("fire_schedules") is False)
+    assert notice in page.get("/schedules").text
+
+    service(processes=1)
+    page.wait_json("/schedules", lambda data: "fire_schedules" not in data)
+    assert notice not in page.get("/schedules").text

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
+from supervisor.db.queries import status as status_sql
 from supervisor.features.cron import queries as schedules_sql
 from supervisor.features.cron.api import format_missed, next_runs
 from supervisor.features.cron.queries import Schedule
@@ -26,7 +27,12 @@ async def _load_data(answers: SharedAnswers) -> dict[str, Any]:
     left_out = 0
     if len(schedules) > MAX_SHOWN:
         left_out = sum((await answers.pool.run_read_only(schedules_sql.counts_sync, late_s=0.0))[:4]) - MAX_SHOWN
-    return {"schedules": [_describe_schedule(schedule) for schedule in schedules[:MAX_SHOWN]], "left_out": left_out}
+    is_off = status_sql.schedules_are_off(await answers.pool.run_read_only(status_sql.parents))
+    return {
+        "schedules": [_describe_schedule(schedule) for schedule in schedules[:MAX_SHOWN]],
+        "left_out": left_out,
+        **({"fire_schedules": False} if is_off else {}),  # as in `schedules list --json`
+    }
 
 
 def _describe_schedule(schedule: Schedule) -> dict[str, Any]:
