@@ -153,8 +153,6 @@ def _report(
             **figures,
             "rounds": rounds,
         },
-        headline=f"when a busy worker is killed with SIGKILL, its jobs are back in the queue after "
-        f"{_ms(again['median'])} (99th percentile: {_ms(again['p99'])}).",
     )
 
 

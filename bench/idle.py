@@ -108,9 +108,6 @@ def run(options: argparse.Namespace, say: Say) -> Report:
             Shown("idle-connections", "idle service: connections", f"<= workers + 2 = {most}", str(connections),
                   connections <= most),
         ],
-        f"{options.processes} workers use {connections} database connections, including those of their parent "
-        f"process. With no jobs to run, the supervisor sends {rate:.2f} queries a second and uses "
-        f"{node * 100:.2f}% of a core.",
     )  # fmt: skip
 
 

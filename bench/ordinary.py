@@ -22,7 +22,6 @@ import subprocess
 import sys
 import tempfile
 import time
-import tomllib
 from collections.abc import Collection, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
@@ -293,7 +292,7 @@ def _report(
     say: Say,
 ) -> Report:
     rows, shown, comparisons = [], [], []
-    ratios, burst_ratios = {}, []
+    ratios = {}
     for (name, delay_ms), by_queue in found.items():
         load, key = LOADS[name], f"ordinary-{name}-{delay_ms:g}"
         title = load.title + (f", {delay_ms:g} ms away" if delay_ms else "")
@@ -318,9 +317,6 @@ def _report(
                 shown.append(Shown.at_least(key, title, load.target, compared.other, compared.speed))
             comparisons += [] if delay_ms else [compared]
             ratios[title] = compared.speed.median
-            bursts = {who: [result.burst_rate for result in results] for who, results in by_queue.items()}
-            own_bursts = bursts.pop(OURS)
-            burst_ratios.append(Comparison.of_rates(title, own_bursts, bursts).speed.median)
     table = Table("ordinary", ("workload", "queue", "jobs/s", "spread", "in a burst", "urgent job, ms"), rows)
     say(table.markdown())
     line = "no other queue was run"
@@ -331,22 +327,7 @@ def _report(
         for (name, delay_ms), by_queue in found.items()
     }
     facts = {**ground.facts(), "rounds": figures, "versions": versions}
-    headline = ranges(ratios, burst_ratios)
-    return Report(
-        f"ordinary: {line} ({ground.where()})", facts, [table], shown=shown, headline=headline, comparisons=comparisons
-    )
-
-
-def ranges(ratios: dict[str, float], burst_ratios: Collection[float]) -> str:
-    """A sentence on the relative speed of the workloads that have no row in the README, and of all bursts."""
-    readme_rows = tomllib.loads(Path(__file__).with_name("suite.toml").read_text())["readme_rows"]
-    other_ratios = [ratio for title, ratio in ratios.items() if title not in readme_rows]
-    if not other_ratios:
-        return "none was compared with another queue."
-    return (
-        f"the relative speed is {_range(other_ratios)} for the other ordinary workloads, and {_range(burst_ratios)} "
-        "for bursts of a few seconds."
-    )
+    return Report(f"ordinary: {line} ({ground.where()})", facts, [table], shown=shown, comparisons=comparisons)
 
 
 def _range(ratios: Collection[float]) -> str:

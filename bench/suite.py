@@ -24,13 +24,11 @@ from typing import Any, Final
 from bench.peers.registry import PEERS
 from bench.tools.chart import draw
 from bench.tools.machines_section import Machines
+from bench.tools.readme import with_speed
 from bench.tools.report import Bench, Comparison, Report, Say, as_dict, targets
 
 HELP: Final = "run the benches (all of them take three hours) and write docs/benchmarks.md"
-BEGIN: Final = "<!-- bench: begin -->"
-END: Final = "<!-- bench: end -->"
 _SECTION: Final = re.compile(r"^## ([a-z]+)$.*?(?=^## |\Z)", re.MULTILINE | re.DOTALL)
-_HEADLINE: Final = re.compile(r"^\* \[[^]]+\]\([^#]*#([a-z]+)\).*?(?=^\* |\Z)", re.MULTILINE | re.DOTALL)
 _ROW: Final = re.compile(r"^\| \[[^]]+\]\(#([a-z]+)\) \|.*$", re.MULTILINE)
 _OVERVIEW: Final = (
     "| Benchmark | pg-supervisor | Compared with | Its result | Relative speed |",
@@ -45,9 +43,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--charts", type=Path, metavar="DIR", help="where charts go (default: benchmarks/ beside the page)"
     )
-    parser.add_argument(
-        "--readme", type=Path, metavar="FILE", help="put the headline figures between this file's marks"
-    )
+    parser.add_argument("--readme", type=Path, metavar="FILE", help="summarise the figures between this file's marks")
     parser.add_argument("--figures", type=Path, metavar="FILE", help="write all figures as JSON")
     parser.add_argument("--only", default="", metavar="NAME,...", help="these benches only; the page keeps the others")
     parser.add_argument("--headlines", action="store_true", help="measure only the rows that the README shows")
@@ -130,8 +126,7 @@ def _write(
     body = "\n\n".join([*sections.values(), machines.section(sections.values())])
     options.out.write_text(template.replace("{{overview}}", overview).replace("{{sections}}", body))
     if options.readme:
-        overview = _only(plan["readme_rows"], overview)
-        options.readme.write_text(_with_headlines(options.readme.read_text(), overview, plan["readme"], reports))
+        options.readme.write_text(with_speed(options.readme.read_text(), overview, plan["readme_rows"]))
     if options.figures:
         everything = {name: as_dict(name, report) for name, report in reports.items()}
         options.figures.write_text(json.dumps({"figures": everything, "failed": failed}, indent=2, default=str) + "\n")
@@ -153,29 +148,10 @@ def _overview(page: str, order: Sequence[str], reports: dict[str, Report], faile
     return "\n".join([*_OVERVIEW, *rows]) if rows else ""
 
 
-def _only(titles: Sequence[str], overview: str) -> str:
-    """The table with those rows of *overview* that have these *titles*, in their order."""
-    rows = [row for title in titles for row in overview.splitlines() if row.startswith(f"| [{title}]")]
-    return "\n".join([*_OVERVIEW, *rows]) if rows else ""
-
-
 def _row(name: str, one: Comparison) -> str:
     digits = 2 if one.speed.median < 2 else 1
     speed = f"**{one.speed.median:.{digits}f} x** ({one.speed.low:.{digits}f} to {one.speed.high:.{digits}f})"
     return f"| [{one.what}](#{name}) | {one.ours} | {one.other} | {one.theirs} | {speed} |"
-
-
-def _with_headlines(readme: str, overview: str, titles: Mapping[str, str], reports: dict[str, Report]) -> str:
-    """*readme* with the overview and the headlines of *titles* between its marks. Those not measured again stay."""
-    before, began, rest = readme.partition(BEGIN)
-    old, ended, after = rest.partition(END)
-    if not (began and ended):
-        raise SystemExit(f"--readme: the file has no marks {BEGIN} and {END}")
-    lines = _parts(_HEADLINE, old)
-    for name in titles.keys() & reports.keys():
-        lines[name] = _wrapped(f"* [{titles[name]}](docs/benchmarks.md#{name}): {reports[name].headline}", "  ")
-    table = ["", overview.replace("](#", "](docs/benchmarks.md#"), ""] if overview else []
-    return "\n".join([before + BEGIN, *table, *(lines[name] for name in titles if name in lines), END + after])
 
 
 def _wrapped(text: str, indent: str = "") -> str:

@@ -123,8 +123,7 @@ class Report:
         figures: All measured values, as JSON data.
         tables, chart: The same values for readers.
         shown: The targets of this bench.
-        headline: The result in plain sentences, if suite.toml puts this bench into the README.
-        comparisons: Its rows in the overview, which opens the page and is repeated in the README.
+        comparisons: Its rows in the overview, which opens the page and is summarised in the README.
     """
 
     line: str
@@ -132,7 +131,6 @@ class Report:
     tables: Sequence[Table] = ()
     chart: Chart | None = None
     shown: Sequence[Shown] = ()
-    headline: str = ""
     comparisons: Sequence[Comparison] = ()
 
 

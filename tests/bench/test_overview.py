@@ -6,12 +6,17 @@ import tomllib
 from pathlib import Path
 from types import SimpleNamespace
 
-from bench import ordinary, suite
+import pytest
+
+from bench import suite
 from bench.__main__ import BENCHES
 from bench.tools.machines_section import Machines
+from bench.tools.readme import BEGIN, END, with_speed
 from bench.tools.report import Comparison, Report
-from manual.pages import README
+from manual.pages import DOCS, README
 
+PAGE = DOCS / "benchmarks.md"
+PLAN = tomllib.loads(Path(suite.__file__).with_suffix(".toml").read_text())
 BACKLOG = Comparison.of_rates("Backlog", [100, 90, 120], {"slow": [10, 10, 10], "fast": [200, 100, 200]})
 PICKUP = Comparison.of_times("Pickup", [1, 1, 1], {"slow": [9, 9, 9], "fast": [3, 2, 4]})
 BACKLOG_ROW = "| [Backlog](#drain) | 100/s | fast | 200/s | **0.60 x** (0.50 to 0.90) |"
@@ -32,26 +37,37 @@ def bench(result):
 
 
 def rows_after(place, **results):
-    """Run the suite on benches with these results. Return the rows of the overview on the page and in the README."""
+    """Run the suite on benches with these results. Return the rows of the overview, and the text of the README."""
     page, readme = place / "page.md", place / "README.md"
-    readme.write_text(f"{suite.BEGIN}\n{suite.END}\n")
+    readme.write_text(f"{BEGIN}\n{END}\n")
     parser = argparse.ArgumentParser()
     suite.arguments(parser)
     words = ["--only", ",".join(results), "--peers", "none", "--out", str(page), "--readme", str(readme)]
     suite.run(parser.parse_args(words), {name: bench(result) for name, result in results.items()}, print)
-    return [[line for line in file.read_text().splitlines() if line.startswith("| [")] for file in (page, readme)]
+    rows = [line for line in page.read_text().splitlines() if line.startswith("| [")]
+    return rows, " ".join(readme.read_text().split())
 
 
-def test_the_readme_repeats_its_chosen_rows_of_the_page(tmp_path):
-    chosen = Comparison.of_rates("A mix of computing and waiting jobs", [1], {"fast": [2]})
-    (first, *others), in_readme = rows_after(tmp_path, latency=PICKUP, drain=BACKLOG, ordinary=chosen)
-    assert others == [BACKLOG_ROW, PICKUP_ROW]
-    assert in_readme == [first.replace("](#", "](docs/benchmarks.md#")]
+@pytest.mark.parametrize(
+    ("rates", "verdict", "speed"),
+    [([11, 12, 13], "faster", "1.20"), ([9, 12, 13], "level", "1.20"), ([7, 8, 10], "level", "0.80"),
+     ([7, 8, 9], "slower", "0.80")],
+)  # fmt: skip
+def test_the_readme_judges_its_chosen_rows_by_their_range(tmp_path, rates, verdict, speed):
+    chosen = Comparison.of_rates("Backlog of empty jobs", rates, {"fast": [10, 10, 10]})
+    _, readme = rows_after(tmp_path, latency=PICKUP, drain=chosen)
+    assert readme.endswith(f"measurement. It is **{verdict}** for empty jobs ({speed}x fast). {END}")
 
 
-def test_the_range_of_other_workloads_leaves_out_the_rows_of_the_readme():
-    ratios = {"Jobs with one insert": 0.1, "Jobs that make 30 ORM queries": 1.2, "Jobs with one insert, 1 ms away": 0.5}
-    assert re.findall(r"\d\.\d+", ordinary.ranges(ratios, [2, 0.3])) == ["0.50", "1.20", "0.30", "2.00"]
+def test_the_readme_names_the_worst_ordinary_row_although_nobody_chose_it():
+    rows = [("Good jobs", "ordinary", 0.9), ("Bad jobs", "ordinary", 0.3), ("Steps", "options", 0.1)]
+    page = "\n".join(f"| [{what}](#{name}) | 1/s | fast | 2/s | **{x} x** ({x} to {x}) |" for what, name, x in rows)
+    readme = " ".join(with_speed(BEGIN + END, page, {}).split())
+    assert readme.endswith(f"measurement. Its worst ordinary workload is bad jobs (0.3x fast). {END}")
+
+
+def test_the_readme_has_the_figures_of_the_page():
+    assert README.read_text() == with_speed(README.read_text(), PAGE.read_text(), PLAN["readme_rows"])
 
 
 def test_each_machine_that_is_still_named_is_described_once():
@@ -63,11 +79,9 @@ def test_each_machine_that_is_still_named_is_described_once():
 
 
 def test_the_headlines_name_benches_and_options_that_exist():
-    plan = tomllib.loads(Path(suite.__file__).with_suffix(".toml").read_text())
-    in_readme = re.findall(r"^\| \[(.+)\]\(docs/benchmarks.md#(\w+)\)", README.read_text(), re.MULTILINE)
-    assert [title for title, _ in in_readme] == plan["readme_rows"]
-    assert {name for _, name in in_readme} == plan["headlines"].keys()
-    for name, words in plan["headlines"].items():
+    benches = dict(re.findall(r"^\| \[([^]]+)\]\(#(\w+)\)", PAGE.read_text(), re.MULTILINE))
+    assert {benches[title] for title in PLAN["readme_rows"]} == PLAN["headlines"].keys()
+    for name, words in PLAN["headlines"].items():
         parser = argparse.ArgumentParser()
         BENCHES[name].arguments(parser)
         assert parser.parse_args(words.split()).rounds == 3

@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from bench.suite import BEGIN, END
 from bench.tools.option_rows import ROWS
+from bench.tools.readme import BEGIN, END
 from bench.tools.server import BenchServer
 from tests.support import servers, warm
 from tests.support.sizes import FULL
@@ -180,9 +180,9 @@ def test_the_suite_makes_the_page_of_what_it_measured(
         "bench.tools.ground.BenchServer", lambda directory: BenchServer(directory) if next(own) else shared
     )
     page, readme = place / "page.md", place / "README.md"
-    kept, idle = "* [Crash](docs/benchmarks.md#crash): kept\n", "* [Idle](docs/benchmarks.md#idle): "
-    readme.write_text(f"before\n{BEGIN}\n{kept}{idle}old\n  old figures\n{END}\nafter\n")
-    page.write_text("# Benchmarks\n\n## drain\n\n| kept |\n\nkept\n\n## shutdown\n\nold figures\n")
+    kept = "| [Backlog of empty jobs](#drain) | 1/s | kept | 2/s | **0.50 x** (0.40 to 0.60) |"
+    readme.write_text(f"before\n{BEGIN}\nold figures\n{END}\nafter\n")
+    page.write_text(f"# Benchmarks\n\n{kept}\n\n## drain\n\n| kept |\n\nkept\n\n## shutdown\n\nold figures\n")
     files = ("--out", page, "--readme", readme, "--figures", place / "figures.json")
     said = bench("all", "--small", "--only", "backlog,shutdown,idle", "--peers", "none", *files)
     text = page.read_text()
@@ -200,9 +200,8 @@ def test_the_suite_makes_the_page_of_what_it_measured(
     assert found["figures"].keys() == {"backlog", "shutdown", "idle"}
     assert found["failed"] == {}
     short = readme.read_text()
-    assert short.startswith(f"before\n{BEGIN}\n{kept}{idle}1 workers use ")
-    assert short.endswith(f"% of a core.\n{END}\nafter\n")
-    assert short.count("* [") == 2, "backlog and shutdown are on the page alone"
+    assert short.startswith(f"before\n{BEGIN}\n")
+    assert " ".join(short.split()).endswith(f"measurement. It is **slower** for empty jobs (0.50x kept). {END} after")
     assert "old figures" not in short
     assert "cores shared" not in short
 

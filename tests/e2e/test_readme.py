@@ -15,20 +15,17 @@ pytestmark = pytest.mark.slow
 @pytest.mark.timeout(600)  # installing waits for downloads
 @pytest.mark.parametrize("source", ["wheel", "clone"] if FULL else ["wheel"])
 def test_a_new_user_sees_a_job_run(source: str, tmp_path: Path) -> None:
-    targets, welcome, first, orders, second = (block.code for block in examples("README.md", __file__))
+    targets, install, welcome, first, orders, second = (block.code for block in examples("README.md", __file__))
     assert re.findall(r"^make (\w+)", targets, re.MULTILINE) == ["demo", "test"]  # .ci/run runs them in a fresh clone
     user = NewUser(tmp_path)
-    if source == "clone":
-        repository(user.directory)
-    else:
-        first = first.replace("'.[", f"'{wheel()}[")
+    install = install.replace("/path/to/clone", str(repository(tmp_path / "clone") if source == "clone" else wheel()))
     if not FULL:
         user.narrow_index(f"{wheel()}[embedded]")
     (user.directory / "welcome.py").write_text(welcome)
     (user.directory / "orders.py").write_text(orders)
 
-    assert len(first.splitlines()) == 3
-    printed = user.types(first).stdout
+    assert len((install + first).splitlines()) == 3
+    printed = user.types(f"python3 -m venv .venv && . .venv/bin/activate\n{install}{first}").stdout
 
     user.env["PATH"] = f"{user.directory}/.venv/bin:{user.env['PATH']}"
     with user.embedded_database():

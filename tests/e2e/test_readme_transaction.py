@@ -1,25 +1,35 @@
-"""The README's transaction stores a user and a job, or neither."""
+"""The README's Django example stores an order and its task, or neither."""
 
-import psycopg
-import pytest
-
-from supervisor import handler
+from tests.django.test_projects import Project
 from tests.support.pages import examples
 
+MODELS = """
+from django.db import models
 
-@handler("readme.welcome")
-async def send_welcome(user_id: int) -> None: ...
+class Order(models.Model):
+    email = models.TextField()
+"""
+ORDER_TWICE = """
+from django.db import IntegrityError
+from shop.tasks import place_order
+
+place_order("ada@example.com")
+try:
+    place_order("ada@example.com")
+except IntegrityError:  # at the commit, after the enqueue
+    print("rolled back")
+"""
 
 
-def test_the_job_exists_only_if_the_user_does(db):
+def test_the_task_exists_only_if_the_order_does(db, tmp_path):
     [example] = examples("README.md", __file__)
-    db.execute("create table users (id serial, email text unique deferrable initially deferred)")
-    names = {"conn": db.connect(), "email": "ada@example.com", "send_welcome": send_welcome}
+    db.execute("create table shop_order (id serial, email text unique deferrable initially deferred)")
+    project = Project(tmp_path, db)
+    project.write("shop/models.py", MODELS)
+    project.write("shop/tasks.py", example.code)
 
-    exec(example.code, names)
-    with pytest.raises(psycopg.errors.UniqueViolation):  # at the commit, after the enqueue
-        exec(example.code, names)
+    assert "rolled back" in project.shell(ORDER_TWICE)
 
-    assert (
-        db.rows("select (payload ->> 'user_id')::int from supervisor.job") == db.rows("select id from users") == [(1,)]
-    )
+    assert db.rows("select id from shop_order") == [(1,)]
+    assert db.rows("select payload -> 'args' from supervisor.job") == [([1],)]
+    assert "receipt for ada@example.com" in project.run()
