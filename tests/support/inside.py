@@ -23,7 +23,7 @@ from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.claiming.claim_loop import ClaimLoop
 from supervisor.worker.claiming.claim_order import LaneMarks
 from supervisor.worker.results.run_metrics import RunMetrics
-from supervisor.worker.running.executor import Executor
+from supervisor.worker.running.executor import Executor, Sink
 from supervisor.worker.running.start_recorder import StartRecorder
 from supervisor.worker.services.shared_services import SharedServices
 from supervisor.worker.services.transactions import Transactions
@@ -67,7 +67,38 @@ async def worker(conninfo: str, recorded: frozenset[str] = frozenset(), **settin
     marks.publish([(Lane("default", 0), Mark(mark_at(0), 0))])
     needs = KnownNeeds(link, given.schema_)
     short_claims: list[tuple[float | None, bool, bool]] = []
+    recorder = StartRecorder(link, given.schema_, session)
+
+    def stop_claiming() -> None:
+        claim_loop.stop_claiming()
+
+    limits = WorkerLimits(given, registry(), stop_claiming=stop_claiming, recycle=lambda _: None)
+
+    def make_executor(sink: Sink) -> Executor:
+        return Executor(
+            slots=given.concurrency,
+            prefetch=given.prefetch,
+            board=board,
+            counts=counts,
+            handlers=registry(),
+            shared=SharedServices(
+                Transactions(pools, given.schema_, 2, lambda: session.id),
+                lambda *_: None,
+                StepStore(link, given.schema_, lambda: session.id),
+                registry(),
+            ),
+            sink=sink,
+            lease_until=session.lease_until,
+            kill_after_s=given.kill_after_s,
+            needs=needs,
+            recorder=recorder,
+            limits=limits if given.max_jobs else None,
+            paces=given.pacing,
+        )
+
     claim_loop = ClaimLoop(
+        make_executor=make_executor,
+        recorder=recorder,
         link=link,
         session=session,
         marks=marks,
@@ -78,32 +109,11 @@ async def worker(conninfo: str, recorded: frozenset[str] = frozenset(), **settin
         on_short=lambda *report: short_claims.append(report),
         on_full=lambda: None,
     )
-    limits = WorkerLimits(given, registry(), stop_claiming=claim_loop.stop_claiming, recycle=lambda _: None)
-    executor = claim_loop.executor = Executor(
-        slots=given.concurrency,
-        prefetch=given.prefetch,
-        board=board,
-        counts=counts,
-        handlers=registry(),
-        shared=SharedServices(
-            Transactions(pools, given.schema_, 2, lambda: session.id),
-            lambda *_: None,
-            StepStore(link, given.schema_, lambda: session.id),
-            registry(),
-        ),
-        sink=claim_loop,
-        lease_until=session.lease_until,
-        kill_after_s=given.kill_after_s,
-        needs=needs,
-        recorder=StartRecorder(link, given.schema_, session),
-        limits=limits if given.max_jobs else None,
-        paces=given.pacing,
-    )
     await session.open()
     running = asyncio.get_running_loop().create_task(claim_loop.run())
     try:
         claim_loop.wake()
-        yield Inside(board, link, session, claim_loop, executor, marks, limits, short_claims)
+        yield Inside(board, link, session, claim_loop, claim_loop.executor, marks, limits, short_claims)
     finally:
         claim_loop.stop_claiming()
         claim_loop.close()

@@ -247,7 +247,9 @@ async def test_a_hand_over_that_is_confirmed_during_a_change_of_session_is_not_d
         return set()
 
     results: Any = SimpleNamespace(all=list, drop=lambda _: set())
-    await SessionRecovery(cast(Any, SimpleNamespace(move=move)), results, lambda: slots).move_to_new_session()
+    await SessionRecovery(
+        cast(Any, SimpleNamespace(move=move)), results, slots.jobs, slots.forget
+    ).move_to_new_session()
 
     assert board.room == board.entries
 

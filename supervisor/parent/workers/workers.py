@@ -107,7 +107,7 @@ class Workers:
         self.suspects = SuspectTurns(self.fleet, self.extras, self.slots, settings.processes)
         self.extras.on_suspects_turn.add(self.suspects.note_skipped_due)
         self.fleet.on_ready.add(self._on_worker_ready)
-        self.fleet.may_retire = self._may_retire
+        self.fleet.make_room_to_retire = self._make_room_to_retire
         self.fleet.recycling.has_memory = lambda: room.free_bytes() - room.reserved_bytes() > room.worker_bytes()
         self.on_check.add(self.extras.check)
         self.on_check.add(lambda: common.health.set_start_errors(self.start_errors()))
@@ -206,7 +206,7 @@ class Workers:
             capacities.setdefault(kind, {"calls": slots})["batch"] = size
         return capacities
 
-    def _may_retire(self) -> bool:
+    def _make_room_to_retire(self) -> bool:
         # A replacement that fails would call off the deadline of the old worker each time.
         is_first = Role.RETIRED not in self.fleet.extra_roles()
         if self.room.failures.recent_reason:

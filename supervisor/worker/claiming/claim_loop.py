@@ -31,16 +31,17 @@ from supervisor.runtime.clock import jitter
 from supervisor.runtime.database_faults import fault_of
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.settings import Settings
-from supervisor.wire.hand_over_messages import Offer, TakeOver
+from supervisor.wire.hand_over_messages import TakeOver
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.claiming.claim_order import LaneMarks
-from supervisor.worker.claiming.claimer import NO_CLAIM, Claimer
+from supervisor.worker.claiming.claimer import Claimer
 from supervisor.worker.claiming.session_recovery import SessionRecovery
 from supervisor.worker.claiming.unknown_floods import UnknownKindFloods
 from supervisor.worker.isolation.taken_calls import TakenCalls
 from supervisor.worker.results.result_writer import ResultWriter
 from supervisor.worker.results.run_metrics import RunMetrics
-from supervisor.worker.running.executor import Executor
+from supervisor.worker.running.executor import Executor, Sink
+from supervisor.worker.running.start_recorder import StartRecorder
 from supervisor.worker.state.run import Run, RunKey
 from supervisor.worker.state.session import Session
 
@@ -51,14 +52,18 @@ log = get_logger("worker")
 
 
 class ClaimLoop:
-    """Stores results and claims jobs. `Claimer` describes the arguments."""
+    """Stores results and claims jobs. `Claimer` describes most arguments.
 
-    executor: Executor
-    """Set before `run`."""
+    Args:
+        make_executor: Creates the worker's executor, which returns its runs to this loop.
+        recorder: The recorder of starts that the executor uses.
+    """
 
     def __init__(
         self,
         *,
+        make_executor: Callable[[Sink], Executor],
+        recorder: StartRecorder,
         link: Link,
         session: Session,
         marks: LaneMarks,
@@ -81,14 +86,23 @@ class ClaimLoop:
         self._results = ResultWriter(
             link=link, session=session, settings=settings, board=board, counts=counts, on_settled=self._on_settled
         )
-        self._recovery = SessionRecovery(session, self._results, lambda: self.executor)
-        self._claimer = Claimer(
-            self, self._results, self._recovery, link=link, session=session, marks=marks, settings=settings,
-            board=board, counts=counts, known=known, on_short=on_short, on_full=on_full, on_paced=on_paced,
-        )  # fmt: skip
-        self.plan = self._claimer.plan
-        self._floods = UnknownKindFloods(link, marks, settings, known)
+        self._recorder = recorder
+        self.executor = executor = make_executor(self)
+        self._jobs = executor.jobs
+        self._recovery = SessionRecovery(session, self._results, self._jobs, executor.forget)
         self._wakeup = asyncio.Event()
+        self._claimer = Claimer(
+            executor, self._jobs, executor.pacer, self._results, self._recovery, link=link, session=session,
+            marks=marks, settings=settings, board=board, counts=counts, known=known, on_request=self._wakeup.set,
+            on_short=on_short, on_full=on_full, on_paced=on_paced,
+        )  # fmt: skip
+        # The parent's messages go straight to the claimer.
+        self.plan = self._claimer.plan
+        self.wake = self._claimer.wake
+        self.note_offer_changed = self._claimer.note_offer_changed
+        self._floods = UnknownKindFloods(link, marks, settings, known)
+        self._is_claiming = True
+        self._round_began_at = 0.0
         self._closing = False
         self._wants_record = False
         self._suspect_request: asyncio.Future[bool] | None = None
@@ -108,10 +122,8 @@ class ClaimLoop:
             self._wakeup.set()
 
     def room_made(self) -> None:
-        """Request a claim, because jobs may be due that the last one did not see or could not take."""
-        self._claimer.requests += 1
-        self._claimer.read_ahead.note_new_jobs()
-        self._wakeup.set()
+        """Request a claim, because the executor can start jobs again."""
+        self._claimer.request()
 
     def pace_changed(self) -> None:
         """Check again whether a requested claim can be made."""
@@ -119,7 +131,7 @@ class ClaimLoop:
             self._wakeup.set()
         elif self.taken_calls is not None:
             self.taken_calls.publish()
-        elif self._claimer.requests != self._claimer.served_requests:
+        else:
             self._claimer.schedule_pacer_check()
 
     def request_start_recording(self) -> None:
@@ -127,29 +139,9 @@ class ClaimLoop:
         self._wants_record = True
         self._wakeup.set()
 
-    def note_offer_changed(self, offer: Offer) -> None:
-        """Request a claim if *offer* may let jobs start that the last claim had to leave."""
-        has_room = any(
-            offer.room.get(kind, 1) or offer.coming.get(kind) for kind in self._claimer.read_ahead.kinds_without_room
-        )
-        if has_room or self._claimer.read_ahead.last_empty_read is not None:
-            self.wake()
-        if not offer.room:
-            self._claimer.read_ahead.kinds_without_room = frozenset()
-
-    def wake(self, job: int | None = None) -> None:
-        """Request a claim, by id if *job* is given. If the lease may have expired, also check the session."""
-        if job is not None and self._claimer.requested_job_id is None and self._claimer.is_claiming:
-            self._claimer.requested_job_id = job
-        else:
-            self.room_made()
-        # With all slots busy, no claim may come soon to reveal a lost lease, and our jobs could be running twice.
-        self._claimer.must_check_session |= bool(self._session.id) and time.monotonic() >= self._session.lease_until()
-        self._wakeup.set()
-
     async def claim_suspect(self) -> bool:
         """Claim one suspect and pass it to the executor, which runs nothing else; False if there was none."""
-        if not self._claimer.is_claiming:
+        if not self._is_claiming:
             return False
         self._suspect_request = asyncio.get_running_loop().create_future()
         self._wakeup.set()
@@ -168,7 +160,8 @@ class ClaimLoop:
 
     def stop_claiming(self) -> None:
         """Claim no more jobs."""
-        self._claimer.is_claiming, self._claimer.requested_job_id = False, None
+        self._is_claiming = False
+        self._claimer.stop()
         self._answer_suspect_request(False)
         self._wakeup.set()
 
@@ -181,7 +174,7 @@ class ClaimLoop:
         """Log the counts of suppressed lines, and retry rejected results. Call it a few times a second."""
         self._results.log_suppressed()
         self._results.count_committed()  # the loop may be waiting for the database
-        self._claimer.read_ahead.note_new_jobs()  # no wake comes for every job that becomes due
+        self._claimer.tick()
         if self._results.retry_set_aside():
             self._wakeup.set()
 
@@ -220,8 +213,7 @@ class ClaimLoop:
                     if self.taken_calls is not None:
                         self.taken_calls.report_ended(self._recovery.leased_runs())
                 self._board.end_database_wait()  # also after a failure: the request may no longer be needed
-                if self._claimer.requests != self._claimer.served_requests:
-                    self._claimer.schedule_pacer_check()
+                self._claimer.schedule_pacer_check()
                 if self.taken_calls is not None:
                     self.taken_calls.report_ended(self._recovery.leased_runs())
             except asyncio.CancelledError:
@@ -235,18 +227,16 @@ class ClaimLoop:
 
     def _batch_time_left_s(self) -> float:
         """Seconds left to batch outcomes before sending them. Zero if anything else has to be sent."""
-        if self._claimer.requested_job_id is not None or self._claimer.limited_queues or not self._claimer.is_claiming:
+        if not (self._jobs.backlog and self._is_claiming):
             return 0.0
-        if not self.executor.jobs.backlog:
-            return 0.0
-        remaining_s = self._claimer.sent_at + self._results.batch_interval_s - time.monotonic()
-        return 0.0 if remaining_s <= 0 or self._claimer.wants_jobs() or self._has_urgent_work() else remaining_s
+        remaining_s = self._round_began_at + self._results.batch_interval_s - time.monotonic()
+        return remaining_s if remaining_s > 0 and self._claimer.can_wait() and not self._has_urgent_work() else 0.0
 
     def _ends_collecting(self) -> bool:
         """Whether runs that have just returned end `_collect`. The timer and all other reasons wake it themselves."""
         if self._results.batch_interval_s < self._batch_s:
             return True
-        return len(self.executor.jobs.backlog) <= self._refill_at and self._batch_time_left_s() <= 0
+        return len(self._jobs.backlog) <= self._refill_at and self._batch_time_left_s() <= 0
 
     async def _collect(self, remaining_s: float) -> None:
         self._collecting, self._batch_s = True, self._results.batch_interval_s
@@ -260,7 +250,7 @@ class ClaimLoop:
             timer.cancel()
 
     async def _try_round(self) -> None:
-        self._claimer.sent_at = time.monotonic()
+        self._round_began_at = time.monotonic()
         self._board.begin_database_wait()
         self._sending = True
         try:
@@ -270,8 +260,8 @@ class ClaimLoop:
         except SessionClosed:
             if self._recovery.handle_closed_session():
                 # Open a new session even if the executor needs a lease to claim.
-                self._claimer.must_check_session = self._claimer.is_claiming
-            self.room_made()
+                self._recovery.must_check_session = self._is_claiming
+            self._claimer.request()
         except DatabaseUnavailable as error:
             self._board.claim_fault = fault_of(error)
             # Debug level, because the parent logs the outage once for all workers.
@@ -292,7 +282,7 @@ class ClaimLoop:
             task.uncancel()
         self._recovery.must_move_jobs = bool(self._session.id)
         self._results.mark_in_doubt(self._results.all())
-        self.room_made()
+        self._claimer.request()
 
     def _has_work(self) -> bool:
         return self._results.has_any or self._claimer.wants_jobs() or self._has_urgent_work()
@@ -301,7 +291,7 @@ class ClaimLoop:
         # A claim whose reply was lost may have leased jobs to this worker. Only changing the session frees them.
         return (
             self._recovery.must_move_jobs
-            or self._claimer.must_check_session
+            or self._recovery.must_check_session
             or self._wants_record
             or self._results.has_results_in_doubt
             or self._suspect_request is not None
@@ -320,27 +310,24 @@ class ClaimLoop:
             await self._take_over(self.taken_calls, self.taken_calls.pending_requests.popleft())
         if self._results.needs_own_statement:
             await self._store_separately()
-        if self._floods.is_due and self._claimer.is_claiming:
+        if self._floods.is_due and self._is_claiming:
             await self._floods.put_back()
-            self.room_made()
+            self._claimer.request()
         done = await self._results.next_ack_batch() if self._results.has_any else []
         if self._wants_record and not self._results.needs_own_statement:
             await self._record_starts(done)
             done = []
         if self._suspect_request is not None:
             self._answer_suspect_request(await self._claimer.claim_suspect(done))
-        elif not await self._claimer.claim(done) and (done or self._claimer.must_check_session):
-            await self._claimer.work(done, NO_CLAIM, [], [])
-            if self._claimer.note_freed_permits(done):
-                self._claimer.on_full()  # this worker may have no slot for the next job
+        else:
+            await self._claimer.claim(done, self._round_began_at)
 
     async def _record_starts(self, done: list[Run]) -> None:
         """Acknowledge *done* and record the pending starts. For a single job, one statement does both."""
-        recorder, runs = self.executor.recorder, None
-        assert recorder is not None
+        runs = None
         if len(done) == 1 and done[0].start_recorded:
             try:
-                runs = await recorder.record(done[0].ack(), self._keep_level)
+                runs = await self._recorder.record(done[0].ack(), self._keep_level)
             except DatabaseUnavailable as error:
                 self._results.mark_in_doubt(done if error.unsure else [])
                 raise
@@ -350,10 +337,10 @@ class ClaimLoop:
                 self._results.acknowledged(done, _ONE_ACKNOWLEDGED)
         if runs is None:
             if done:
-                await self._claimer.work(done, NO_CLAIM, [], [])
-            runs = await recorder.record(None, self._keep_level)
+                await self._claimer.acknowledge(done)
+            runs = await self._recorder.record(None, self._keep_level)
         self._wants_record = False
-        self._claimer.note_freed_permits(done)
+        self._claimer.note_stored(done)
         self.executor.start_recorded(runs)
 
     async def _store_separately(self) -> None:
@@ -365,7 +352,7 @@ class ClaimLoop:
         if self._results.has_unsettled:
             await self._results.settle()
         if self._results.has_success_with_result:
-            self._claimer.note_freed_permits(await self._results.store_with_results())
+            self._claimer.note_stored(await self._results.store_with_results())
 
     async def _take_over(self, taken: TakenCalls, request: TakeOver) -> None:
         """Move the leases of a call to this worker. After an error, the worker that has claimed them releases them."""
@@ -388,19 +375,12 @@ class ClaimLoop:
             self.executor.take(jobs, frozenset(), sent_at, admitted=len(jobs), starts_recorded=True)
 
     def _on_settled(self, batch: list[Run], settled: list[SettledJob]) -> None:
-        # The database sends no notification for a retry or a freed permit, so claim again. The reply to a short claim
-        # says when the next job is due.
-        released = [run.job for run in batch if run.outcome is not None and run.outcome.reason in ("paced", "stuck")]
-        for job in released:
-            self._claimer.set_mark_back_to(job)
-        if released or any(item.due_in_s is not None and item.due_in_s > 0 for item in settled):
-            self.room_made()
-        self._claimer.note_freed_permits(batch)
+        self._claimer.note_stored(batch, settled)
         self._floods.settled(batch)
 
     async def _pause(self, log_method: Callable[..., None], event: str, reason: str) -> None:
         self._failures += 1
-        self.room_made()
+        self._claimer.request()
         min_pause_s, max_pause_s = _PAUSE_S
         pause = min(max_pause_s, min_pause_s * 2 ** min(self._failures, 10)) * (0.5 + jitter.random())
         metrics().errors.labels("exchange").inc()

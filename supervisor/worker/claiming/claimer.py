@@ -17,49 +17,67 @@ Elsewhere: when a round trip is made (claim_loop.py); how many jobs to claim (cl
 
 import asyncio
 import time
-from collections.abc import Callable, Collection, Set
+from collections.abc import Callable, Collection, Sequence, Set
 from typing import Final, Protocol
 
 from supervisor.db.connections.link import RETRYABLE_SQLSTATES, DatabaseError, Link, first_line
 from supervisor.db.queries import worker as worker_sql
 from supervisor.errors import DatabaseUnavailable
-from supervisor.model.claims import ClaimedJob, Lane, Mark, WorkAnswer, mark_at
+from supervisor.model.claims import ClaimedJob, Lane, Mark, SettledJob, WorkAnswer, mark_at
 from supervisor.model.outcome import Outcome
 from supervisor.model.transitions import JobEvent
 from supervisor.settings import Settings
+from supervisor.wire.hand_over_messages import Offer
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.claiming.claim_order import LaneMarks
 from supervisor.worker.claiming.claim_route import Route
 from supervisor.worker.claiming.read_ahead import ReadAhead
 from supervisor.worker.claiming.session_recovery import SessionRecovery
+from supervisor.worker.pacing.pacer import Pacer
 from supervisor.worker.results.result_writer import ResultWriter, acks_of
 from supervisor.worker.results.run_metrics import RunMetrics
-from supervisor.worker.running.executor import Executor
-from supervisor.worker.state.claim_plan import ClaimPlan, plan_claim
+from supervisor.worker.state.claim_plan import ClaimPlan, WorkerRoom, plan_claim
 from supervisor.worker.state.run import Run
 from supervisor.worker.state.session import Session
+from supervisor.worker.state.worker_jobs import ReleaseReason, WorkerJobs
 
-NO_CLAIM: Final = ClaimPlan(0, 0, 0)
+_NO_CLAIM: Final = ClaimPlan(0, 0, 0)
+_RELEASED_FOR_OTHERS: Final[tuple[ReleaseReason, ...]] = ("paced", "stuck")
+"""This worker may claim such jobs again, unless another one is faster."""
 
 
-class ClaimOwner(Protocol):
-    """What a claimer needs of the claim loop."""
+class JobTaker(Protocol):
+    """What a claimer needs of the executor, which documents these members."""
 
-    executor: Executor
+    batch_kinds: frozenset[str]
 
-    def returned(self, *runs: Run) -> None: ...
+    def room(self) -> WorkerRoom | None: ...
 
-    # Requests another claim.
-    def room_made(self) -> None: ...
+    def missing_from_batch(self, kind: str) -> int: ...
 
-    def wake(self) -> None: ...
+    def take(
+        self,
+        jobs: list[ClaimedJob],
+        limited: Set[str],
+        claim_sent: float,
+        size: int,
+        admitted: int,
+        *,
+        starts_recorded: bool,
+        fills_batch: bool,
+    ) -> None: ...
+
+    def take_suspect(self, job: ClaimedJob, claim_sent: float) -> None: ...
+
+    def fill_slots(self) -> None: ...
 
 
 class Claimer:
-    """The claims of one worker.
+    """The claims of one worker, and the requests for them.
 
     Args:
         known: The kinds that this worker has handlers for. The collection may grow later.
+        on_request: Called when there is a new reason to claim.
         on_short: Called when a claim returns fewer jobs than requested. Receives the seconds until the next job is due
             (or None), whether any job was claimed, and whether due jobs are blocked by a queue limit.
         on_full: Called when jobs may remain for other workers: the claim was full, or skipped jobs for lack of slots.
@@ -68,7 +86,9 @@ class Claimer:
 
     def __init__(
         self,
-        loop: ClaimOwner,
+        executor: JobTaker,
+        jobs: WorkerJobs,
+        pacer: Pacer,
         results: ResultWriter,
         recovery: SessionRecovery,
         *,
@@ -79,11 +99,15 @@ class Claimer:
         board: Scoreboard,
         counts: RunMetrics,
         known: Collection[str],
+        on_request: Callable[[], None],
         on_short: Callable[[float | None, bool, bool], None],
         on_full: Callable[[], None],
         on_paced: Callable[[bool], None],
     ) -> None:
-        self._loop = loop
+        self._executor = executor
+        self._jobs = jobs
+        self._offered = jobs.hand_overs.room
+        self._pacer = pacer
         self._results = results
         self._recovery = recovery
         self._link = link
@@ -94,94 +118,142 @@ class Claimer:
         self._keep_level = settings.keep_level
         self._marks = marks
         self._max_unacked = settings.max_unacked
+        self._on_request = on_request
         self._on_short = on_short
-        self.on_full = on_full
+        self._on_full = on_full
         self._on_paced = on_paced
         self._known_kinds = known
         keeps_order = settings.concurrency == settings.processes == 1
-        self.read_ahead = ReadAhead(link, settings.schema_, marks, keeps_order=keeps_order)
-        self.requests = 1  # counts the reasons to believe that jobs are due
-        self.served_requests = 0  # that count when the last claim was sent that took all due jobs
-        self.is_claiming = True  # False once the worker has stopped claiming
+        self._read_ahead = ReadAhead(link, settings.schema_, marks, keeps_order=keeps_order)
+        self._requests = 1  # counts the reasons to believe that jobs are due
+        self._served_requests = 0  # that count when the last claim was sent that took all due jobs
+        self._is_claiming = True
         self._search_timer: asyncio.TimerHandle | None = None
-        self.must_check_session = False
-        self.limited_queues: Set[str] = frozenset()  # queues with a limit, as of the last claim
-        self.sent_at = 0.0
-        self.requested_job_id: int | None = None  # a job to claim by id; any other reason to claim is a request
+        self._limited_queues: Set[str] = frozenset()  # queues with a limit, as of the last claim
+        self._round_began_at = 0.0
+        self._requested_job_id: int | None = None  # a job to claim by id; any other reason to claim is a request
         self._last_named_job_id = 0  # the job of the last claim, if that was by id
 
-    def plan(self, *, only_named: bool = False, expiring: int = 0) -> ClaimPlan | None:
+    # ---- reasons to claim
+
+    def request(self) -> None:
+        """Request a claim, because jobs may be due that the last one did not see or could not take."""
+        self._requests += 1
+        self._read_ahead.note_new_jobs()
+        self._on_request()
+
+    def wake(self, job: int | None = None) -> None:
+        """Request a claim, by id if *job* is given. If the lease may have expired, also check the session."""
+        if job is not None and self._requested_job_id is None and self._is_claiming:
+            self._requested_job_id = job
+            self._on_request()
+        else:
+            self.request()
+        # With all slots busy, no claim may come soon to reveal a lost lease, and our jobs could be running twice.
+        self._recovery.must_check_session |= bool(self._session.id) and time.monotonic() >= self._session.lease_until()
+
+    def note_offer_changed(self, offer: Offer) -> None:
+        """Request a claim if *offer* may let jobs start that the last claim had to leave."""
+        if self._read_ahead.note_offer(offer):
+            self.wake()
+
+    def note_stored(self, runs: list[Run], settled: Sequence[SettledJob] | None = None) -> None:
+        """Request a claim if the outcomes of *runs* may let jobs start. *settled* is the reply of `settle`, if any.
+
+        The database sends no notification for a retry or a freed permit. The reply to a short claim says when the next
+        job is due.
+        """
+        if settled is not None:
+            released = [
+                run.job for run in runs if run.outcome is not None and run.outcome.reason in _RELEASED_FOR_OTHERS
+            ]
+            for job in released:
+                self._set_mark_back_to(job)
+            if released or any(item.due_in_s is not None and item.due_in_s > 0 for item in settled):
+                self.request()
+        if self._limited_queues:
+            self._note_freed_permits(runs)
+
+    def tick(self) -> None:
+        """Allow another read of the lanes, because no wake comes for every job that becomes due."""
+        self._read_ahead.note_new_jobs()
+
+    def stop(self) -> None:
+        """Claim no more jobs."""
+        self._is_claiming, self._requested_job_id = False, None
+
+    # ---- whether to claim
+
+    def plan(self, *, only_by_id: bool = False, expiring: int = 0) -> ClaimPlan | None:
         """The claim that the worker could make now. `plan_claim` describes the arguments."""
-        room = self._loop.executor.room() if self.is_claiming else None
+        room = self._executor.room() if self._is_claiming else None
         if room is None or (self._results.has_any and self._results.waiting >= self._max_unacked):
             return None
-        return plan_claim(room, only_by_id=only_named, expiring=expiring)
+        return plan_claim(room, only_by_id=only_by_id, expiring=expiring)
 
     def wants_jobs(self) -> bool:
         """Whether there is a reason and room to claim. Asking changes nothing."""
-        if self.requested_job_id is not None:
+        if self._requested_job_id is not None:
             return True
-        if self.requests == self.served_requests or (plan := self.plan()) is None:
+        if self._requests == self._served_requests or (plan := self.plan()) is None:
             return False
-        return self.read_ahead.last_empty_read is None or self.read_ahead.is_due(plan)
+        return self._read_ahead.last_empty_read is None or self._read_ahead.is_due(plan)
+
+    def can_wait(self) -> bool:
+        """Whether the next round trip may be delayed: no claim is due, and no outcome would free a permit."""
+        return not (self._limited_queues or self.wants_jobs())
 
     def schedule_pacer_check(self) -> None:
         """Have the pacer observe again soon, if a claim waits for that."""
-        if self.is_claiming and (room := self._loop.executor.room()) is not None:
-            self._loop.executor.pacer.note_allowance(room.pacing)
+        if self._requests != self._served_requests and self._is_claiming and (room := self._executor.room()):
+            self._pacer.note_allowance(room.pacing)
 
-    async def claim(self, done: list[Run]) -> bool:
-        """Acknowledge *done* and claim, if there is a reason and room to. Return False if neither was done."""
-        named_job_id, self.requested_job_id = self.requested_job_id, None
-        offered = self._loop.executor.jobs.hand_overs.room
-        if named_job_id is not None:
-            is_only_request = self.requests == self.served_requests and not (
-                done or self.must_check_session or self.limited_queues
-            )
-            lacks_room = bool(offered.offer.room and offered.left(self._loop.executor.jobs.backlog).full_kinds)
-            if (plan := self.plan(only_named=is_only_request and not lacks_room)) is None:
-                self.on_full()
-            elif plan.by_id and await self._claim_one(named_job_id, plan):
-                return True
-            self._loop.room_made()
-        # An acknowledgement may unblock jobs, unless it is that of a job that was claimed by id and so has no keys.
-        may_unblock = len(done) > 1 or (done and done[0].job.id != self._last_named_job_id)
-        if not (may_unblock or self.must_check_session or self.requests != self.served_requests):
-            return False
-        if (
-            self._loop.executor.backlog_released_at > self.sent_at or (plan := self.plan()) is None
-        ):  # releases are stored first
-            return False
-        pacer, pacing = self._loop.executor.pacer, plan.pacing
-        if pacing is not None and (pacing.may_grow or pacer.was_holding):
-            pacer.note_allowance(pacing)
-        if plan.held is None and not offered.offer.room:
-            return await self._claim_in_order(done, plan, self.requests, *self._marks.plan())
-        return await self._claim_past_held(done, plan)
+    # ---- round trips
+
+    async def claim(self, done: list[Run], round_began_at: float) -> None:
+        """Acknowledge *done*, and claim if there is a reason and room to."""
+        self._round_began_at = round_began_at
+        job_id, self._requested_job_id = self._requested_job_id, None
+        if job_id is not None:
+            if (plan := self._plan_by_id(done)) is not None and await self._claim_one(job_id, plan):
+                return
+            self.request()
+        if (plan := self._plan_from_lanes(done)) is None:
+            has_sent = False
+        elif plan.held is None and not self._offered.offer.room:
+            has_sent = await self._claim_in_order(done, plan, self._requests, *self._marks.plan())
+        else:
+            has_sent = await self._claim_past_held(done, plan)
+        if not has_sent and (done or self._recovery.must_check_session):
+            await self._work(done, _NO_CLAIM, [], [])
+            if self._note_freed_permits(done):
+                self._on_full()  # this worker may have no slot for the next job
+
+    async def acknowledge(self, done: list[Run]) -> None:
+        """Acknowledge *done*, and claim nothing."""
+        await self._work(done, _NO_CLAIM, [], [])
 
     async def claim_suspect(self, done: list[Run]) -> bool:
         """Acknowledge *done* and claim one suspect. Return whether there was one."""
-        plan = ClaimPlan(
-            1, startable_now=int(self._loop.executor.lending.may_start_suspect_here), max_from_limited_queues=1
-        )
+        plan = ClaimPlan(1, startable_now=int(self._jobs.may_start_suspect_here), max_from_limited_queues=1)
         lanes, marks, lookback_s = self._marks.plan_suspects()
-        skipped = self._loop.executor.jobs.hand_overs.room.offer.suspects_wait
-        answer, sent_at = await self.work(done, plan if lanes else NO_CLAIM, lanes, marks, lookback_s, skipped)
+        skipped = self._offered.offer.suspects_wait
+        answer, sent_at = await self._work(done, plan if lanes else _NO_CLAIM, lanes, marks, lookback_s, skipped)
         for job in answer.jobs:
-            self._loop.executor.take_suspect(job, sent_at)
+            self._executor.take_suspect(job, sent_at)
         return bool(answer.jobs)
 
-    def note_freed_permits(self, runs: list[Run]) -> bool:
+    def _note_freed_permits(self, runs: list[Run]) -> bool:
         """Request a claim if one of *runs*, whose outcomes are being stored, holds a permit of its queue."""
-        if has_permit := bool(self.limited_queues) and any(run.job.queue in self.limited_queues for run in runs):
-            self._loop.room_made()
+        if has_permit := bool(self._limited_queues) and any(run.job.queue in self._limited_queues for run in runs):
+            self.request()
         return has_permit
 
-    def set_mark_back_to(self, job: ClaimedJob) -> None:
+    def _set_mark_back_to(self, job: ClaimedJob) -> None:
         """A released job keeps its position, which is now behind the mark."""
         self._marks.set_back(Lane(job.queue, job.priority), mark_at(int(job.run_at * 1e6) - 1))
 
-    async def work(
+    async def _work(
         self,
         done: list[Run],
         plan: ClaimPlan,
@@ -192,12 +264,12 @@ class Claimer:
     ) -> tuple[WorkAnswer, float]:
         """Acknowledge *done* and claim as planned. Return the reply, and the time at which it was requested."""
         limit, running = plan.limit, None
-        if self.limited_queues:
-            held = self._loop.executor.jobs.by_queue()
+        if self._limited_queues:
+            held = self._jobs.by_queue()
             running = [held[lane.queue] for lane in lanes]
         backlog = self._marks.backlog(lanes) if lanes and skipped is None else None
-        checked_session = self.must_check_session
-        self.must_check_session = False
+        checked_session = self._recovery.must_check_session
+        self._recovery.must_check_session = False
         sent_at = time.monotonic()
         try:
             answer = await self._link.call(
@@ -219,7 +291,7 @@ class Claimer:
                 )
             )
         except DatabaseUnavailable as error:
-            self.must_check_session |= checked_session
+            self._recovery.must_check_session |= checked_session
             if error.unsure:
                 self._recovery.must_move_jobs |= limit > 0
                 self._results.mark_in_doubt(done)
@@ -234,6 +306,28 @@ class Claimer:
         if done:
             self._results.acknowledged(done, answer)
         return answer, sent_at
+
+    def _plan_by_id(self, done: list[Run]) -> ClaimPlan | None:
+        """The plan for claiming the job from a wake-up by its id, if that is all there is to do."""
+        is_only_request = self._requests == self._served_requests and not (
+            done or self._recovery.must_check_session or self._limited_queues
+        )
+        lacks_room = bool(self._offered.offer.room and self._offered.left(self._jobs.backlog).full_kinds)
+        if (plan := self.plan(only_by_id=is_only_request and not lacks_room)) is None:
+            self._on_full()
+        return plan if plan is not None and plan.by_id else None
+
+    def _plan_from_lanes(self, done: list[Run]) -> ClaimPlan | None:
+        """The plan for a claim that reads the lanes, if there is a reason and room for one."""
+        # An acknowledgement may unblock jobs, unless it is that of a job that was claimed by id and so has no keys.
+        may_unblock = len(done) > 1 or (done and done[0].job.id != self._last_named_job_id)
+        if not (may_unblock or self._recovery.must_check_session or self._requests != self._served_requests):
+            return None
+        if self._jobs.backlog_released_at > self._round_began_at:  # releases are stored first
+            return None
+        if (plan := self.plan()) and plan.pacing is not None and (plan.pacing.may_grow or self._pacer.was_holding):
+            self._pacer.note_allowance(plan.pacing)
+        return plan
 
     async def _claim_one(self, job_id: int, plan: ClaimPlan) -> bool:
         """Claim the job from a wake-up by its id. Return False if that takes a claim that reads the lanes."""
@@ -268,14 +362,14 @@ class Claimer:
         skipped: Collection[str] | None = None,
     ) -> bool:
         """Claim from all lanes. If that takes all due jobs, it has served so many *requests*."""
-        knew_limited_queues = bool(self.limited_queues)
+        knew_limited_queues = bool(self._limited_queues)
         if not lanes:
-            self.served_requests = requests
+            self._served_requests = requests
             self._on_short(None, False, False)
             return False
-        answer, sent_at = await self.work(done, plan, lanes, marks, lookback_s, skipped)
+        answer, sent_at = await self._work(done, plan, lanes, marks, lookback_s, skipped)
         took_all = answer.short and not answer.jobs_over_byte_limit
-        if self._loop.executor.batch_kinds and (not took_all or answer.left):
+        if self._executor.batch_kinds and (not took_all or answer.left):
             await self._take_with_full_batches(answer, sent_at, plan, took_all=took_all)
         else:
             self._take(answer, sent_at, plan, took_all=took_all)
@@ -285,29 +379,24 @@ class Claimer:
         if took_all:
             self._counts.found_nothing()
             self._on_short(answer.next_s, bool(answer.jobs), answer.blocked)
-        if (
-            not took_all
-            and (jobs := self._loop.executor.jobs).slots_used < jobs.slots
-            and self._loop.executor.pacer.held_kinds()
-        ):
+        if not took_all and self._jobs.slots_used < self._jobs.slots and self._pacer.held_kinds():
             self._on_paced(True)
         elif not took_all or answer.left:
-            self.on_full()
+            self._on_full()
         # A limited queue may yield more once a claim reports the jobs held per queue, or has room for more permits.
         may_get_more = (answer.blocked and not knew_limited_queues) or (
             answer.left and 0 < len(answer.jobs) < plan.startable_now
         )
-        self.served_requests = requests if took_all and not may_get_more else 0
+        self._served_requests = requests if took_all and not may_get_more else 0
         return True
 
     async def _claim_past_held(self, done: list[Run], plan: ClaimPlan) -> bool:
         """Claim while some kinds are paced, or may lack room in extra workers."""
-        self.note_freed_permits(done)
-        if not self.read_ahead.is_due(plan):
+        self._note_freed_permits(done)
+        if not self._read_ahead.is_due(plan):
             return False
-        requests, self.served_requests = self.requests, 0
-        offered = self._loop.executor.jobs.hand_overs.room
-        route = await self.read_ahead.route(plan, offered, offered.left(self._loop.executor.jobs.backlog))
+        requests, self._served_requests = self._requests, 0
+        route = await self._read_ahead.route(plan, self._offered, self._offered.left(self._jobs.backlog))
         current_plan = self.plan(expiring=route.limit if route and route.would_expire else 0)
         if current_plan is None or current_plan.held != plan.held:
             return False
@@ -326,66 +415,64 @@ class Claimer:
 
     async def _claim_from_lane(self, done: list[Run], plan: ClaimPlan, route: Route) -> None:
         [lane] = route.lanes
-        knew_limited_queues = bool(self.limited_queues)
+        knew_limited_queues = bool(self._limited_queues)
         answer, sent_at = await self._work_in_lane(done, plan, route)
         await self._take_with_full_batches(answer, sent_at, plan, took_all=False)
         if answer.jobs:
             self._marks.turns.repay(lane.queue, len(answer.jobs))
             self._marks.turns.note_overtaken(route.overtaken_queues, lane.queue, len(answer.jobs))
-            self.on_full()
+            self._on_full()
         elif knew_limited_queues or not answer.blocked:
             # Otherwise the next claim reports what is held, and may succeed.
-            self.read_ahead.found_nothing(lane)
+            self._read_ahead.found_nothing(lane)
             if answer.next_s is not None and lane.queue in answer.limited:  # its rate limit allows more then
                 self._search_again_in(answer.next_s)
 
     async def _work_in_lane(self, done: list[Run], plan: ClaimPlan, route: Route) -> tuple[WorkAnswer, float]:
         [(lane, mark)] = route.lanes.items()
-        answer, sent_at = await self.work(done, plan, [lane], [mark], skipped=route.skipped)
+        answer, sent_at = await self._work(done, plan, [lane], [mark], skipped=route.skipped)
         # The reply speaks only of this lane's queue.
-        return answer._replace(limited=frozenset(self.limited_queues - {lane.queue}) | answer.limited), sent_at
+        return answer._replace(limited=frozenset(self._limited_queues - {lane.queue}) | answer.limited), sent_at
 
     def _search_again_in(self, seconds: float) -> None:
         if self._search_timer is not None:
             self._search_timer.cancel()
-        self._search_timer = asyncio.get_running_loop().call_later(max(0.0, seconds), self._loop.wake)
+        self._search_timer = asyncio.get_running_loop().call_later(max(0.0, seconds), self.wake)
 
     async def _take_with_full_batches(
         self, answer: WorkAnswer, sent_at: float, plan: ClaimPlan, *, took_all: bool
     ) -> None:
         """Take the jobs of *answer*. Before they start, claim the rest of their batches, which needs no more slots."""
-        executor = self._loop.executor
+        executor = self._executor
         last_jobs = {job.kind: job for job in answer.jobs if job.kind in executor.batch_kinds}
         kinds_with_slot = {job.kind for job in answer.jobs[: plan.startable_now]}
-        executor.jobs.pause_reasons.add("completing_batch")
+        self._jobs.pause_reasons.add("completing_batch")
         try:
             self._take(answer, sent_at, plan, took_all=took_all)
             for kind, last_job in last_jobs.items():
                 missing = 0 if answer.jobs_over_byte_limit else executor.missing_from_batch(kind)
-                route = missing and await self.read_ahead.rest_of_batch(
+                route = missing and await self._read_ahead.rest_of_batch(
                     last_job, missing, frozenset(self._known_kinds) - {kind}
                 )
-                if route and self.is_claiming:
+                if route and self._is_claiming:
                     fill_plan = ClaimPlan(
                         route.limit, route.limit if kind in kinds_with_slot else 0, route.limit, fills_batch=True
                     )
                     fill_answer, fill_sent_at = await self._work_in_lane([], fill_plan, route)
                     self._take(fill_answer, fill_sent_at, fill_plan, took_all=False)
         finally:
-            executor.jobs.pause_reasons.discard("completing_batch")
+            self._jobs.pause_reasons.discard("completing_batch")
             executor.fill_slots()
 
     def _take(self, answer: WorkAnswer, sent_at: float, plan: ClaimPlan, *, took_all: bool) -> None:
-        self.limited_queues, self._last_named_job_id = answer.limited, 0
-        self._loop.executor.pacer.claimed(len(answer.jobs), took_all=took_all)
-        if not self.is_claiming:
+        self._limited_queues, self._last_named_job_id = answer.limited, 0
+        self._pacer.claimed(len(answer.jobs), took_all=took_all)
+        if not self._is_claiming:
             self._release_claimed(answer.jobs, "drain")
-        elif (
-            self._loop.executor.backlog_released_at > self.sent_at
-        ):  # they would overtake the jobs that were released meanwhile
+        elif self._jobs.backlog_released_at > self._round_began_at:  # they would overtake the released jobs
             self._release_claimed(answer.jobs, "paced")
         elif answer.jobs:
-            self._loop.executor.take(
+            self._executor.take(
                 answer.jobs,
                 answer.limited,
                 sent_at,
@@ -397,12 +484,12 @@ class Claimer:
         if answer.jobs_over_byte_limit:
             self._release_claimed(answer.jobs_over_byte_limit, "size")
             for job in answer.jobs_over_byte_limit:
-                self.set_mark_back_to(job)
+                self._set_mark_back_to(job)
 
-    def _release_claimed(self, claimed: Collection[ClaimedJob], reason: str) -> None:
+    def _release_claimed(self, claimed: Collection[ClaimedJob], reason: ReleaseReason) -> None:
         """Release newly claimed jobs that the executor does not get."""
         for job in claimed:
             queue_number = self._counts.queue_number(job.queue)
             run = Run(job, self._board.claim(job.id, job.token, job.kind, suspect=job.suspect, queue=queue_number))
             run.outcome = Outcome(JobEvent.RELEASED, reason=reason)
-            self._loop.returned(run)
+            self._results.add(run)

@@ -20,7 +20,7 @@ async def isolate(executor: Executor, claim_loop: ClaimLoop, *, here: bool) -> I
     try:
         await reserve(executor, empty=here)
         has_claimed = await claim_loop.claim_suspect()
-        if executor.lending.may_start_suspect_here:
+        if executor.jobs.may_start_suspect_here:
             await executor.wait_while(lambda: bool(executor.running))
     finally:
         resume(executor)
@@ -35,7 +35,7 @@ async def reserve(executor: Executor, *, empty: bool) -> None:
     if empty:
         executor.release(jobs.pop_waiting(), "isolation")
     await executor.wait_while(lambda: jobs.slots_used >= jobs.slots or (empty and bool(jobs.running)))
-    executor.lending.may_start_suspect_here = not jobs.running and (empty or jobs.slots == 1)
+    jobs.may_start_suspect_here = not jobs.running and (empty or jobs.slots == 1)
 
 
 def resume(executor: Executor) -> None:

@@ -25,6 +25,7 @@ from supervisor.db.connections.link import Link
 from supervisor.db.queries import worker as worker_sql
 from supervisor.model.batch import MAX_BATCH
 from supervisor.model.claims import ClaimedJob, Lane, Mark, Scan, mark_at
+from supervisor.wire.hand_over_messages import Offer
 from supervisor.worker.claiming.claim_order import LOOKBACK_S, LaneMarks
 from supervisor.worker.claiming.claim_route import LaneFront, Route, SkippedKinds, choose_lane
 from supervisor.worker.state.claim_plan import ClaimPlan, HeldKinds
@@ -76,14 +77,20 @@ class ReadAhead:
         self._unclaimable_lanes: set[Lane] = set()
         self.last_empty_read: tuple[HeldKinds | None, float] | None = None
         """If the last read found nothing to claim: what was paced, and up to how many free slots that stays true."""
-        self.kinds_without_room: frozenset[str] = frozenset()
-        """The kinds that lacked room in extra workers at the last claim."""
+        self._kinds_without_room: frozenset[str] = frozenset()  # in extra workers, at the last claim
         marks.on_move_back = self._move_back
 
     def note_new_jobs(self) -> None:
         """Note that there may be new jobs."""
         self.last_empty_read = None
         self._unclaimable_lanes = set()
+
+    def note_offer(self, offer: Offer) -> bool:
+        """Note a new *offer*. Return whether it may let jobs start that the last claim had to leave."""
+        has_room = any(offer.room.get(kind, 1) or offer.coming.get(kind) for kind in self._kinds_without_room)
+        if not offer.room:
+            self._kinds_without_room = frozenset()
+        return has_room or self.last_empty_read is not None
 
     def is_due(self, plan: ClaimPlan) -> bool:
         """Whether `route` may find jobs for *plan*."""
@@ -98,7 +105,7 @@ class ReadAhead:
     async def route(self, plan: ClaimPlan, offered: OfferedRoom, room: RoomLeft) -> Route | None:
         """Find out what *plan* may claim. If that is nothing, `is_due` says whether to ask again."""
         holds, turns = SkippedKinds(plan.held, room), self._marks.turns
-        self.kinds_without_room = room.full_kinds
+        self._kinds_without_room = room.full_kinds
         # Set before the read, because a wake-up that clears it may arrive before the reply.
         self.last_empty_read = plan.held, (plan.slots if room.expected else math.inf)
         if self._keeps_order and room.full_kinds and not plan.slots:  # the running job may be about to make room

@@ -12,26 +12,31 @@ from collections.abc import Callable
 
 from supervisor.runtime.log import get_logger
 from supervisor.worker.results.result_writer import ResultWriter
-from supervisor.worker.running.executor import Executor
 from supervisor.worker.state.run import Run
 from supervisor.worker.state.session import Session
+from supervisor.worker.state.worker_jobs import WorkerJobs
 
 log = get_logger("worker")
 
 
 class SessionRecovery:
-    """The recovery of one worker's session. *executor* returns the worker's executor."""
+    """The recovery of one worker's session. *forget* stops or drops runs whose leases are lost."""
 
-    def __init__(self, session: Session, results: ResultWriter, executor: Callable[[], Executor]) -> None:
+    def __init__(
+        self, session: Session, results: ResultWriter, jobs: WorkerJobs, forget: Callable[[list[Run]], None]
+    ) -> None:
         self._session = session
         self._results = results
-        self._executor = executor
+        self._jobs = jobs
+        self._forget = forget
         self.must_move_jobs = False
         """Whether the session may hold jobs that the worker does not know. It must not claim until it has moved."""
+        self.must_check_session = False
+        """Whether a round trip must show if the session is still open, even without anything to claim or store."""
 
     def leased_runs(self) -> list[Run]:
         """All runs whose jobs the session should hold."""
-        return [*self._executor().jobs.all(), *self._results.all()]
+        return [*self._jobs.all(), *self._results.all()]
 
     def at_most_once_runs(self) -> list[Run]:
         """The at-most-once runs, which keep their jobs even after the lease has expired."""
@@ -82,4 +87,4 @@ class SessionRecovery:
         if not lost_runs:
             return
         with_pending_result = self._results.drop(lost_runs)
-        self._executor().forget([run for run in lost_runs if id(run) not in with_pending_result])
+        self._forget([run for run in lost_runs if id(run) not in with_pending_result])

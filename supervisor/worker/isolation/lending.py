@@ -12,7 +12,7 @@ from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.state.claim_size import Capacity
 from supervisor.worker.state.hand_overs import handler_call_of
 from supervisor.worker.state.run import Run
-from supervisor.worker.state.worker_jobs import WorkerJobs
+from supervisor.worker.state.worker_jobs import ReleaseReason, WorkerJobs
 
 
 class SlotLending:
@@ -24,7 +24,7 @@ class SlotLending:
         board: Scoreboard,
         capacity: Capacity,
         *,
-        release: Callable[[Iterable[Run], str], None],
+        release: Callable[[Iterable[Run], ReleaseReason], None],
         slot_freed: Callable[[], None],
     ) -> None:
         self._jobs = jobs
@@ -33,14 +33,12 @@ class SlotLending:
         self._capacity = capacity
         self._release = release
         self._slot_freed = slot_freed
-        self.may_start_suspect_here = False
-        """Whether the suspect for which a slot is reserved may start here. Otherwise it waits for an extra worker."""
 
     def hand_over(self, run: Run, handler: Handler[...], *, in_main_thread: bool) -> bool:
         """Ask for an extra worker if *run* needs one, and lend it a slot. Return whether it does."""
         jobs = self._jobs
         excludes_others = "emptying" in jobs.pause_reasons or jobs.concurrency == 1 or in_main_thread
-        alone = not jobs.running and excludes_others and (self.may_start_suspect_here or not run.job.suspect)
+        alone = not jobs.running and excludes_others and (jobs.may_start_suspect_here or not run.job.suspect)
         role = self._hand_overs.role_for(run, handler, alone=alone)
         if role is None:
             return False

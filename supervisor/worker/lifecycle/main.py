@@ -78,7 +78,7 @@ from supervisor.worker.lifecycle.patch_probes import probe_patches
 from supervisor.worker.lifecycle.start_hooks import StartHooks
 from supervisor.worker.lifecycle.vitals import WorkerStatusPublisher
 from supervisor.worker.results.run_metrics import RunMetrics
-from supervisor.worker.running.executor import Executor
+from supervisor.worker.running.executor import Executor, Sink
 from supervisor.worker.running.main_thread import MainThread, needs_main_thread
 from supervisor.worker.running.start_recorder import StartRecorder, recorded_kinds
 from supervisor.worker.running.threads import in_handler_thread
@@ -93,6 +93,7 @@ from supervisor.worker.state.claim_size import prefetch_of
 from supervisor.worker.state.hand_overs import HandOvers, process_needs_of
 from supervisor.worker.state.recycling import WorkerLimits
 from supervisor.worker.state.session import Session, keep_alive
+from supervisor.worker.state.worker_jobs import WorkerJobs
 
 _TICK_S: Final = 0.25
 _LINK_NAME: Final = "pg-supervisor worker"
@@ -163,9 +164,7 @@ class Worker:
         )
         if settings.pool_size == "auto":
             read_limits = partial(worker_sql.connection_limits, schema=settings.schema_)
-            pools.size_automatically(
-                lambda: self._executor.jobs.slots, partial(link.call, read_limits), settings.pool_max
-            )
+            pools.size_automatically(lambda: self._jobs.slots, partial(link.call, read_limits), settings.pool_max)
         weights = {queue.name: queue.weight for queue in settings.queues}
         self._marks = LaneMarks(weights, random.Random(), ageing_s=settings.ageing_s, workers=settings.processes)
         self._session = Session(
@@ -180,7 +179,14 @@ class Worker:
         # An extra worker has few jobs, and uses connections that the regular workers have left over.
         further_link: Callable[[str], Link] = (lambda _: link) if self._is_extra else self._new_link
         self._features = WorkerFeatures(config, link, further_link)
+        self._progress = Progress(link, settings.schema_, lambda: self._session.id)
+        self._hand_overs = (
+            HandOvers() if self._is_extra else HandOvers(self._send, lambda: self._session.id, self._handlers)
+        )
+        recorder = StartRecorder(link, settings.schema_, self._session)
         self._claim_loop = ClaimLoop(
+            make_executor=partial(self._make_executor, pools, further_link("pg-supervisor steps"), recorder),
+            recorder=recorder,
             link=link,
             session=self._session,
             marks=self._marks,
@@ -192,48 +198,15 @@ class Worker:
             on_full=self._reports.full,
             on_paced=self._reports.paced,
         )
-        timeouts = RunTimeouts(self._board, settings.kill_after_s)
-        steps_link = further_link("pg-supervisor steps")
-        steps = workflow_engine.step_store(
-            steps_link, settings.schema_, self._session, counts, timeouts, self._draining.begun.is_set
-        )
-        self._progress = Progress(link, settings.schema_, lambda: self._session.id)
-        self._executor: Executor = Executor(
-            slots=settings.most_slots if self._is_extra else settings.concurrency,  # the parent limits an extra worker
-            prefetch=prefetch_of(settings.prefetch, self._handlers.values()),
-            board=self._board,
-            counts=counts,
-            handlers=self._handlers,
-            shared=SharedServices(
-                Transactions(
-                    pools, settings.schema_, settings.keep_level, lambda: self._session.id, counts.step_ended, timeouts
-                ),
-                self._progress.report,
-                steps,
-                self._handlers,
-                self._traces,
-                self._hooks,
-                timeouts,
-            ),
-            sink=self._claim_loop,
-            lease_until=self._session.lease_until,
-            kill_after_s=settings.kill_after_s,
-            needs=self._features.needs,
-            recorder=StartRecorder(link, settings.schema_, self._session),
-            limits=self._limits if self._limits.has_any and not config.role.runs_alone else None,
-            hand_overs=None if self._is_extra else HandOvers(self._send, lambda: self._session.id, self._handlers),
-            paces=settings.pacing and not config.role.runs_alone,
-            has_peers=settings.processes > 1,
-            main_thread=self._main_thread,
-            needs_main=partial(needs_main_thread, settings),
-        )
-        self._claim_loop.executor = self._executor
+        self._executor = executor = self._claim_loop.executor
+        self._jobs: WorkerJobs = executor.jobs
+        self._pacer, self._calls, self._lending = executor.pacer, executor.calls, executor.lending
         self._vitals = WorkerStatusPublisher(
-            self._board, self._executor, self._claim_loop, pools, self._links, self._replace_worker
+            self._board, self._jobs, self._pacer, self._claim_loop, pools, self._links, self._replace_worker
         )
-        self._freezes = FreezeWatch(self._executor.running, self._board, lambda: self._executor.pacer.meter.ended_at)
+        self._freezes = FreezeWatch(self._jobs.running, self._board, lambda: self._pacer.meter.ended_at)
         if config.role is not Role.ISOLATED:
-            self._executor.calls.freezes = self._freezes
+            self._calls.freezes = self._freezes
         if settings.processes == 1 and not self._is_extra and compatibility.comes_from_before_0_5():
             self._limits.defers_task_limit = self._runs_handlers
         loop = asyncio.get_running_loop()
@@ -249,9 +222,9 @@ class Worker:
             self._drain(drain_reason)
         # `life` lists the start and stop hooks.
         if hooks().life:
-            self._executor.calls.adopt_context()
+            self._calls.adopt_context()
             legacy_overrides.adopt_logging(settings, after_start_hooks=True)
-        self._features.start(self._stack_socket, self._executor.running)
+        self._features.start(self._stack_socket, self._jobs.running)
         await probe_patches(quietly=self._is_extra)  # the regular workers report the same failures
         await celery_companion.wait_until_ready(config.metrics_dir, self._channel.send, self._draining.begun)
         ticker = loop.create_task(self._tick())
@@ -272,20 +245,50 @@ class Worker:
         finally:
             ticker.cancel()
 
+    def _make_executor(self, pools: HandlerPools, steps_link: Link, recorder: StartRecorder, sink: Sink) -> Executor:
+        settings, session, counts = self._settings, self._session, self._counts
+        runs_alone = self._config.role.runs_alone
+        timeouts = RunTimeouts(self._board, settings.kill_after_s)
+        steps = workflow_engine.step_store(
+            steps_link, settings.schema_, session, counts, timeouts, self._draining.begun.is_set
+        )
+        transactions = Transactions(
+            pools, settings.schema_, settings.keep_level, lambda: session.id, counts.step_ended, timeouts
+        )
+        return Executor(
+            slots=settings.most_slots if self._is_extra else settings.concurrency,  # the parent limits an extra worker
+            prefetch=prefetch_of(settings.prefetch, self._handlers.values()),
+            board=self._board,
+            counts=counts,
+            handlers=self._handlers,
+            shared=SharedServices(
+                transactions, self._progress.report, steps, self._handlers, self._traces, self._hooks, timeouts
+            ),
+            sink=sink,
+            lease_until=session.lease_until,
+            kill_after_s=settings.kill_after_s,
+            needs=self._features.needs,
+            recorder=recorder,
+            limits=self._limits if self._limits.has_any and not runs_alone else None,
+            hand_overs=self._hand_overs,
+            paces=settings.pacing and not runs_alone,
+            has_peers=settings.processes > 1,
+            main_thread=self._main_thread,
+            needs_main=partial(needs_main_thread, settings),
+        )
+
     def _become_extra(self) -> None:
         config = self._config
         self._vitals.has_slots = False
         self._claim_loop.stop_claiming()
         self._claim_loop.taken_calls = taken_calls = TakenCalls(self._send, lambda: None)
         if config.role is Role.QUARANTINE:
-            taken_calls.publish = QuarantineCapacityReporter(
-                self._executor.jobs, self._executor.pacer, config.kind, self._send
-            ).report
+            taken_calls.publish = QuarantineCapacityReporter(self._jobs, self._pacer, config.kind, self._send).report
         elif self._settings.max_rss_mb:
             taken_calls.publish = self._vitals.publish_counts_and_rss
         if config.role is Role.ISOLATED:
             self._leftovers = RunLeftovers(Path(config.metrics_dir))
-            self._fitness = self._executor.calls.invoker.reuse_check = ProcessReuseCheck()
+            self._fitness = self._calls.invoker.reuse_check = ProcessReuseCheck()
             taken_calls.before_end = self._retire_if_unfit
             self._hooks.lazy.retries = False  # a call during a run would count towards its max_memory_mb
             own_handler = self._handlers.get(config.kind)
@@ -294,7 +297,7 @@ class Worker:
                 if own_handler is not None and needs_main_thread(self._settings, own_handler)
                 else None
             )
-            self._hooks.in_handler_thread = partial(in_handler_thread, main_thread or self._executor.calls.threads)
+            self._hooks.in_handler_thread = partial(in_handler_thread, main_thread or self._calls.threads)
 
     def _ready(self) -> Ready:
         rss = self._limits.initial_rss = resident_bytes()
@@ -367,11 +370,10 @@ class Worker:
         """Offer the idle slots of a worker that is being recycled to its replacement."""
         if self._is_extra or self._has_retired or self._draining.is_shutdown:
             return
-        executor = self._executor
         has_stopped = self._limits.reached is not None or self._draining.begun.is_set()
-        if has_stopped and executor.running and executor.jobs.slots_used < executor.jobs.slots:
+        if has_stopped and self._jobs.running and self._jobs.slots_used < self._jobs.slots:
             self._has_retired = True
-            calls = executor.lending.running_calls()
+            calls = self._lending.running_calls()
             self._claim_loop.taken_calls = TakenCalls(self._send, lambda: None)
             self._claim_loop.taken_calls.watched += calls
             self._send(Retiring(calls, self._limits.reached))
@@ -385,7 +387,7 @@ class Worker:
                 )
 
     def _runs_handlers(self) -> bool:
-        return any(run.task_rules is None for run in self._executor.running.values())
+        return any(run.task_rules is None for run in self._jobs.running.values())
 
     def _ask_for_recycling(self, limit: str) -> None:
         self._vitals.publish_counts_and_rss()  # the parent logs these figures
@@ -432,8 +434,8 @@ class Worker:
                     self._marks.set_all_marks_back(mark_at(message.all_back_to_us))
                 # The parent is notified for all queues, so claim by id only from a queue that this worker serves.
                 job_id = message.job if message.queue is not None and self._marks.serves(message.queue) else None
-                if job_id is None or self._executor.jobs.calls:
-                    self._executor.pacer.woken()
+                if job_id is None or self._jobs.calls:
+                    self._pacer.woken()
                 self._answer_if_busy()
                 self._claim_loop.wake(job_id)
             case Lanes():
@@ -444,11 +446,11 @@ class Worker:
             case Foreign():
                 self._marks.set_foreign_kinds(message.kinds)
             case Offer():
-                self._executor.jobs.hand_overs.update_offer(message)
+                self._hand_overs.update_offer(message)
                 self._claim_loop.note_offer_changed(message)
             case Retire():
                 self._limits.mark_reached(message.limit)
-                self._limits.tick(len(self._executor.running))
+                self._limits.tick(len(self._jobs.running))
             case TakeOver():
                 if self._config.role is Role.SUSPECT and self._limits.has_any:
                     self._send(Retiring((), None))  # the parent does not know the limits of Celery
@@ -460,11 +462,11 @@ class Worker:
                     self._fitness.begin_run()
                 self._claim_loop.take_over(message)
             case HandedOver():
-                self._executor.lending.handed_over(message.call, message.jobs)
+                self._lending.handed_over(message.call, message.jobs)
             case Lent():
-                self._executor.lending.lend(message.call)
+                self._lending.lend(message.call)
             case CallEnded():
-                self._executor.lending.loan_ended(message.call)
+                self._lending.loan_ended(message.call)
             case Slots():
                 self._executor.set_slots(message.count)
                 self._vitals.has_slots = message.count > 0
@@ -488,7 +490,7 @@ class Worker:
 
     def _answer_if_busy(self) -> None:
         """Let the parent wake another worker at once if this one cannot take every job now."""
-        jobs = self._executor.jobs
+        jobs = self._jobs
         if jobs.concurrency and not (jobs.calls or jobs.pause_reasons):
             self._counts.woken()
         elif (plan := self._claim_loop.plan()) is None:
@@ -518,8 +520,8 @@ class Worker:
                 "worker.draining",
                 slot=self._config.number,
                 reason=reason,
-                running=len(self._executor.running),
-                unstarted=len(self._executor.jobs.backlog),
+                running=len(self._jobs.running),
+                unstarted=len(self._jobs.backlog),
                 deadline_in_s=round(self.left_s, 1),
             )
             self._board.set_header(state=WorkerState.DRAINING)
@@ -548,7 +550,7 @@ class Worker:
         self._board.set_header(state=WorkerState.DRAINED)
         self._channel.send(drained if self._leftovers is None else replace(drained, threads=self._leftovers.threads()))
         await self._channel.flush(0.5)
-        if self._executor.running:
+        if self._jobs.running:
             drain.log_interrupted(self._executor)
         else:
             await close_quietly(pools.close())
@@ -573,15 +575,15 @@ class Worker:
         """Give each component its regular turn."""
         while True:
             self._vitals.tick()
-            if self._executor.running or self._freezes.is_sampling:
+            if self._jobs.running or self._freezes.is_sampling:
                 self._freezes.tick()
             if (gevent_problem := gevent_check.problem()) is not None:
                 self._replace_worker(gevent_problem)
-            self._limits.tick(len(self._executor.running))
+            self._limits.tick(len(self._jobs.running))
             self._retire_if_idle()
             self._counts.tick()
             self._executor.tick()
             self._claim_loop.tick()
             self._progress.tick()
-            self._features.tick(self._executor.running)
+            self._features.tick(self._jobs.running)
             await asyncio.sleep(_TICK_S)

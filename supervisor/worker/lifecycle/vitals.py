@@ -10,7 +10,8 @@ from supervisor.runtime.platform.this_process import resident_bytes
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.claiming.claim_loop import ClaimLoop
 from supervisor.worker.lifecycle.bottleneck import BottleneckWatch
-from supervisor.worker.running.executor import Executor
+from supervisor.worker.pacing.pacer import Pacer
+from supervisor.worker.state.worker_jobs import WorkerJobs
 
 
 class WorkerStatusPublisher:
@@ -19,17 +20,18 @@ class WorkerStatusPublisher:
     def __init__(
         self,
         board: Scoreboard,
-        executor: Executor,
+        jobs: WorkerJobs,
+        pacer: Pacer,
         claim_loop: ClaimLoop,
         pools: HandlerPools,
         links: Sequence[Link],
         replace_worker: Callable[[str], None],
     ) -> None:
         self._board = board
-        self._executor = executor
+        self._jobs = jobs
         self._claim_loop = claim_loop
         self._pools = pools
-        self._bottlenecks = BottleneckWatch(executor.jobs, executor.pacer, pools)
+        self._bottlenecks = BottleneckWatch(jobs, pacer, pools)
         self._links = links
         self._replace_worker = replace_worker
         self._published_gauges: object = None
@@ -44,14 +46,14 @@ class WorkerStatusPublisher:
         self.publish_counts_and_rss()
         pool_stats = self._pools.stats()
         self._board.set_header(connections=pool_stats["open"] + sum([link.open for link in self._links]))
-        slots = (self._executor.jobs.slots, self._executor.jobs.slots_used) if self.has_slots else (0, 0)
+        slots = (self._jobs.slots, self._jobs.slots_used) if self.has_slots else (0, 0)
         if (gauges := (*slots, pool_stats)) != self._published_gauges:
             _set_gauges(*gauges)
             self._published_gauges = gauges
 
     def publish_counts_and_rss(self) -> None:
         """Write the number of running and ended jobs and the memory to the scoreboard."""
-        self._board.set_header(running=len(self._executor.running), ended=self._claim_loop.jobs_done)
+        self._board.set_header(running=len(self._jobs.running), ended=self._claim_loop.jobs_done)
         try:
             self._board.set_header(rss=resident_bytes())
         except OSError as error:

@@ -155,6 +155,14 @@ class Pacer:
             self.meter.runs_ended += 1
             self.meter.ended_at = run.ended or time.monotonic()
 
+    def forget(self, run: Run) -> None:
+        """Undo the admission of *run*, which has not started after all."""
+        self.interpreter.recent_jobs.pop(run.key, None)
+
+    def forget_all(self) -> None:
+        """Let no running job hold others back any longer."""
+        self.interpreter.recent_jobs.clear()
+
     def _measured_run_ended(self, run: Run, took_s: float) -> None:
         now = time.monotonic()
         if now - self.meter.measured_at >= max(rule.PERIOD_S, min(took_s, rule.LONGEST_PERIOD_S)):

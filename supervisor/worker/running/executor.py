@@ -56,7 +56,7 @@ from supervisor.worker.state.claim_size import Capacity
 from supervisor.worker.state.hand_overs import HandOvers
 from supervisor.worker.state.recycling import WorkerLimits
 from supervisor.worker.state.run import Run
-from supervisor.worker.state.worker_jobs import WorkerJobs
+from supervisor.worker.state.worker_jobs import ReleaseReason, WorkerJobs
 
 _LEASE_RECHECK_S = 0.05
 _STARVED_FOR_S = 0.5
@@ -132,7 +132,7 @@ class Executor:
         self._sink = sink
         self._lease_until = lease_until
         self._needs = needs
-        self.recorder = recorder
+        self._recorder = recorder
         self._recorded_kinds = frozenset[str]() if recorder is None else recorder.kinds
         self._limits = limits
         self._needs_main = None if main_thread is None else needs_main
@@ -146,9 +146,8 @@ class Executor:
         self._lease_timer: asyncio.TimerHandle | None = None
         self._loop = asyncio.get_running_loop()
         self._log_throttle = LogThrottle(5.0)
-        self.backlog_released_at = 0.0
-        """When pacing last released the backlog."""
-        self.jobs = jobs = WorkerJobs(slots, hand_overs or HandOvers(), main_thread_mode=main_thread is not None)
+        self._hand_overs = hand_overs or HandOvers()
+        self.jobs = jobs = WorkerJobs(slots, self._hand_overs, main_thread_mode=main_thread is not None)
         self.running = jobs.running
         if self._recorded_kinds:  # they are prefetched only once they are known to be short
             self._capacity.slots = jobs.slots
@@ -164,6 +163,7 @@ class Executor:
             finish=self._finish_ended,
             starved=self._starved,
         )
+        self._ends, self._threads = self.calls.ends, self.calls.threads
         pools = shared.transactions.pools if paces else None
         self.pacer = Pacer(
             jobs,
@@ -210,7 +210,7 @@ class Executor:
         """Describe the room for more jobs. None if starts are paused, or the backlog is not low yet."""
         jobs, capacity = self.jobs, self._capacity
         capacity.slots, used, waiting = jobs.slots, jobs.slots_used, len(jobs.backlog)
-        on_board = len(jobs.all()) - waiting if jobs.hand_overs.lent_slots else len(self.running)
+        on_board = len(jobs.all()) - waiting if self._hand_overs.lent_slots else len(self.running)
         if jobs.pause_reasons or not (count := capacity.room(used, waiting, on_board)):
             return None
         if self._recorded_kinds and time.monotonic() >= self._lease_until():  # a claim might record a start in vain
@@ -276,11 +276,11 @@ class Executor:
                 run.start_recorded, run.start_record_wait_s = True, time.monotonic() - claim_sent
         if admitted > 1 and self.pacer.interpreter.is_busy:
             admitted_handlers = filter(None, (self._handlers.get(job.kind) for job in jobs[:admitted]))
-            self.calls.threads.prepare(sum(not (handler.is_async or handler.batch) for handler in admitted_handlers))
+            self._threads.prepare(sum(not (handler.is_async or handler.batch) for handler in admitted_handlers))
         if limited:
             self.jobs.backlog.extendleft(reversed([run for run in runs if run.job.queue in limited]))
             runs = [run for run in runs if run.job.queue not in limited]
-            if self.recorder is not None and (pending := self.recorder.pending):  # these have their slots already
+            if self._recorder is not None and (pending := self._recorder.pending):  # these have their slots already
                 self.jobs.backlog.extendleft(reversed(self.jobs.pop_waiting(pending.__contains__)))
         self.jobs.backlog.extend(runs)
         if "drain" in self.jobs.pause_reasons or "emptying" in self.jobs.pause_reasons:
@@ -299,8 +299,8 @@ class Executor:
         else:
             run.is_admitted_by_pacing = run.start_recorded = True  # a suspect always counts as started
             self._start(run, time.monotonic())
-            if self.calls.ends.new_tasks:
-                self.calls.ends.watch_new_tasks()
+            if self._ends.new_tasks:
+                self._ends.watch_new_tasks()
 
     # ---- starting
 
@@ -328,20 +328,20 @@ class Executor:
                 break
         if jobs.backlog and (self.pacer.interpreter.recent_jobs or self.pacer.connections.limits):
             self._release_paced(is_refused=is_refused)
-        if self.calls.ends.new_tasks:
-            self.calls.ends.watch_new_tasks()
+        if self._ends.new_tasks:
+            self._ends.watch_new_tasks()
 
     def _needs_record(self, run: Run) -> bool:
         """Whether the start of *run* has yet to be recorded. An isolated job gets its record when it is taken over."""
         if run.start_recorded or run.job.kind not in self._recorded_kinds:
             return False
-        return self.jobs.hand_overs.role_for(run, self._handlers[run.job.kind], alone=True) is None
+        return self._hand_overs.role_for(run, self._handlers[run.job.kind], alone=True) is None
 
     def _record_starts(self) -> None:
         """Record the starts of the waiting jobs for which slots are free."""
         if (
-            self.recorder is None
-            or self.recorder.pending
+            self._recorder is None
+            or self._recorder.pending
             or self.jobs.pause_reasons
             or self.jobs.in_main_thread is not None
         ):
@@ -354,7 +354,7 @@ class Executor:
             if handler is None or (self._needs_main is not None and self._needs_main(handler)):
                 break  # it may keep the next ones from starting
         if runs:
-            self.recorder.pending = runs
+            self._recorder.pending = runs
             self._sink.request_start_recording()
 
     def start_recorded(self, runs: list[Run]) -> None:
@@ -382,11 +382,11 @@ class Executor:
             if (job.timeout_s == 0 or self._needs.recently_unavailable) and self._is_prevented(run, handler):
                 return True
             in_main_thread = self._needs_main is not None and self._needs_main(handler)
-            may_hand_over = handler.isolated or job.suspect or jobs.hand_overs.quarantined
+            may_hand_over = handler.isolated or job.suspect or self._hand_overs.quarantined
             if may_hand_over and self.lending.hand_over(run, handler, in_main_thread=in_main_thread):
                 return True
             if not handler.is_async:
-                self.calls.threads.reserve()
+                self._threads.reserve()
             is_paced = job.kind not in pacer.interpreter.light or job.kind in pacer.connections.limits
             if is_paced and pacer.is_on and not pacer.admits(run, now):
                 return False
@@ -450,7 +450,7 @@ class Executor:
                 self._end(member, Outcome.from_exception(error))
 
     def _undo_start(self, run: Run) -> list[Run]:
-        self.pacer.interpreter.recent_jobs.pop(run.key, None)
+        self.pacer.forget(run)
         for member in (batch := run.batch_runs or [run]):
             self.calls.leave_slot(member)
         return batch
@@ -485,7 +485,7 @@ class Executor:
 
     def _finish_ended(self) -> None:
         """Free the slots of the runs whose calls have returned, hand the runs to the sink, and start further jobs."""
-        ends = self.calls.ends
+        ends = self._ends
         if not ends.ended:
             return
         ended, ends.ended = ends.ended, []
@@ -493,7 +493,7 @@ class Executor:
         try:
             self.pacer.ended(ended)
         except MemoryError:  # the measurement is lost, but the runs must still be finished
-            self.pacer.interpreter.recent_jobs.clear()
+            self.pacer.forget_all()
         for run in ended:
             try:
                 if run.programs is None or not ends.waits_for_subprocesses(run, run.programs):
@@ -528,14 +528,14 @@ class Executor:
     def _end(self, run: Run, outcome: Outcome) -> None:
         """Finish a run whose handler was never called."""
         run.outcome = outcome
-        self.calls.ends.note_end(run, outcome)
+        self._ends.note_end(run, outcome)
         if outcome.event != JobEvent.RELEASED:
             self.pacer.ended([run])
         self._sink.returned(run)
 
     # ---- releasing and stopping
 
-    def release(self, runs: Iterable[Run], reason: str) -> None:
+    def release(self, runs: Iterable[Run], reason: ReleaseReason) -> None:
         """Queue *runs* again, whose handlers were never called."""
         for run in runs:
             run.started = 0.0
@@ -549,7 +549,7 @@ class Executor:
         if is_refused:
             kinds |= {run.job.kind for run in self.jobs.backlog if run.start_recorded}
         if kinds and any(run.job.kind in kinds for run in self.jobs.backlog):
-            self.backlog_released_at, self.pacer.has_released = time.monotonic(), True
+            self.jobs.backlog_released_at, self.pacer.has_released = time.monotonic(), True
             self.release(self.jobs.pop_waiting(), "paced")
         else:
             self.pacer.schedule_observation()
@@ -574,7 +574,7 @@ class Executor:
         self.release(self._withdraw(lambda run: run.job.queue == queue), "paused")
 
     def _withdraw(self, predicate: Callable[[Run], bool]) -> list[Run]:
-        return [*self.jobs.hand_overs.withdraw(predicate), *self.jobs.pop_waiting(predicate)]
+        return [*self._hand_overs.withdraw(predicate), *self.jobs.pop_waiting(predicate)]
 
     def cancel(self, job_id: int, token: int) -> Run | None:
         """Ask a run to stop, or release it if it has not started.

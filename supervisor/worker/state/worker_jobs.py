@@ -16,11 +16,12 @@ from supervisor.worker.state.hand_overs import HandOvers
 from supervisor.worker.state.run import Run, RunKey
 
 PauseReason = Literal["drain", "starved", "reserving", "emptying", "completing_batch"]
+ReleaseReason = Literal["cancel", "drain", "isolation", "paced", "paused", "size", "starved", "stuck", "withdrawn"]
 
 
 @dataclass(slots=True)
 class WorkerJobs:
-    """The state that the parts of an executor share."""
+    """The state that the claimer and the parts of the executor share."""
 
     concurrency: int
     hand_overs: HandOvers
@@ -33,6 +34,10 @@ class WorkerJobs:
     """The handler calls that use a slot, here or in extra workers."""
     pause_reasons: set[PauseReason] = field(default_factory=set)
     """Why no job starts: a drain, a lack of threads or memory, a suspect's need for room, or an unfilled batch."""
+    may_start_suspect_here: bool = False
+    """Whether the suspect for which a slot is reserved may start here. Otherwise it waits for an extra worker."""
+    backlog_released_at: float = 0.0
+    """When pacing last released the backlog."""
 
     @property
     def slots(self) -> int:

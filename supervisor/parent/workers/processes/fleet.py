@@ -99,7 +99,7 @@ class Fleet(FleetEvents):
         self._spawner = spawner
         self._once_declared = once_declared
         self._metrics_dir = metrics_dir
-        self.may_retire: Callable[[], bool] = lambda: False
+        self.make_room_to_retire: Callable[[], bool] = lambda: False
         """Returns whether there is room for another retired worker."""
         self.board_entries = settings.most_slots + settings.most_prefetched + settings.max_unacked + _BOARD_SLACK
         self._workers: dict[int, WorkerProcess] = {}
@@ -289,7 +289,7 @@ class Fleet(FleetEvents):
 
     def _retire(self, worker: WorkerProcess) -> bool:
         """Make *worker* an extra worker and start its replacement, if there is room. Return whether there was."""
-        if self.stopping or worker.state is ProcessState.KILLED or not self.may_retire():
+        if self.stopping or worker.state is ProcessState.KILLED or not self.make_room_to_retire():
             return False
         self._predecessors[worker.number] = self._workers.pop(worker.number)
         self._extras.append(worker)
