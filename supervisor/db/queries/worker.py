@@ -135,7 +135,7 @@ async def work(
         control["left"],
         control["bytes"] or 0,
         unloaded,
-        limit == 1 and (slots is None or slots > 0),
+        control["recorded"],
     )
 
 

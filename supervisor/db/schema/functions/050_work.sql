@@ -68,6 +68,7 @@ $fn$;
 --              acked      how many jobs were acknowledged
 --              bytes      the size of the large payloads that were returned
 --              lost       the ids whose lease was lost
+--              recorded   whether the claim has recorded the start of its job, whatever its kind
 --              short      whether every lane was read to its end
 --              next       seconds until the next job is due or its queue's rate limit allows it; null: there is none
 --              now        the database's clock when the lanes were read, in epoch seconds; later rows were not seen
@@ -125,6 +126,7 @@ declare
     v_first          integer := 1;        -- one statement claims from the lanes v_first to v_last,
     v_last           integer := cardinality(p_queues);
     v_room           integer := p_limit;  -- up to this many jobs
+    v_records_start  boolean := p_limit = 1 and p_slots > 0;
     v_next_due       timestamptz;
     v_marked_lane    integer := 0;        -- the last lane that yielded a job; then the marks of such lanes:
     v_mark_lanes     integer[];
@@ -263,7 +265,7 @@ begin
                      limit v_room)
                 update {schema}.job j
                    set lease = p_session, claims = j.claims + 1, attempts = j.attempts + 1, started_at = v_now,
-                       had_slot = p.row_no <= p_slots - v_claimed and (p_limit = 1 or (j.kind = any (v_session.recorded_kinds)) is not true),
+                       had_slot = p.row_no <= p_slots - v_claimed and (v_records_start or (j.kind = any (v_session.recorded_kinds)) is not true),
                        run_at = least(j.run_at, v_now)
                   from picked p
                  where j.ctid = p.tid
@@ -322,6 +324,7 @@ begin
         'acked', coalesce(cardinality(v_acked), 0),
         'lost', v_lost,
         'bytes', v_bytes,
+        'recorded', v_records_start,
         'short', v_claimed < p_limit,
         'next', case when isfinite(least(v_next_due, v_next_start)) then extract(epoch from least(v_next_due, v_next_start) - clock_timestamp()) end,
         'now', extract(epoch from v_now),
