@@ -100,7 +100,7 @@ class Fleet(FleetEvents):
         self._once_declared = once_declared
         self._metrics_dir = metrics_dir
         self.make_room_to_retire: Callable[[], bool] = lambda: False
-        """Returns whether there is room for another retired worker."""
+        """Makes room for another retired worker if it can, and returns whether there is room."""
         self.board_entries = settings.most_slots + settings.most_prefetched + settings.max_unacked + _BOARD_SLACK
         self._workers: dict[int, WorkerProcess] = {}
         self._extras: list[WorkerProcess] = []
