@@ -22,11 +22,12 @@ from uuid import UUID
 
 from pydantic import BaseModel
 
-from supervisor.durable.journal.arguments import Digest
+from supervisor.durable.journal.arguments import digest_for_all_releases
 from supervisor.durable.journal.origin import hash_of, part_of
-from supervisor.durable.journal.own_fields import DIGESTED_FIELDS, OwnFields
+from supervisor.durable.journal.own_fields import DIGESTED_FIELDS, OwnFields, digested_headers
 from supervisor.durable.values import stored_classes
 from supervisor.model.job import Job
+from supervisor.model.new_job import NewJob
 
 _PLAIN: Final = frozenset({str, int, float, bool, bytes, type(None)})
 _PRINTABLE: Final = (str, int, float, bytes, Decimal, UUID, date, time, timedelta, PurePath, Enum, range)
@@ -47,13 +48,7 @@ def digest_of(
         salt: Makes equal values have different digests for different salts.
         key: The step's own idempotency key. It is excluded, because it is derived from the origin.
     """
-    own = OwnFields()
-    digest = _digest(salt, args, function, key, own)
-    if own.differs_in_0_7:
-        own.as_0_7 = True
-        digest = Digest(digest)
-        digest.in_0_7 = _digest(salt, args, function, key, own)
-    return digest
+    return digest_for_all_releases(partial(_digest, salt, args, function, key))
 
 
 def _digest(
@@ -172,6 +167,8 @@ class _Writer:
         attributes = _attributes(value, by_id=self._by_id)
         if kind in DIGESTED_FIELDS:
             attributes = self._own.select(kind, attributes)
+        elif kind is NewJob:
+            attributes["headers_json"] = digested_headers(value)
         self.partly = self.partly or not attributes
         if not attributes and isinstance(kind.__hash__, FunctionType):  # it is a value, and does not change
             state = sorted(stored_classes.state_of(value).items(), key=_first)

@@ -8,6 +8,7 @@ a deploy or a rollback can add or remove a field that has a default.
 Elsewhere: the fields of our own models (own_fields.py).
 """
 
+from collections.abc import Callable
 from dataclasses import MISSING
 from datetime import date, time, timedelta
 from decimal import Decimal
@@ -48,12 +49,17 @@ def digest_of_data(salt: int, args: tuple[Any, ...], key: str | None) -> str:
     """The digest of the scalars, collections, pydantic models and frozen dataclasses among *args*."""
     if _PLAIN_TYPES.issuperset(map(type, args)):
         return f"{part_of(salt, repr(args) if args else '', key)}.."
+    return digest_for_all_releases(lambda own: _digest(salt, args, key, own))
+
+
+def digest_for_all_releases(compute: Callable[[OwnFields], str]) -> str:
+    """Return the digest from *compute*, along with that of release 0.7.0 if it differs."""
     own = OwnFields()
-    digest = _digest(salt, args, key, own)
+    digest = compute(own)
     if own.differs_in_0_7:
         own.as_0_7 = True
         digest = digest if isinstance(digest, Digest) else Digest(digest)
-        digest.in_0_7 = _digest(salt, args, key, own)
+        digest.in_0_7 = compute(own)
     return digest
 
 
