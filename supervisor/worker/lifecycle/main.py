@@ -227,7 +227,7 @@ class Worker:
         self._features.start(self._stack_socket, self._jobs.running)
         await probe_patches(quietly=self._is_extra)  # the regular workers report the same failures
         await celery_companion.wait_until_ready(config.metrics_dir, self._channel.send, self._draining.begun)
-        ticker = loop.create_task(self._tick())
+        background = [loop.create_task(self._tick())]
         claim_loop = loop.create_task(self._claim_loop.run())
         claim_loop.add_done_callback(self._claim_loop_ended)
         try:
@@ -238,12 +238,14 @@ class Worker:
                 if django_connections() is not None:
                     from supervisor.worker.lifecycle.django_demand import warn_of_shortage
 
-                    await warn_of_shortage(link, settings, self._handlers.values(), Path(config.metrics_dir))
+                    advice = warn_of_shortage(link, settings, self._handlers.values(), Path(config.metrics_dir))
+                    background.append(loop.create_task(advice))
                 await self._until_draining()
             exit_code = await self._shut_down(claim_loop, link, pools)
             return exit_codes.SOFTWARE if drain_reason == "start_hook" else exit_code
         finally:
-            ticker.cancel()
+            for task in background:
+                task.cancel()
 
     def _make_executor(self, pools: HandlerPools, steps_link: Link, recorder: StartRecorder, sink: Sink) -> Executor:
         settings, session, counts = self._settings, self._session, self._counts
