@@ -18,7 +18,7 @@ Then enqueue the job in the same transaction that writes its data:
 `async def` runs on the worker's event loop and must not block it; a plain `def` runs in a thread.
 If the handler returns, the job is done. Raise Retry, Snooze or Cancel to choose another outcome. Any other exception is
 a failed attempt, and the job is retried later. A job runs at least once, so it may run twice. If a side effect must not
-be repeated, write it in `job.transaction()` (report.py), or send the job's id as an idempotency key (webhook.py).
+be repeated, write it in `job.transaction()` (report.py), or send `job.step_key(NAME)` as an idempotency key.
 
 Examples to copy:
     webhook.py    a signed webhook over HTTP: timeouts, Retry-After, which failures to retry

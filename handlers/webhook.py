@@ -96,6 +96,8 @@ HookUrl = Annotated[str, AfterValidator(check_url)]
 @handler("webhook.deliver", queue="webhooks", max_attempts=24, timeout=TOTAL_S + 10, backoff=Backoff(base=5, cap=21600))
 async def deliver(job: Job, url: HookUrl, event: str, data: dict[str, Any]) -> None:
     """Send *event* with *data* to *url*."""
+    # In a new application, replace the next two lines with `message_id = f"msg_{job.step_key('id')}"`, and delete
+    # _choose_id. A step in a handler is legacy: this one only keeps the ids of jobs that earlier releases enqueued.
     has_database = job.services is not None and job.id != 0  # a unit test has none
     message_id = await job.step_transaction("id", _choose_id, job) if has_database else f"job_{job.id}"
     try:

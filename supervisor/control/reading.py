@@ -112,7 +112,7 @@ class JobInfo:
         status: The job's status. A job that is waiting for anything has the status queued.
         attempts, crashes: The number of attempts used, and the number of times the job's worker crashed.
         created_at, started_at, finished_at: When the job was enqueued, when its last run started, and when it finished.
-        progress, progress_note: The values last passed to `job.progress`.
+        progress, progress_note: The values last passed to `job.progress`, or None once the job is done.
         last_error: The most recent error.
         steps: The job's steps and waits.
         run_at: When the job is or was due.

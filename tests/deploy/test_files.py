@@ -19,7 +19,7 @@ COMPOSE = (ROOT / "compose.yaml").read_text(encoding="utf-8")
 EXAMPLE = (ROOT / ".env.example").read_text(encoding="utf-8")
 DOCKERFILE = (ROOT / "Dockerfile").read_text(encoding="utf-8")
 OPERATIONS = (ROOT / "docs" / "operations.md").read_text(encoding="utf-8")
-SERVICE = (ROOT / "docs" / "service.md").read_text(encoding="utf-8")
+CONTAINERS = (ROOT / "docs" / "container-reference.md").read_text(encoding="utf-8")
 PAGES = [ROOT / "README.md", *all_pages()]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
 
@@ -139,7 +139,7 @@ def test_the_documented_grace_period_matches_the_service() -> None:
 
     numbers = [stop_budget.HOOK_START_S, stop_budget.KILL_AFTER_DRAIN_S, stop_budget.SETTLE_S, stop_budget.END_S]
     assert f"{sum(numbers):g} s longer" in EXAMPLE
-    told = re.search(r"^grace >= (.*)$", SERVICE, re.MULTILINE)
+    told = re.search(r"^grace >= (.*)$", CONTAINERS, re.MULTILINE)
     assert told
     assert [float(number) for number in re.findall(r"(?<!\w)\d+(?:\.\d+)?", told[1])] == numbers
 

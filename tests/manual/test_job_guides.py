@@ -1,4 +1,4 @@
-"""The guides to retries and periodic jobs: their tables, and the examples that need more than one successful job."""
+"""The guides to jobs: their tables, and the examples that need more than one successful job."""
 
 import re
 from datetime import UTC, datetime, timedelta
@@ -9,12 +9,13 @@ import psycopg
 import pytest
 
 from manual.pages import DOCS
-from supervisor import Backoff
+from supervisor import Backoff, enqueue
 from supervisor.features.cron.timetable import Timetable
 from supervisor.model.cron import check_missed
 from supervisor.testing import drain, run
 from tests.support.database import Database
 from tests.support.pages import examples
+from tests.support.queue import Holder
 
 UNITS = {"s": 1, "min": 60, "h": 3600}
 
@@ -64,3 +65,16 @@ def test_the_table_of_missed_runs_shows_what_is_enqueued(missed: str | int, hour
     page = (DOCS / "cron.md").read_text(encoding="utf-8")
     [jobs] = re.findall(rf'(?m)^\| `missed="?{missed}"?`.* \| (.+) \|$', page)
     assert [int(hour) for hour in re.findall(r"(\d\d):00", jobs)] == hours
+
+
+def test_debouncing_merges_changes_but_misses_none_while_the_job_runs(db: Database) -> None:
+    conn = db.connect()
+    for _ in range(2):
+        declared("enqueue.md", conn=conn, enqueue=enqueue)
+    db.execute("update supervisor.job set run_at = now()")
+    assert len(Holder(db).claim(2).jobs) == 1
+
+    for _ in range(2):
+        declared("enqueue.md", conn=conn, enqueue=enqueue)
+
+    assert db.statuses() == {"running": 1, "queued": 1}

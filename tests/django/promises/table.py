@@ -6,11 +6,23 @@ DIFFERENCES = {
     "batch": "A task cannot be a batch handler or a failure handler.",
     "enqueue": "`supervisor.enqueue` does not take a task: call the task's own `enqueue`.",
     "types": "The types of a task's arguments are never validated.",
-    "unfit": "A call that does not fit the producer's own task is enqueued, and fails with `TypeError` in the worker.",
-    "payload": "In SQL, `NewJob` and `Ended.payload`, a task's payload has the keys `args` and `kwargs`.",
-    "timeout": "A deploy can raise or remove the timeouts of a task's existing jobs, but cannot lower them.",
-    "surplus": "If a task's job would wait for other code, `supervisor check` only warns.",
-    "schedule": "A schedule that lacks one of its task's arguments causes only a warning.",
+    "unfit": (
+        "If you enqueue a task with a missing or unknown argument, `enqueue` succeeds, "
+        "and the job fails with `TypeError`."
+    ),
+    "payload": (
+        "A task's payload has the keys `args` and `kwargs`. You see that form in SQL, `NewJob` and `Ended.payload`."
+    ),
+    "timeout": (
+        "If you raise or remove a timeout in `@task`, queued jobs get the change. "
+        "A lower timeout applies only to new jobs."
+    ),
+    "surplus": (
+        "If a queued job has an argument that the new code does not accept, `supervisor check` warns but does not fail."
+    ),
+    "schedule": (
+        "If a schedule does not supply a required argument of its task, you get a warning instead of an error."
+    ),
     "remove": "`jobs correct --remove` cannot remove a positional argument: change `args` instead.",
 }
 """Why a task differs from a handler, as docs/django-reference.md says it."""
