@@ -32,7 +32,7 @@ A workflow can pass a message to a step, so messages are stored data and must no
       BrokerRefused, ServiceNotReady    the process cannot start
 
 The exceptions that a handler raises on purpose, such as `Retry` and `Cancel`, are in model/outcome.py.
-`WorkflowWarning` is a warning, and not an error.
+`WorkflowWarning` and `SessionStateWarning` are warnings, and not errors.
 """
 
 from __future__ import annotations
@@ -284,6 +284,25 @@ class WorkflowWarning(UserWarning):
     The [test helpers](testing.md) issue this warning after the run, with the cause and the remedy. A worker logs the
     same mistakes. To make your tests fail on them, add `error::supervisor.errors.WorkflowWarning` to pytest's
     `filterwarnings`.
+    """
+
+
+class SessionStateWarning(UserWarning):
+    """A handler's transaction leaves state in its database session, although `SUPERVISOR_POOLER_CLEANUP` is off.
+
+    With that setting, `supervisor try`, `drain` and `survives` issue this warning after the run, even on a direct
+    connection. To make your tests fail on it, add `error::supervisor.errors.SessionStateWarning` to pytest's
+    `filterwarnings`.
+
+    The check covers settings, the role, session-level advisory locks, `PREPARE` and cursors `WITH HOLD`. PostgreSQL
+    does not list custom settings such as `app.tenant`. They are checked only if their name appears in the `execute`
+    call that sets them, or in the source of a database function.
+
+    `LISTEN` and temporary objects are checked only if the block really commits, as it does when you pass a psycopg
+    connection in autocommit mode to `drain`. Otherwise the block is a savepoint, in which `SET` and `SET LOCAL` also
+    look the same. To tell them apart, the statements that changed a setting are repeated in a read-only transaction on
+    a second connection. That transaction commits, so a `NOTIFY` in the same `execute` call is delivered. The log event
+    `session.unchecked` names the settings that could not be checked in this way, and any temporary objects.
     """
 
 

@@ -22,7 +22,9 @@ from supervisor.client.inheriting import hidden_from_hooks, parent_headers
 from supervisor.errors import InvalidHandler, UnknownKind, WorkflowWarning
 from supervisor.inline import own_loop
 from supervisor.inline.hooks import hooks_needed_for, start_value_overrides
+from supervisor.inline.job_services import ConnectionStore
 from supervisor.inline.mistakes import mistakes_in, warnings_in
+from supervisor.inline.session_check import SessionCheck, warn_of_session_state
 from supervisor.model.batch import split_batch_result
 from supervisor.model.finders import find_handler
 from supervisor.model.handler import Handler, registry
@@ -104,6 +106,8 @@ class InlineRun:
                 own_loop.run(self._call_within_hooks(handler, own_loop.call_outside_loop))
             else:
                 self._call(handler)
+        if (check := self._session_check()) is not None:
+            warn_of_session_state(handler, check.take_findings())
         self._report_mistakes(handler)
 
     async def perform_async(self) -> None:
@@ -119,7 +123,13 @@ class InlineRun:
                     await self._call_within_hooks(handler, in_thread)
             else:
                 await asyncio.to_thread(self._call, handler)
+        if (check := self._session_check()) is not None:
+            warn_of_session_state(handler, await asyncio.to_thread(check.take_findings))
         self._report_mistakes(handler)
+
+    def _session_check(self) -> SessionCheck | None:
+        store = self._shared.steps
+        return store.savepoints.check if isinstance(store, ConnectionStore) and not self._shared.rehearsal else None
 
     def _report_mistakes(self, handler: Handler[...]) -> None:
         """Warn about the mistakes of a workflow. This waits for the end of the run, where no handler can catch it."""

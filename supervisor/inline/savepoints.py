@@ -5,13 +5,14 @@
 
 Always true: a statement that would end the caller's transaction is refused before it is sent.
 
-Elsewhere: the statements (db/queries/commits.py); lending the connection (job_services.py).
+Elsewhere: the statements (db/queries/commits.py); lending the connection (job_services.py); warnings about what a
+block leaves behind (session_check.py).
 """
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, nullcontext
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
@@ -28,6 +29,7 @@ from supervisor.adapters.psycopg import (
 )
 from supervisor.db.connections.lasting import state_persists_in_run
 from supervisor.db.queries import commits as commits_sql
+from supervisor.inline.session_check import SessionCheck, is_cleanup_off
 from supervisor.patches.sql_text import custom_settings, ends_transaction, text_of
 from supervisor.patches.statement_hook import StatementGenerator, watching_statements
 
@@ -41,10 +43,12 @@ class Savepoints:
 
     Attributes:
         commit_error: The last error that a commit would have raised.
+        check: Notes what the blocks leave in the session. None unless SUPERVISOR_POOLER_CLEANUP is off.
     """
 
     def __init__(self) -> None:
         self.commit_error: Exception | None = None
+        self.check = SessionCheck() if is_cleanup_off() else None
         self._function_settings: set[str] | None = None
         self._settings: dict[str, str] | None = None  # of the open block
 
@@ -56,7 +60,7 @@ class Savepoints:
         snapshot = None
         try:
             with conn.transaction():
-                snapshot = adapter.run(self._begin())
+                snapshot = adapter.run(self._begin(is_savepoint=not is_top_level))
                 if not is_top_level:
                     with self._open(conn, snapshot):
                         yield
@@ -77,7 +81,7 @@ class Savepoints:
         snapshot = None
         try:
             async with async_transaction(conn):
-                snapshot = await adapter.run(self._begin())
+                snapshot = await adapter.run(self._begin(is_savepoint=not is_top_level))
                 if not is_top_level:
                     with self._open(conn, snapshot):
                         yield
@@ -110,6 +114,7 @@ class Savepoints:
             ) as intermediate,  # only a change of the class makes a new object
             as_sync_or_async(intermediate, is_async=is_async) as handler_conn,
             nullcontext() if self._settings is None else refusing_transaction_end(handler_conn, self._settings),
+            self._watching(handler_conn),
         ):
             session.notify_handler = notify_handler  # the caller may be listening
             yield handler_conn
@@ -118,24 +123,35 @@ class Savepoints:
     def _open(self, conn: Any, snapshot: SessionSnapshot) -> Iterator[None]:
         self._settings = snapshot.settings
         try:
-            with refusing_transaction_end(conn, snapshot.settings, is_own=is_idle(conn)):
+            with refusing_transaction_end(conn, snapshot.settings, is_own=is_idle(conn)), self._watching(conn):
                 yield
         finally:
             self._settings = None
 
+    def _watching(self, conn: Any) -> AbstractContextManager[None]:
+        return nullcontext() if self.check is None else self.check.watching(conn)
+
     def _reset(self, snapshot: SessionSnapshot, session_statement: Statement | None) -> Operation[None]:
+        if self.check is not None:
+            yield from self.check.after_block()
         if session_statement is not None:
             yield from commits_sql.after_commit(snapshot, session_statement)
-        yield from commits_sql.unlock(snapshot)
+        if (yield from commits_sql.unlock(snapshot)) and self.check is not None:
+            self.check.note_lock()
 
-    def _begin(self) -> Operation[SessionSnapshot]:
+    def _begin(self, *, is_savepoint: bool) -> Operation[SessionSnapshot]:
         if self._function_settings is None:
             sources = yield from commits_sql.setter_function_sources()
             self._function_settings = {name for source in sources for name in _settings_in(source)}
-        return (yield from commits_sql.capture_session_state(self._function_settings))
+        snapshot = yield from commits_sql.capture_session_state(self._function_settings)
+        if self.check is not None:
+            yield from self.check.before_block(snapshot.settings, is_savepoint=is_savepoint)
+        return snapshot
 
     def _end(self, snapshot: SessionSnapshot) -> Operation[None]:
         try:
+            if self.check is not None:
+                yield from self.check.before_release()
             yield from commits_sql.emulate_commit(snapshot)
         except Exception as error:
             self.commit_error = error

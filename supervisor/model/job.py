@@ -136,10 +136,10 @@ class Job:
         **Roles and isolation.** The statement that completes the job needs the worker's privileges and the READ
         COMMITTED isolation level. If you use `SET LOCAL ROLE`, reset the role before the block ends.
 
-        **Session state.** Every block leaves a clean session behind, even behind a connection pooler. Settings,
-        temporary tables, cursors, advisory locks, prepared statements and `LISTEN` do not outlive the block. Put a
-        custom setting that every block needs, such as `app.tenant`, in the `options` of the connection string. Behind a
-        pooler, a custom setting whose name is computed in SQL cannot be reset for you, so set it with `SET LOCAL`.
+        **Session state.** On a direct connection, settings, temporary tables, cursors, advisory locks, prepared
+        statements and `LISTEN` do not outlive the block. There, put a custom setting that every block needs, such as
+        `app.tenant`, in the `options` of the connection string. Behind a connection pooler, use `SET LOCAL` in each
+        block, because the cleanup can miss custom settings (docs/handler-reference.md#session-state-behind-a-pooler).
         Without a pooler, `statement_timeout` and `lock_timeout` are 0, because the job's `timeout` already limits the
         block. In a database that was upgraded from 0.4.0 or earlier, prepared statements stay (docs/legacy.md).
 

@@ -8,7 +8,8 @@ from typing import Final, NamedTuple
 
 from supervisor import compatibility
 from supervisor.db.connections.driver_check import check_driver
-from supervisor.db.connections.link import DatabaseError, first_line
+from supervisor.db.connections.link import DatabaseError, first_line, is_pooled
+from supervisor.db.connections.service_connection import ServiceConnection
 from supervisor.db.connections.shared_links import AnyLink
 from supervisor.db.queries import citus as citus_sql
 from supervisor.db.queries import parent as parent_sql
@@ -28,10 +29,11 @@ log = get_logger("parent")
 
 
 class Expected(NamedTuple):
-    """What the applications of a database expect (db/schema/expected_release.py)."""
+    """What the applications of a database expect (db/schema/expected_release.py), and how it is reached."""
 
     release: str
     skipped_0_6: bool
+    is_pooled: bool = False
 
 
 async def wait_for_schema(
@@ -57,6 +59,7 @@ async def wait_for_schema(
             skipped_0_6 = await link.call(lambda conn: expected_release.skipped_0_6_async(conn, schema))
             citus = await link.call(lambda conn: citus_sql.facts(conn, schema))
             identity = None if name is None else await link.call(lambda conn: naming.identity_async(conn, schema))
+            pooled = await link.call(_is_pooled)
         except DatabaseUnavailable as error:
             periodic.note_database_down(error.reason)
         except DatabaseError as error:
@@ -87,10 +90,24 @@ async def wait_for_schema(
                     reason="this Citus coordinator commits a node's rows before the queue's: a crash can lose a job",
                     remedy="run `supervisor migrate`",
                 )
-            return Expected(release, skipped_0_6)
+            return Expected(release, skipped_0_6, pooled)
         health.tick()
         await wait_at_most(until, pauses.next_s())
     return None
+
+
+async def _is_pooled(conn: ServiceConnection) -> bool:
+    return is_pooled(conn)
+
+
+def log_pooler_rule(settings: Settings) -> None:
+    """Say what handlers must observe behind a pooler. It is no warning for an application that has promised to."""
+    (log.warning if settings.pooler_cleanup else log.info)(
+        "pooler.session_state",
+        reason="the connection goes through a pooler, where a setting made by SET or set_config(..., false) may "
+        "outlive its job and reach other jobs and clients",
+        remedy="use SET LOCAL or set_config(..., true) in handlers (docs/postgresql.md#pgbouncer)",
+    )
 
 
 def release_to_expect(chosen: str | None, stored: str) -> str:

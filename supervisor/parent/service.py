@@ -32,7 +32,7 @@ from supervisor.parent.health import Degraded, ServiceState
 from supervisor.parent.maintenance.maintenance import Maintenance
 from supervisor.parent.reporting.reporting import Reporting
 from supervisor.parent.reporting.startup_banner import log_banner
-from supervisor.parent.schema_check import extra_workers_allowed, release_to_expect, wait_for_schema
+from supervisor.parent.schema_check import extra_workers_allowed, log_pooler_rule, release_to_expect, wait_for_schema
 from supervisor.parent.shutdown_cleanup import ShutdownCleanup
 from supervisor.parent.shutdown_signals import ShutdownSignals
 from supervisor.parent.until_idle import UntilIdle
@@ -136,6 +136,8 @@ class Parent:
             if expected is not None and not self._shutdown.exit.is_set():
                 self._workers.as_release = release_to_expect(self._settings.as_release, expected.release)
                 self._workers.room.limit = extra_workers_allowed(self._settings, expected)
+                if expected.is_pooled:
+                    log_pooler_rule(self._settings)
                 await self._serve(started_at)
         except (SchemaMissing, CitusUnsupported, DriverUnsupported, SettingsInvalid) as error:
             log.error("supervisor.refused", reason=str(error))

@@ -150,6 +150,12 @@ class Fields(BaseSettings):
         (),
         default_text="none",
     )
+    pooler_cleanup: bool = _setting(
+        "Behind a connection pooler, clean the database session after each transaction of a handler. Turning this off "
+        "makes short transactions faster, and is a promise that your handlers "
+        "[leave no session state](postgresql.md#pgbouncer). Direct connections are always cleaned.",
+        True,
+    )
     schema_: str = _setting(
         "PostgreSQL schema that contains the queue's tables and functions.",
         "supervisor",

@@ -112,8 +112,10 @@ class HandlerPools:
         timeout_s: float,
         connect_timeout_s: float,
         schema: str = DEFAULT_SCHEMA,
+        pooler_cleanup: bool = True,
     ) -> None:
         self._schema = schema
+        self._pooler_cleanup = pooler_cleanup
         self._conninfo = service_conninfo(conninfo, name, connect_timeout_s)
         self._timeout_s = timeout_s
         self._response_timeout_s = connect_timeout_s
@@ -170,7 +172,8 @@ class HandlerPools:
     async def _connect(self) -> AsyncLentConnection:
         conn = await AsyncLentConnection.connect(self._conninfo)
         try:
-            await await_or_close(conn, conn.configure(self._schema), self._response_timeout_s)
+            configuring = conn.configure(self._schema, pooler_cleanup=self._pooler_cleanup)
+            await await_or_close(conn, configuring, self._response_timeout_s)
         except BaseException:
             conn.pgconn.finish()
             raise
@@ -179,7 +182,7 @@ class HandlerPools:
     def _connect_sync(self) -> LentConnection:
         conn = LentConnection.connect(self._conninfo)
         try:
-            conn.configure(self._schema)
+            conn.configure(self._schema, pooler_cleanup=self._pooler_cleanup)
         except BaseException:
             conn.pgconn.finish()
             raise

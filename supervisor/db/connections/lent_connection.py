@@ -10,6 +10,7 @@ ends without `commit_after`, it releases only what would block others, and the n
 Always true: a loan begins with the connection as it was opened: the same settings, role, adapters, and row and cursor
 factories, and no temporary tables, cursors, advisory locks, LISTEN or PREPARE. During the loan, `commit()`,
 `rollback()` and their SQL statements are rejected. The handler's connection object sends nothing after its loan.
+With SUPERVISOR_POOLER_CLEANUP off, a pooler's session is neither read nor reset: the handlers must keep it clean.
 
 Elsewhere: the pools (handler_pools.py); the statements (session_state.py, worker/services/transactions.py); what is
 different for programs of release 0.2.0 (lasting.py).
@@ -18,6 +19,7 @@ different for programs of release 0.2.0 (lasting.py).
 import asyncio
 import logging
 import threading
+import time
 from collections.abc import Callable, Generator, Mapping, Sequence, Sized
 from functools import partial
 from typing import Any, Final, Self
@@ -47,6 +49,9 @@ _IDLE: Final = pq.TransactionStatus.IDLE
 _IN_TRANSACTION: Final = pq.TransactionStatus.INTRANS
 _NOT_PERMITTED: Final = b"42501"
 _FAILED: Final = pq.ExecStatus.FATAL_ERROR
+# A pooler cannot reassign a session between a commit and a `begin` that is sent with it. Its other clients, including
+# our own claims and lease renewals, get their turn at the first commit after this time.
+_KEEP_POOLED_SESSION_S: Final = 0.1
 
 _HOW_IT_ENDS: Final = (
     "the transaction commits when its block ends, and rolls back on an exception or psycopg.Rollback()"
@@ -73,15 +78,17 @@ class _LoanMixin:
     _borrower_id = 0  # the id of the handler's object, while it may send statements
     _is_dirty = False  # whether the session may still have state from a handler
     _is_reset = False  # whether the session has been reset since the last loan
+    _keep_session_until = 0.0  # behind a pooler: until when a commit may begin the next loan
     _last_run: Borrower | None = None
     waiters: Sized = ()
     """The handlers that wait for a connection of this one's pool."""
     begun_ahead = False
     """Whether the next loan's transaction is already open. If so, the connection must be lent at once, or roll back."""
 
-    def _snapshot_gen(self, schema: str) -> Generator[Any, Any, None]:
+    def _snapshot_gen(self, schema: str, *, pooler_cleanup: bool) -> Generator[Any, Any, None]:
         """Record the initial state of the connection, which each loan restores."""
         self._is_pooled = self.prepare_threshold is None
+        self._skips_cleanup = self._is_pooled and not pooler_cleanup
         self._factories = [getattr(self, name) for name in _FACTORIES]
         self._threshold = self.prepare_threshold
         self._twins = connection_twin.ConnectionCloner(self) if connection_twin.patch.on else None
@@ -93,6 +100,8 @@ class _LoanMixin:
         self._schema = schema
         self._before_commit: tuple[str, ...] = ()
         self._resets: dict[str, str] = {}  # by schema
+        if self._skips_cleanup:
+            return
         [sources] = yield from self._query_gen(session_state.setter_sources_query(always=self._is_pooled))
         self._custom = {name for source in self._column(sources, 0) for name in custom_settings(source)}
         if self._is_pooled:
@@ -140,6 +149,8 @@ class _LoanMixin:
                 "a statement with COMMIT or ROLLBACK was not sent. It is forbidden in the transaction of a job: "
                 f"{_HOW_IT_ENDS}. To continue after an error, wrap the statement that may fail in conn.transaction()"
             )
+        if self._skips_cleanup:
+            return None
         if self._is_pooled:
             return read_missing_settings(self, custom_settings(text, parameters), self._initial_settings)
         if self._last_run in self._run_states:
@@ -191,7 +202,10 @@ class _LoanMixin:
         return [bytes(result.get_value(row, column) or b"").decode() for row in range(result.ntuples)]
 
     def _begin_loan_gen(self, run: Borrower | None) -> Generator[Any, Any, None]:
-        if self._is_pooled:
+        if self._skips_cleanup:
+            results = yield from self._query_gen(_BEGIN)
+            self._keep_session_until = time.monotonic() + _KEEP_POOLED_SESSION_S
+        elif self._is_pooled:
             results = yield from self._query_gen(self._begin_sql)
             self._initial_settings = self._settings(results[1])
         elif self._run_states:
@@ -230,6 +244,8 @@ class _LoanMixin:
     def _cleanup(self) -> list[str]:
         """Return the cleanup statements. They share the commit's round trip, as a pooler then reassigns the session."""
         self._run_states = self._run_states and lasting.without_ended_runs(self._run_states)
+        if self._skips_cleanup:
+            return []
         if self._is_pooled:
             return session_state.restore_pooled(self._initial_settings, self._schema, deallocate=self._deallocates)
         return [session_state.HAD_TEMP_TABLES_QUERY] if self._run_states else [*self._release_sql]
@@ -237,7 +253,7 @@ class _LoanMixin:
     def _verify_cleanup(self, results: _Results) -> None:
         """Check the results of the `_cleanup` statements. If one failed, close the connection to clean up instead."""
         self._is_dirty = False
-        if not results or _FAILED in [result.status for result in results]:
+        if not (results or self._skips_cleanup) or _FAILED in [result.status for result in results]:
             _warn_if_not_permitted(results)
             self.pgconn.finish()
         elif not self._is_pooled and results[0].get_value(0, 0) == b"t":
@@ -251,22 +267,22 @@ class _LoanMixin:
             raise psycopg.ProgrammingError("the transaction cannot end: a savepoint or a pipeline in it is still open")
         self._borrower_id = 0  # a handler's task that is waiting for the lock must not send in the next loan
         self._run_states = self._run_states and lasting.without_ended_runs(self._run_states)
-        resets = not self._is_pooled and not self._run_states and session.transaction_status == _IN_TRANSACTION
-        begins_next = resets and bool(self.waiters)
+        is_open = session.transaction_status == _IN_TRANSACTION
+        resets = is_open and not self._is_pooled and not self._run_states
+        keeps_session = is_open and self._skips_cleanup and time.monotonic() < self._keep_session_until
+        begins_next = (resets or keeps_session) and bool(self.waiters)
+        following: tuple[str, ...]
         if resets:
             if schema not in self._resets:
                 self._resets[schema] = session_state.reset_function_call(
                     self._initial_settings, self._custom, schema, deallocate=self._deallocates
                 )
             # The reset follows the commit, at which deferred triggers may still read and change the session.
-            following = (
-                "commit and chain",
-                self._resets[schema],
-                "commit",
-                *(_BEGIN_STATEMENTS if begins_next else ()),
-            )
+            following = ("commit and chain", self._resets[schema], "commit")
         else:
             following = (*self._before_commit, "commit", *self._cleanup())
+        if begins_next:
+            following += _BEGIN_STATEMENTS
         critical_count = 3 if self._before_commit else 2  # the statements up to the commit
         if last.parameters:
             results = yield from self._pipeline_send_gen(last, parameters, following, critical_count)
@@ -350,12 +366,12 @@ class _LoanMixin:
 class AsyncLentConnection(_LoanMixin, AsyncServerConnection):
     """The connection class that async handlers receive."""
 
-    async def configure(self, schema: str) -> None:
+    async def configure(self, schema: str, *, pooler_cleanup: bool = True) -> None:
         """Set up a new connection."""
         self._io_lock = getattr(self, "lock", None) or asyncio.Lock()  # psycopg does not document its lock
         await self.set_autocommit(True)
         await set_session_timeouts(self, "0")
-        await self._run(self._snapshot_gen(schema))
+        await self._run(self._snapshot_gen(schema, pooler_cleanup=pooler_cleanup))
         await self.set_autocommit(False)
         await self.set_isolation_level(IsolationLevel.READ_COMMITTED)
 
@@ -420,12 +436,12 @@ class AsyncLentConnection(_LoanMixin, AsyncServerConnection):
 class LentConnection(_LoanMixin, ServerConnection):
     """The sync form of `AsyncLentConnection`."""
 
-    def configure(self, schema: str) -> None:
+    def configure(self, schema: str, *, pooler_cleanup: bool = True) -> None:
         """Set up a new connection."""
         self._io_lock = getattr(self, "lock", None) or threading.Lock()
         self.autocommit = True
         set_session_timeouts_sync(self, "0")
-        self._run(self._snapshot_gen(schema))
+        self._run(self._snapshot_gen(schema, pooler_cleanup=pooler_cleanup))
         self.autocommit = False
         self.isolation_level = IsolationLevel.READ_COMMITTED
 

@@ -120,19 +120,26 @@ def after_commit(before: SessionSnapshot, own_session: Statement) -> Operation[N
         yield from _reset(before, local=False)
 
 
-def unlock(before: SessionSnapshot) -> Operation[None]:
-    """Remove the advisory locks and prepared statements that a block has left. These survive a rollback."""
+def unlock(before: SessionSnapshot) -> Operation[bool]:
+    """Remove the advisory locks and prepared statements that a block has left. These survive a rollback.
+
+    Returns:
+        Whether a lock was released.
+    """
     if state_persists_in_run():
-        return
+        return False
     if not keeps_prepared_statements():
         for statement in (yield from _fetch_set(DEALLOCATIONS_QUERY)) - before.prepared:
             yield Statement(statement)
     ignored = set(before.unlocks)
+    released = False
     while remaining := (yield from _fetch_set(UNLOCKS_QUERY)) - ignored:  # a lock may be held several times
         for statement in remaining:
             [(was_held,)] = yield Statement(statement)
+            released |= was_held
             if not was_held:  # a transaction-level lock, which cannot be released
                 ignored.add(statement)
+    return released
 
 
 def _reset(before: SessionSnapshot, *, local: bool) -> Operation[None]:

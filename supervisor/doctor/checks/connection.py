@@ -28,6 +28,14 @@ async def pooler(context: Context) -> Iterable[Verdict]:
             "set SUPERVISOR_DATABASE_URL to a direct URL of the server if it allows enough connections",
         )
     ]
+    if context.settings.pooler_cleanup:
+        verdicts.append(
+            note(
+                "the pooler's session is cleaned after each transaction of a handler, which slows short jobs",
+                "if your handlers use only SET LOCAL and transaction-level locks, and leave no other session state, "
+                "set SUPERVISOR_POOLER_CLEANUP=false (docs/postgresql.md#pgbouncer)",
+            )
+        )
     if context.settings.wake and context.settings.listen_database_url is None:
         verdicts.append(
             warning(

@@ -161,6 +161,7 @@ class Worker:
             timeout_s=30.0,
             connect_timeout_s=settings.connect_timeout_s,
             schema=settings.schema_,
+            pooler_cleanup=settings.pooler_cleanup,
         )
         if settings.pool_size == "auto":
             read_limits = partial(worker_sql.connection_limits, schema=settings.schema_)
