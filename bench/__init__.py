@@ -5,6 +5,7 @@
     python -m bench all                           run the suite and write docs/benchmarks.md (make bench-all)
 
 ordinary   computing, HTTP, transactions    drawn     random workloads, against pacing off
+inserts    with the job, or separately      scheduled an idle service next to scheduled jobs
 drain      a backlog of no-op jobs          blocked   jobs in front that may not run
 latency    commit to handler start          single    one claim, against a plain statement
 arrivals   jobs that come steadily          idle      a service with nothing to do
@@ -17,6 +18,7 @@ steps      of durable jobs                  costs     calls and round trips per 
 crash, shutdown, outbox, sustained          suite.py  all of them; suite.toml, benchmarks.md.in: its texts
 
 versus.py  this tree against a commit       peers/    bare loops and other queues
+waiting_jobs.py  reads and WAL of a nearly idle supervisor, against a commit
 tools/     what the benches are made of: servers, handlers, probes, figures
 
 To add a bench, write a module with HELP, `arguments(parser)` and `run(options, say) -> Report`. List it in __main__.py

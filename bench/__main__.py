@@ -19,6 +19,7 @@ from bench import (
     enqueue,
     features,
     idle,
+    inserts,
     isolated,
     latency,
     memory,
@@ -26,6 +27,7 @@ from bench import (
     ordinary,
     outbox,
     pinned,
+    scheduled,
     shutdown,
     single,
     steps,
@@ -38,6 +40,7 @@ from bench.tools.report import Bench, as_dict, targets
 
 BENCHES: dict[str, Bench] = {
     "ordinary": ordinary,
+    "inserts": inserts,
     "drawn": drawn,
     "single": single,
     "drain": drain,
@@ -53,6 +56,7 @@ BENCHES: dict[str, Bench] = {
     "aged": aged,
     "blocked": blocked,
     "idle": idle,
+    "scheduled": scheduled,
     "memory": memory,
     "crash": crash,
     "shutdown": shutdown,

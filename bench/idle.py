@@ -50,7 +50,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
         ):
             until(watch, service, "select not exists (select from supervisor.job where run_at <= now())", 60)
             time.sleep(options.settle)
-            pids = {"parent": [service.pid], "others": _family(service.pid)}
+            pids = {"parent": [service.pid], "others": descendants(service.pid)}
             ground.server.execute("alter system set log_min_duration_statement = 0")
             ground.server.execute("alter system set log_line_prefix = '%d|%b|'")
             ground.server.execute("select pg_reload_conf()")
@@ -111,7 +111,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
     )  # fmt: skip
 
 
-def _family(pid: int) -> list[int]:
+def descendants(pid: int) -> list[int]:
     """All descendants of a process."""
     found = machine.children(pid)
-    return found + [grandchild for child in found for grandchild in _family(child)]
+    return found + [grandchild for child in found for grandchild in descendants(child)]

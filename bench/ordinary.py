@@ -32,7 +32,7 @@ from urllib.parse import urlsplit
 import psycopg
 
 from bench.drain import against, peers
-from bench.peers.env import ROOT
+from bench.peers.env import ROOT, Installed
 from bench.peers.registry import PEERS
 from bench.tools.distance import Distance
 from bench.tools.ground import Ground, in_turns, opened, processes_option, row, server_options
@@ -71,6 +71,8 @@ class Load(NamedTuple):
     ms: dict[str, int] = _MS
     is_pooled: bool = False
     target: float = 0.97
+    commits_separately: bool = False
+    pooler_cleanup: bool = True
 
     def limit(self, cores: int) -> float:
         """The jobs per second that the slots and the cores would allow a queue without any overhead."""
@@ -110,6 +112,11 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         "--loads", metavar="NAME,...", help=f"default: {', '.join(LOADS)}; with a delay only {', '.join(_DISTANT)}"
     )
     parser.add_argument("--delay-ms", default="0,1", metavar="MS,...", help="to the servers (default: %(default)s)")
+    queue_options(parser)
+
+
+def queue_options(parser: argparse.ArgumentParser) -> None:
+    """The options that say which queues run, and for how long."""
     parser.add_argument("--scale", type=float, default=1, help="multiplies the number of jobs (default: %(default)s)")
     parser.add_argument("--rounds", type=int, default=3, metavar="N", help="rounds of each (default: %(default)s)")
     processes_option(parser)
@@ -117,15 +124,21 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     server_options(parser)
 
 
+def other_queues(options: argparse.Namespace, say: Say) -> dict[str, Installed]:
+    """Install those of the requested queues that can run on this machine."""
+    others = {name: one for name, one in peers(options, say).items() if name in _OTHERS}
+    if shutil.which("redis-server") is None and (on_redis := others.keys() & _ON_REDIS):
+        say(f"left out: {' and '.join(sorted(on_redis))}, because redis-server is missing: apt install redis-server")
+        others = {name: one for name, one in others.items() if name not in on_redis}
+    return others
+
+
 def run(options: argparse.Namespace, say: Say) -> Report:
     """Measure all queues in turns, workload by workload."""
     names = options.loads.split(",") if options.loads else list(LOADS)
     if unknown := [name for name in names if name not in LOADS]:
         raise SystemExit(f"unknown workloads: {', '.join(unknown)}; there are {', '.join(LOADS)}")
-    others = {name: one for name, one in peers(options, say).items() if name in _OTHERS}
-    if shutil.which("redis-server") is None and (on_redis := others.keys() & _ON_REDIS):
-        say(f"left out: {' and '.join(sorted(on_redis))}, because redis-server is missing: apt install redis-server")
-        others = {name: one for name, one in others.items() if name not in on_redis}
+    others = other_queues(options, say)
     if shutil.which("pgbouncer") is None and (pooled := [name for name in names if LOADS[name].is_pooled]):
         say(f"left out: {' and '.join(pooled)}, because pgbouncer is not on the path: apt install pgbouncer")
         names = [name for name in names if name not in pooled]
@@ -133,7 +146,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
     with opened(options, say) as ground, slow_server() as port:
 
         def one(load: Load, delay_ms: float, who: str, _: int) -> Result:
-            with _started(ground, who, pythons[who], load, delay_ms, options.processes, port) as queue:
+            with started(ground, who, pythons[who], load, delay_ms, options.processes, port) as queue:
                 return queue.measure(load, options.processes, options.scale)
 
         found = {
@@ -227,7 +240,7 @@ class _Queue:
 
 
 @contextmanager
-def _started(
+def started(
     ground: Ground, who: str, python: str, load: Load, delay_ms: float, cores: int, http_port: int
 ) -> Iterator[_Queue]:
     """The queue *who*, with warm workers. Its broker is as far away as the database."""
@@ -250,7 +263,7 @@ def _started(
         (place / "notes").touch()
         env = {
             "BENCH_BROKER": broker, "BENCH_DATABASE": url, "BENCH_CORES": str(cores),
-            "BENCH_POOLED": "1" if load.is_pooled else "",
+            "BENCH_POOLED": "1" if load.is_pooled else "", "BENCH_SEPARATELY": "1" if load.commits_separately else "",
             "BENCH_HTTP_PORT": str(http_port), "BENCH_NOTES": str(place / "notes"),
         }  # fmt: skip
         module = f"bench.peers.ordinary.{'own' if who == OURS else who}"
@@ -259,7 +272,7 @@ def _started(
         queue.answer()
         if who == OURS:
             settings = {"processes": cores, "concurrency": _SLOTS, "pool_size": "auto", "listen_database_url": broker}
-            stack.enter_context(BenchService(url, env, handlers=module, **settings))
+            stack.enter_context(BenchService(url, env, handlers=module, pooler_cleanup=load.pooler_cleanup, **settings))
         else:
             words = [python, "-m", module, "work", str(load.slots)]
             queue.workers = stack.enter_context(_program(words, env, place / "log"))

@@ -29,6 +29,8 @@ SMALL: dict[str, tuple[str, set[str] | None]] = {
         {"ordinary-compute-1-urgent"},
     ),
     "drawn": ("--workloads 1 --seconds 0.2 --processes 1", {"drawn-off"}),
+    "inserts": ("--scale 0.02 --rounds 1 --processes 1", set()),
+    "scheduled": ("--jobs 100 --seconds 0.5 --settle 0.2 --processes 1", set()),
     "single": ("--jobs 20 --rounds 1", set()),
     "options": (
         "--jobs 40 --rounds 1 --processes 1 --no-trips",

@@ -1,9 +1,14 @@
 """pg-supervisor, with synchronous handlers. The bench starts its supervisor."""
 
+import os
+from typing import Final
+
 import psycopg
 
 from bench.peers.ordinary import jobs
 from supervisor import Job, NewJob, enqueue_many, handler
+
+_COMMITS_SEPARATELY: Final = bool(os.environ.get("BENCH_SEPARATELY"))
 
 
 @handler("compute")
@@ -20,7 +25,10 @@ def http(n: int, ms: int) -> None:
 
 @handler("transaction")
 def transaction(job: Job, n: int, ms: int) -> None:
-    """Write in the job's own transaction."""
+    """Write in the job's own transaction, or with the code that the other queues run."""
+    if _COMMITS_SEPARATELY:
+        jobs.perform("transaction", n, ms)
+        return
     with job.transaction() as conn:
         conn.execute(jobs.WRITE, (n, ms))
     jobs.note(n)
