@@ -3,6 +3,9 @@
 A seed draws one to three kinds, in threads or async, of 10 ms to 2 s, with any share of computing and 1 to 300 waits.
 It also draws the slots, the priorities, and whether the kinds are mixed or follow each other. The clock runs from the
 commit of all jobs to the end of the last one, on workers that have not seen these kinds before.
+
+Every fifth seed instead draws jobs that call a service and then write, with more slots than the pool can serve.
+`--writes` measures two fixed workloads of that sort.
 """
 
 import argparse
@@ -15,6 +18,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Sequence
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
@@ -32,6 +36,9 @@ _DEFAULT: Final = "default"
 _OFF: Final = "off"
 _MOST_RATIO: Final = 1.1
 _TOGETHER_S: Final = 0.5  # threads and tasks that are started together reach their handlers in any order
+_WRITES_EVERY: Final = 5
+_POOL_SIZE: Final = 2  # the default
+_FIXED_WRITES: Final = ((60, 0.1, 1.1), (500, 0.01, 1.2))  # slots, seconds of a write, the highest acceptable ratio
 
 
 class Kind(NamedTuple):
@@ -49,12 +56,26 @@ class Kind(NamedTuple):
         return f"{self.name.partition('-')[0]} {1000 * self.seconds:.0f} ms, {self.share:.0%}, {self.waits} waits{rank}"
 
 
+class WritingKind(NamedTuple):
+    """Jobs that wait before and after a transaction. The times are means."""
+
+    name: str
+    before_s: float
+    write_s: float
+    after_s: float
+    priority: int = 0
+
+    def __str__(self) -> str:
+        before, write, after = (f"{1000 * seconds:.0f} ms" for seconds in (self.before_s, self.write_s, self.after_s))
+        return f"{self.name.partition('-')[0]} waits {before}, writes {write}, waits {after}"
+
+
 class Drawn(NamedTuple):
     """The *slots* of each worker, and the kind and the payload of each job in the order of the enqueue."""
 
     slots: int
-    kinds: list[Kind]
-    jobs: list[tuple[Kind, dict[str, float]]]
+    kinds: Sequence[Kind | WritingKind]
+    jobs: Sequence[tuple[Kind | WritingKind, dict[str, float]]]
 
 
 class Result(NamedTuple):
@@ -67,6 +88,8 @@ class Result(NamedTuple):
 def draw(seed: int, seconds: float, workers: int) -> Drawn:
     """A workload that so many *workers* need at least *seconds* for."""
     rng = random.Random(seed)
+    if seed % _WRITES_EVERY == 0:
+        return _draw_writes(rng, seconds, workers)
     slots, priorities = rng.choice([1, 3, 10, 10, 10, 25, 100]), rng.choice([[0], [0], [-5, 0, 5]])
     kinds = []
     for number in range(rng.randint(1, 3)):
@@ -89,6 +112,20 @@ def draw(seed: int, seconds: float, workers: int) -> Drawn:
     return Drawn(slots, kinds, [(kind, {"n": n, **payload}) for n, (kind, payload) in enumerate(jobs)])
 
 
+def _draw_writes(rng: random.Random, seconds: float, workers: int) -> Drawn:
+    slots, before_s = rng.choice([10, 25, 60, 100]), 0.2 * 5 ** rng.random()
+    after_s = rng.choice([0.0, 0.0, before_s * rng.random()])
+    write_s = rng.uniform(1, 4) * _POOL_SIZE * (before_s + after_s) / slots
+    kind = WritingKind(rng.choice(["thread-write", "async-write"]), before_s, write_s, after_s)
+    return _writes(rng, kind, slots, math.ceil(seconds * workers * _POOL_SIZE / write_s))
+
+
+def _writes(rng: random.Random, kind: WritingKind, slots: int, count: int) -> Drawn:
+    rest = {"write_s": kind.write_s, "after_s": kind.after_s}
+    payloads = [{"n": n, "before_s": kind.before_s * rng.uniform(0.75, 1.25), **rest} for n in range(count)]
+    return Drawn(slots, [kind], [(kind, payload) for payload in payloads])
+
+
 def arguments(parser: argparse.ArgumentParser) -> None:
     """The options of this bench."""
     parser.add_argument("--seed", type=int, default=1, help="of the first workload (default: %(default)s)")
@@ -98,12 +135,17 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--versus", default=_OFF, metavar="NAME,...", help="'off' for no pacing, and commits (default: %(default)s)"
     )
+    parser.add_argument(
+        "--writes", action="store_true", help="only calls of 2 s and a write, in one worker with 60 and 500 slots"
+    )
     processes_option(parser)
     server_options(parser)
 
 
 def run(options: argparse.Namespace, say: Say) -> Report:
     """Measure all sides in turns, workload by workload."""
+    if options.writes:
+        return _run_fixed_writes(options, say)
     others = options.versus.split(",")
     ratios: dict[str, dict[int, float]] = {name: {} for name in others}
     with opened(options, say) as ground, ExitStack() as stack:
@@ -137,6 +179,24 @@ def run(options: argparse.Namespace, say: Say) -> Report:
     )
 
 
+def _run_fixed_writes(options: argparse.Namespace, say: Say) -> Report:
+    rows, shown, ratios = [], [], {}
+    with opened(options, say) as ground:
+        for slots, write_s, most in _FIXED_WRITES:
+            kind = WritingKind("async-write", 2.0, write_s, 0.0)
+            drawn = _writes(random.Random(options.seed), kind, slots, 5 * slots)
+            found = in_turns([_DEFAULT, _OFF], options.rounds, partial(_measure, ground, {}, drawn, 1))
+            paced_s, off_s = (statistics.median(one.seconds for one in found[name]) for name in (_DEFAULT, _OFF))
+            ratios[slots] = ratio = paced_s / off_s
+            rows.append((str(slots), str(kind), f"{paced_s:.1f} s", f"{off_s:.1f} s", f"{ratio:.2f}"))
+            what = f"calls followed by a write in {slots} slots, against no pacing"
+            shown.append(Shown(f"drawn-writes-{slots}", what, f"<= {most} x", f"{ratio:.2f} x", ratio <= most))
+    table = Table("drawn-writes", ("slots", "jobs", "default", "pacing off", "ratio"), rows)
+    say(table.markdown())
+    summary = f"drawn: calls and writes take up to {max(ratios.values()):.2f} x the time without pacing"
+    return Report(f"{summary} ({ground.where()})", {**ground.facts(), "ratios": ratios}, [table], shown=shown)
+
+
 def _measure(ground: Ground, trees: dict[str, Path], drawn: Drawn, processes: int, name: str, _: int) -> Result:
     tree = trees.get(name, ROOT)
     settings = {"processes": processes, "concurrency": drawn.slots} | ({"pacing": "off"} if name == _OFF else {})
@@ -145,7 +205,9 @@ def _measure(ground: Ground, trees: dict[str, Path], drawn: Drawn, processes: in
             migrate = [sys.executable, "-m", "supervisor", "migrate"]
             subprocess.run(migrate, cwd=tree, env={"SUPERVISOR_DATABASE_URL": url}, check=True, capture_output=True)
         shutil.copy(ROOT / "bench/tools/drawn_jobs.py", place)
-        env = {"BENCH_NOTES": f"{place}/notes", "PYTHONPATH": f"{tree}:{place}"}
+        notes_file = Path(place, "notes")
+        notes_file.touch()
+        env = {"BENCH_NOTES": str(notes_file), "PYTHONPATH": f"{tree}:{place}"}
         with (
             BenchService(url, env, tree, handlers="drawn_jobs", **settings) as service,
             psycopg.connect(url, autocommit=True) as conn,
@@ -158,7 +220,10 @@ def _measure(ground: Ground, trees: dict[str, Path], drawn: Drawn, processes: in
                 )
             began = time.monotonic()
             until(conn, service, "select not exists (select from supervisor.job)", 300, 0.2)
-        notes = [list(map(float, line.split())) for line in Path(env["BENCH_NOTES"]).read_text().splitlines()]
+            noted_by = time.monotonic() + 30  # a job that has written is done before its handler returns
+            while len(notes_file.read_text().splitlines()) < len(drawn.jobs) and time.monotonic() < noted_by:
+                time.sleep(0.1)
+        notes = [list(map(float, line.split())) for line in notes_file.read_text().splitlines()]
     if len(notes) != len(drawn.jobs):
         raise RuntimeError(f"{name} has run {len(notes)} jobs instead of {len(drawn.jobs)}")
     starts = [(pid, drawn.jobs[int(n)][0].priority, started) for n, pid, started, _ in notes]

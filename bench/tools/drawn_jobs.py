@@ -1,13 +1,14 @@
 """The handlers of `bench drawn`. Any release can run them, so they import nothing of the benches.
 
-A job computes and waits in turns. Then it appends its number, process, start and end to the file in BENCH_NOTES.
+A job computes and waits in turns, or waits before and after a transaction. Then it appends its number, process, start
+and end to the file in BENCH_NOTES.
 """
 
 import asyncio
 import os
 import time
 
-from supervisor import handler
+from supervisor import Job, handler
 
 
 def _compute(seconds: float) -> None:
@@ -39,6 +40,28 @@ def _declare(number: int) -> None:
             await asyncio.sleep(wait_s)
             _compute(after_s)
         _note(n, started)
+
+
+@handler("thread-write")
+def write_in_thread(job: Job, n: int, before_s: float, write_s: float, after_s: float) -> None:
+    """Call a service, and store its answer."""
+    started = time.monotonic()
+    time.sleep(before_s)
+    with job.transaction() as conn:
+        conn.execute("select pg_sleep(%s)", [write_s])
+    time.sleep(after_s)
+    _note(n, started)
+
+
+@handler("async-write")
+async def write_on_loop(job: Job, n: int, before_s: float, write_s: float, after_s: float) -> None:
+    """Do the same on the event loop."""
+    started = time.monotonic()
+    await asyncio.sleep(before_s)
+    async with job.transaction() as conn:
+        await conn.execute("select pg_sleep(%s)", [write_s])
+    await asyncio.sleep(after_s)
+    _note(n, started)
 
 
 for _number in range(3):

@@ -22,11 +22,11 @@ from typing import Final
 
 from supervisor.db.connections.handler_pools import HandlerPools
 from supervisor.worker.pacing import rule
-from supervisor.worker.pacing.connections import ConnectionRule
+from supervisor.worker.pacing.connections import LONG_WAIT_S, ConnectionRule
 from supervisor.worker.pacing.meter import InterpreterMeter
 from supervisor.worker.pacing.thread_switching import ThreadSwitching
 from supervisor.worker.state.claim_plan import HeldKinds, PacingAllowance
-from supervisor.worker.state.run import Run
+from supervisor.worker.state.run import Run, RunKey
 from supervisor.worker.state.worker_jobs import WorkerJobs
 
 _CLAIM_GROWTH: Final = 4
@@ -66,6 +66,8 @@ class Pacer:
         self._timer: asyncio.TimerHandle | None = None
         self._claimed_count = self._ended_count = 0  # jobs since claims last began small
         self._last_start_or_end_at = 0.0
+        self._observed_at = 0.0
+        self._leads_s: dict[RunKey, float] = {}  # how long each job ran before it was first seen to wait for the pool
         self.was_holding = False
         self.has_released = False
         """Whether held jobs were released since a claim last took all due jobs."""
@@ -215,13 +217,17 @@ class Pacer:
             self._learn_from_running(computing)
         self._switching.adapt(len(computing))
         interpreter.presume_light(self.meter.total_cpu_s)
-        waits_s = self._connection_waits(now)
+        waits_s, leads_s = self._connection_waits(now)
         if waits_s or self.connections.limits:
-            self.connections.observed(self._running_kinds(), waits_s, self._jobs.concurrency)
+            elapsed_s = now - self._observed_at
+            self.connections.observed(self._running_kinds(), waits_s, self._jobs.concurrency, leads_s, elapsed_s)
+        self._observed_at = now
         paced = [running[key] for key in interpreter.recent_jobs]
         paced = paced or [run for run in running.values() if run.job.kind in interpreter.heavy]
-        # Until a wait for a connection has lasted long enough to set a limit, more jobs would only join it.
-        undecided = any(run.job.kind in waits_s and run.job.kind not in self.connections.limits for run in paced)
+        # Until a wait for a connection has lasted long enough to set a limit, more jobs would only join it,
+        # unless they have something else to do first.
+        unlimited = waits_s.keys() - self.connections.limits if waits_s else ()
+        undecided = any(run.job.kind in unlimited and leads_s[run.job.kind] < LONG_WAIT_S for run in paced)
         interpreter.observed(now, is_busy=undecided or self.meter.is_busy_with(paced, used))
 
     def _learn_from_running(self, computing: list[Run]) -> None:
@@ -243,13 +249,19 @@ class Pacer:
         light, heavy = self.interpreter.light, self.interpreter.heavy
         return self.meter.measure(self._jobs.running.values(), now, lambda kind: (kind in heavy) - (kind in light))
 
-    def _connection_waits(self, now: float) -> dict[str, list[float]]:
+    def _connection_waits(self, now: float) -> tuple[dict[str, list[float]], dict[str, float]]:
+        """By kind: for how long each job has waited for a connection, and the mean lead time of these jobs."""
+        running = self._jobs.running
+        if self._leads_s:
+            self._leads_s = {key: lead_s for key, lead_s in self._leads_s.items() if key in running}
         waiting_since = {(run.job.id, run.job.token): at for run, at in reversed(self._waiters()) if run is not None}
         waits_s: defaultdict[str, list[float]] = defaultdict(list)
-        for key in waiting_since.keys() & self._jobs.running.keys():
-            if (kind := self._jobs.running[key].job.kind) not in self._exempt:
+        total_leads_s: defaultdict[str, float] = defaultdict(float)
+        for key in waiting_since.keys() & running.keys():
+            if (kind := running[key].job.kind) not in self._exempt:
                 waits_s[kind].append(now - waiting_since[key])
-        return waits_s
+                total_leads_s[kind] += self._leads_s.setdefault(key, waiting_since[key] - running[key].started)
+        return waits_s, {kind: total_leads_s[kind] / len(waits_s[kind]) for kind in waits_s}
 
     def _running_kinds(self) -> Counter[str]:
         return Counter([run.job.kind for run in self._jobs.running.values()])
