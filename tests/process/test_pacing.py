@@ -172,6 +172,23 @@ def test_jobs_that_would_wait_for_a_connection_leave_their_slots_to_other_kinds(
     db.wait_for("select count(*) from supervisor.history where attempts = 1", 35, 30)
 
 
+async def test_the_limit_of_jobs_that_call_a_service_first_does_not_collapse_when_all_of_them_wait(db, tmp_path):
+    enqueue(db, "p.call_and_write", {"seconds": 1, "until": str(tmp_path / "go")}, count=20)
+    async with inside.worker(db.conninfo, concurrency=20) as one:
+        pacer = one.executor.pacer
+
+        def has_fallen() -> bool:
+            pacer.observe()
+            return pacer.connections.limits.get("p.call_and_write", 20) < len(one.executor.running)
+
+        try:
+            await wait_until_async(has_fallen, 30)
+            assert pacer.connections.limits["p.call_and_write"] > len(one.executor.running) / 2
+        finally:
+            (tmp_path / "go").touch()
+        await wait_until_async(lambda: db.statuses() == {"done": 20}, 30)
+
+
 def test_without_pacing_an_exhausted_pool_is_reported_too(db, service, open_dir):
     one = service(handlers=HANDLERS, processes=1, pacing="off")
     enqueue(db, "p.transaction", {"until": str(open_dir / "go")}, count=5)

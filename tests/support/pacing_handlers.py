@@ -55,6 +55,12 @@ def wait(job: Job, until: str) -> None:
         time.sleep(0.1)
 
 
+@handler("p.call_and_write")
+def call_and_write(job: Job, seconds: float, until: str) -> None:
+    time.sleep(seconds)
+    in_transaction.fn(job, until)
+
+
 @handler("p.transaction")
 def in_transaction(job: Job, until: str) -> None:
     with job.transaction():

@@ -9,11 +9,11 @@ from statistics import fmean
 from typing import NamedTuple
 
 from supervisor.worker.pacing.connections import ConnectionRule
+from supervisor.worker.pacing.rule import LONGEST_PERIOD_S, PERIOD_S
 
 KIND = "write"
 CLAIM_S = 0.002
 TICK_S = 0.25
-HELD_PERIOD_S = 0.02  # a worker that holds jobs observes more often
 
 
 class Workload(NamedTuple):
@@ -116,5 +116,7 @@ class Simulation:
             self._rule.observed(Counter({KIND: self._running}), waits_s, self._workload.slots, leads_s, elapsed_s)
         self._start_jobs()
         if self._queued:
-            period_s = HELD_PERIOD_S if self._running < self._workload.slots else TICK_S
+            lead_s = self._line[0][1] if self._line else 0.0
+            held_period_s = max(PERIOD_S, min(lead_s / 4, LONGEST_PERIOD_S))
+            period_s = held_period_s if self._running < self._workload.slots else TICK_S
             self._later(period_s, lambda: self._observe(period_s))

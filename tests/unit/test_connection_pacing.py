@@ -32,5 +32,6 @@ def test_in_a_long_backlog_a_kind_keeps_the_pool_busy_with_few_of_the_slots(befo
 
     paced = Simulation(workload, 3000, ConnectionRule())
 
-    assert fmean(paced.running_at_ends[1000:]) <= 2 * workload.useful_slots
+    reserve = workload.connections * before_s / workload.transaction_s  # the jobs of one lead time
+    assert fmean(paced.running_at_ends[1000:]) <= 2 * workload.useful_slots + reserve
     assert paced.seconds <= 1.05 * Simulation(workload, 3000, None).seconds

@@ -41,9 +41,9 @@ class BottleneckWatch:
     def _warn_of_long_waits(self) -> None:
         kinds = set(self._pacer.connections.limits)
         action = "left further jobs of these kinds in the queue, and their slots to other kinds"
-        if not self._pacer.is_on:
+        if not kinds:
             cutoff = time.monotonic() - LONG_WAIT_S
-            action = "let them wait in their slots, because pacing is off"
+            action = "let them wait in their slots" + ("" if self._pacer.is_on else ", because pacing is off")
             kinds = {run.job.kind for run, since in self._pools.waiters() if run is not None and since <= cutoff}
         if kinds:
             self._log_throttle.emit(

@@ -6,7 +6,7 @@ limit doubles whenever it is reached and none of the kind's jobs is waiting.
 A job may call a service before it asks for a connection. That time is its *lead time*. Holding such a job shortens the
 line only one lead time later, and an empty line takes as long to fill again. Therefore:
 
-* A wait counts only if it is long compared with the lead time. The shorter waits are the pool's reserve of work.
+* A wait counts only once it is longer than the lead time. The shorter waits are the pool's reserve of work.
 * The limit follows the line gradually, as a moving average over several lead times.
 
 Always true: pacing does not leave the pool idle (tests/unit/test_connection_pacing.py). Nothing here reads a clock.
@@ -18,9 +18,8 @@ from typing import Final
 
 LONG_WAIT_S: Final = 0.1
 """A shorter wait for a connection limits nothing: short transactions run fastest if several wait in line."""
-_RESERVE_LEADS: Final = 0.5  # a wait counts from this many lead times on
 _MAX_RESERVE_S: Final = 5.0  # far below the timeout of a wait
-_SMOOTHING_LEADS: Final = 6.0  # the time constant of the limit; with half of this it still overshoots
+_SMOOTHING_LEADS: Final = 6.0  # the time constant of the limit, in lead times
 
 
 class ConnectionRule:
@@ -54,7 +53,7 @@ class ConnectionRule:
                 del self.limits[kind]
         for kind, kind_waits_s in waits_s.items():
             lead_s = leads_s[kind] if leads_s else 0.0
-            reserve_s = min(_RESERVE_LEADS * lead_s, _MAX_RESERVE_S)
+            reserve_s = min(lead_s, _MAX_RESERVE_S)
             if kind in self.limits or max(kind_waits_s) >= max(LONG_WAIT_S, reserve_s):
                 target = running[kind] - sum(wait_s >= reserve_s for wait_s in kind_waits_s) + 1
                 share = min(1.0, elapsed_s / (_SMOOTHING_LEADS * lead_s)) if lead_s > 0 else 1.0

@@ -66,7 +66,7 @@ class Pacer:
         self._timer: asyncio.TimerHandle | None = None
         self._claimed_count = self._ended_count = 0  # jobs since claims last began small
         self._last_start_or_end_at = 0.0
-        self._observed_at = 0.0
+        self._observed_at = self._shortest_lead_s = 0.0
         self._leads_s: dict[RunKey, float] = {}  # how long each job ran before it was first seen to wait for the pool
         self.was_holding = False
         self.has_released = False
@@ -189,10 +189,15 @@ class Pacer:
             self.observe()
 
     def schedule_observation(self) -> None:
-        """Observe again soon. Each observation interrupts a computing job, so they are rarer the longer it computes."""
+        """Observe again soon.
+
+        Each observation interrupts a computing job, so they are rarer the longer it computes. They are also rarer if
+        only the pool holds jobs, and its limits change slowly.
+        """
         if self._timer is None:
             busy_s = time.monotonic() - self.interpreter.idle_at if self.interpreter.is_busy else 0.0
-            period_s = max(rule.PERIOD_S, min(busy_s / 4, rule.LONGEST_PERIOD_S))
+            lead_s = 0.0 if self.interpreter.recent_jobs else self._shortest_lead_s
+            period_s = max(rule.PERIOD_S, min(max(busy_s, lead_s) / 4, rule.LONGEST_PERIOD_S))
             self._timer = asyncio.get_running_loop().call_later(period_s, self._on_timer, context=contextvars.Context())
 
     def _on_timer(self) -> None:
@@ -221,7 +226,7 @@ class Pacer:
         if waits_s or self.connections.limits:
             elapsed_s = now - self._observed_at
             self.connections.observed(self._running_kinds(), waits_s, self._jobs.concurrency, leads_s, elapsed_s)
-        self._observed_at = now
+        self._observed_at, self._shortest_lead_s = now, min(leads_s.values()) if leads_s else 0.0
         paced = [running[key] for key in interpreter.recent_jobs]
         paced = paced or [run for run in running.values() if run.job.kind in interpreter.heavy]
         # Until a wait for a connection has lasted long enough to set a limit, more jobs would only join it,
