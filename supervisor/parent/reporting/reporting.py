@@ -8,21 +8,23 @@
 Always true: no HTTP response waits for the database or a worker.
 """
 
+import time
 from functools import partial
 
 from supervisor import metrics
+from supervisor.metrics.gauges import GaugeValues
 from supervisor.parent.background_tasks import BackgroundTasks
 from supervisor.parent.common import Common
 from supervisor.parent.dispatch.dispatch import Dispatch
 from supervisor.parent.features import ParentFeatures
-from supervisor.parent.health import ServiceState
+from supervisor.parent.health import Degraded, HealthState, ServiceState
 from supervisor.parent.reporting.metrics_refresh import MetricsRefresh
 from supervisor.parent.reporting.runfile import RunFile
 from supervisor.parent.reporting.running_jobs import RunningJobsReport
-from supervisor.parent.reporting.service_metrics import service_gauges
 from supervisor.parent.reporting.throughput import Throughput, counted_runs
 from supervisor.parent.workers.workers import Workers
 from supervisor.runtime.health_server import HealthServer
+from supervisor.runtime.version import VERSION
 
 
 class Reporting:
@@ -36,7 +38,7 @@ class Reporting:
         self._runfile = RunFile(settings.run_dir)
         self._names = {"name": settings.name, "database": settings.database_name}
         gauges = metrics.Gauges()
-        gauges.add_collector(lambda: service_gauges(common.health, renewed_at=workers.leases.renewed_at))
+        gauges.add_collector(lambda: _service_gauges(common.health, renewed_at=workers.leases.renewed_at))
         self._server: HealthServer | None = None
         if settings.health_port is not None:
             self._server = HealthServer(
@@ -107,3 +109,17 @@ class Reporting:
             self._server.stop()
         metrics.remove_directory(self._common.metrics_dir)
         self._runfile.remove()
+
+
+def _service_gauges(health: HealthState, *, renewed_at: float) -> GaugeValues:
+    """Return the supervisor's own gauges, in the server's thread. *renewed_at*: the last renewal (monotonic)."""
+    degraded, lateness = health.degraded(), health.lateness
+    return {
+        "build_info": {(VERSION,): 1},
+        "ready": {(): int(health.ready()[0])},
+        "degraded": {(str(condition),): int(condition in degraded) for condition in Degraded},
+        "database_up": {(): int(Degraded.DATABASE_UNREACHABLE not in degraded)},
+        "lease_renewal_age_seconds": {(): time.monotonic() - renewed_at},
+        "part_success_age_seconds": {(part,): age for part, age in lateness.since_success().items()},
+        "part_trying_seconds": {(part,): age for part, age in lateness.seconds_trying().items()},
+    }
