@@ -1,7 +1,7 @@
 """Registers this supervisor's job kinds in the database, and learns the *foreign* kinds, which only others handle.
 
     a worker is ready --> store its kinds, with the options that their handlers declare
-                          (again at each renewal interval, and when another supervisor announces new kinds)
+                          (renewed by their digest at each interval, and when another supervisor announces new kinds)
                       '--> the reply lists the foreign kinds
     a kind is new to all supervisors --> *call back* (make due) the jobs that were postponed for lack of a handler
 
@@ -50,6 +50,7 @@ class Kinds:
         self.on_stored: Callbacks[[str]] = Callbacks()
         """Called with the digest of the kinds each time they are stored."""
         self._kinds: Mapping[str, str] | None = None
+        self._last_stored: tuple[Mapping[str, str], str | None] = ({}, None)  # the kinds and their digest
         self._pending_callbacks: list[Callable[[], object]] = []
         self._wakeup = asyncio.Event()
         self._has_new_kind = False  # whether any kind was new to all supervisors
@@ -119,9 +120,12 @@ class Kinds:
 
     async def _store(self) -> None:
         own_kinds = self._kinds or {}
+        last_kinds, last_digest = self._last_stored
+        stored_as = last_digest if last_kinds == own_kinds else None
         foreign_kinds, is_new, digest = await self._link.call(
-            lambda conn: kinds_sql.declare(conn, self._schema, own_kinds, ttl_s=self._ttl_s)
+            lambda conn: kinds_sql.declare(conn, self._schema, own_kinds, ttl_s=self._ttl_s, stored_as=stored_as)
         )
+        self._last_stored = own_kinds, digest
         self.on_stored(digest)
         self.stored.set()
         self._has_new_kind = self._has_new_kind or is_new

@@ -13,16 +13,22 @@ from supervisor.db.fetch import rows, rows_sync, value
 
 
 async def declare(
-    conn: AsyncConnection, schema: str, kinds: Mapping[str, str], *, ttl_s: float
+    conn: AsyncConnection, schema: str, kinds: Mapping[str, str], *, ttl_s: float, stored_as: str | None = None
 ) -> tuple[tuple[str, ...], bool, str]:
     """Declare which kinds this supervisor runs. *kinds* has the options of each kind as JSON text.
+
+    *stored_as* is the digest from an earlier call with the same kinds. They are then sent only if the database has lost
+    them, as it may in a restore or a failover.
 
     Returns:
         The kinds that only other supervisors run, whether this exact set is new among the running supervisors, and the
         digest under which the set is stored.
     """
-    document = "{" + ",".join(f"{json.dumps(kind)}:{options}" for kind, options in kinds.items()) + "}"
-    [(foreign_kinds, is_new, digest)] = await rows(conn, schema, "declare_kinds", kinds=document, ttl_s=ttl_s)
+    result = await rows(conn, schema, "renew_kinds", digest=stored_as, ttl_s=ttl_s) if stored_as else []
+    if not result:
+        document = "{" + ",".join(f"{json.dumps(kind)}:{options}" for kind, options in kinds.items()) + "}"
+        result = await rows(conn, schema, "declare_kinds", kinds=document, ttl_s=ttl_s)
+    [(foreign_kinds, is_new, digest)] = result
     return tuple(foreign_kinds), is_new, digest
 
 

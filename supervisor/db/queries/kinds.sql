@@ -3,6 +3,16 @@
 select others, is_new, md5(%(kinds)s::jsonb::text) from {schema}.declare_kinds(%(kinds)s::jsonb, %(ttl_s)s)
 
 
+-- renew_kinds: repeat a declaration from its stored copy, so that it need not be sent again.
+--
+-- The concatenation decompresses the copy once, and not at each use in the function.
+-- Returns  as declare_kinds. No row: the database does not have that declaration.
+-- Index    handler_version_pkey.
+select d.others, d.is_new, v.digest
+  from (select x.digest, x.kinds || '{}' as kinds from {schema}.handler_version x where x.digest = %(digest)s offset 0) v
+ cross join lateral {schema}.declare_kinds(v.kinds, %(ttl_s)s) d
+
+
 -- catch_up_follow_ups: add the follow-ups of the jobs that have ended in the last seconds. See
 -- features/follow_ups/sql/when_dead.sql.
 select {schema}.catch_up_follow_ups(%(kinds)s::text[], now() - make_interval(secs => %(seconds)s::float8))

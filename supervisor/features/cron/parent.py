@@ -1,6 +1,6 @@
 """Fires schedules: enqueues one job per tick (scheduled time), however many supervisors are running.
 
-    a worker reports its kinds and schedules    --> declare them, and again at each renewal interval
+    a worker reports its kinds and schedules    --> declare them, and renew them by their digests
     each second, and when the next tick is due  --> poll --> plan schedules without a next tick --> fire those due
 
 Every supervisor does this, whichever handlers it has. A firing is one statement, which locks the schedule's row or
@@ -82,6 +82,7 @@ class CronRunner:
         self._idle = idle
         self._kinds: tuple[str, ...] = ()
         self._entries: tuple[CronEntry, ...] = ()
+        self._digests: dict[object, schedules_sql.Digests] = {}  # of the latest kinds and entries
         self._declared_kinds: set[str] = set()
         self._declare_at = 0.0
         self._wakeup = asyncio.Event()
@@ -144,9 +145,13 @@ class CronRunner:
         self._wait_s = max(_MIN_WAIT_S, min(self._wait_s, seconds))
 
     async def _declare(self) -> None:
+        declaration = self._kinds, self._entries
         self._declared_kinds.update(self._kinds)
+        if (digests := self._digests.get(declaration)) is None:
+            digests = await self._link.call(lambda conn: schedules_sql.digests_of(conn, self._schema, *declaration))
+            self._digests = {declaration: digests}
         changed = await self._link.call(
-            lambda conn: schedules_sql.declare(conn, self._schema, self._kinds, self._entries, ttl_s=self._ttl_s)
+            lambda conn: schedules_sql.declare(conn, self._schema, *declaration, ttl_s=self._ttl_s, digests=digests)
         )
         if changed is not None:
             self._declare_at = time.monotonic() + self._renew_s

@@ -138,21 +138,49 @@ class FireResult(NamedTuple):
     duplicate_count: int = 0
 
 
+class Digests(NamedTuple):
+    """What identifies a supervisor's kinds and schedules in the database."""
+
+    kinds: str
+    entries: list[str]
+
+
+async def digests_of(conn: AsyncConnection, schema: str, kinds: Sequence[str], entries: Iterable[CronEntry]) -> Digests:
+    """Return the digests of a declaration. They depend on how the server writes JSON, so the server computes them."""
+    [row] = await rows(conn, schema, "schedule_digests", kinds=list(kinds), entries=_entries_json(entries))
+    return Digests(*row)
+
+
 async def declare(
-    conn: AsyncConnection, schema: str, kinds: Sequence[str], entries: Iterable[CronEntry], *, ttl_s: float
+    conn: AsyncConnection,
+    schema: str,
+    kinds: Sequence[str],
+    entries: Iterable[CronEntry],
+    *,
+    ttl_s: float,
+    digests: Digests | None = None,
 ) -> list[str] | None:
     """Declare this supervisor's kinds and schedules, and return the names of the schedules that changed.
 
+    With their *digests*, they are sent only if the database does not have them.
     Return None if another supervisor is declaring its own. The caller should try again.
     """
+    result = []
+    if digests is not None:
+        result = await rows(conn, schema, "renew_schedules", digest=digests.kinds, digests=digests.entries, ttl_s=ttl_s)
+    if not result:
+        document = _entries_json(entries)
+        result = await rows(conn, schema, "declare_schedules", kinds=list(kinds), entries=document, ttl_s=ttl_s)
+    changed: list[str] | None = result[0][0]
+    return changed
+
+
+def _entries_json(entries: Iterable[CronEntry]) -> str:
     documents = [
         {**entry._asdict(), "payload": json.loads(entry.payload), "options": json.loads(entry.options)}
         for entry in entries
     ]
-    changed: list[str] | None = await value(
-        conn, schema, "declare_schedules", kinds=list(kinds), entries=json.dumps(documents), ttl_s=ttl_s
-    )
-    return changed
+    return json.dumps(documents)
 
 
 async def withdraw(conn: AsyncConnection, schema: str, kinds: Sequence[str]) -> None:

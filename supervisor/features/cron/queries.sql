@@ -14,6 +14,28 @@ select s.name, s.kind, coalesce(s.set_cron, s.cron), coalesce(s.set_tz, s.tz), c
  limit %(most)s::integer
 
 
+-- schedule_digests: compute the digests by which renew_schedules finds a declaration.
+--
+-- Params   as for declare_schedules (sql/schedules.sql).
+-- Returns  the digest of the kinds' names, and the digest in schedule_version of each kind that has entries.
+select (select md5(array_agg(distinct k order by k)::text) from unnest(%(kinds)s::text[]) k),
+       array(select md5(jsonb_agg(x order by x ->> 'name')::text) from jsonb_array_elements(%(entries)s::jsonb) x group by x ->> 'kind')
+
+
+-- renew_schedules: repeat a declaration from the stored kinds and entries, so that they need not be sent again.
+--
+-- Params   digest, digests: from schedule_digests.
+-- Returns  as declare_schedules. No row: the database lacks a part of that declaration.
+select {schema}.declare_schedules(h.kinds, s.entries, %(ttl_s)s)
+  from (select n.kinds from {schema}.handler_version v
+         cross join lateral (select array_agg(k order by k) from jsonb_object_keys(v.kinds) k) as n (kinds)
+         where md5(n.kinds::text) = %(digest)s limit 1) h,
+       (select coalesce(jsonb_agg(x), '[]') as entries
+          from {schema}.schedule_version v cross join lateral jsonb_array_elements(v.entries) x
+         where v.digest = any (%(digests)s::text[])
+        having count(distinct v.digest) = cardinality(%(digests)s::text[])) s
+
+
 -- open_schedules: list the entries that need a supervisor now, and the one that is due next.
 --
 -- Params   most: the most entries that are due or not planned yet, of each sort.

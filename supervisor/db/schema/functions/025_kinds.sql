@@ -14,8 +14,8 @@
 -- Returns  the kinds that only other supervisors have, and whether no running supervisor had this exact set before.
 -- Sends    one notification if the set is new, which makes every supervisor call this again. Older releases read the
 --          notification as a cancellation of job 0, which does not exist.
--- Locks    one row of handler_version. If another session is updating `handler`, this call leaves the update to that
---          session or to the next call. Only a call with a new set waits.
+-- Locks    one row of handler_version, and the rows that change. If another session is updating `handler`, this call
+--          leaves the update to that session or to the next call. Only a call with a new set waits.
 create or replace function {schema}.declare_kinds(p_kinds jsonb, p_ttl_s float8, out others text[], out is_new boolean)
 language plpgsql as $fn$
 declare
@@ -56,7 +56,9 @@ begin
             delete from {schema}.handler h using newest c where c.kind = h.kind and c.options = '{}'),
         declared as (
             insert into {schema}.handler as h (kind, options)
-            select c.kind, c.options from newest c where c.options <> '{}'
+            select c.kind, c.options from newest c
+             where c.options <> '{}'  -- a conflict would lock the row, and so write WAL, even without a change
+               and not exists (select from {schema}.handler o where o.kind = c.kind and o.options = c.options)
                 on conflict (kind) do update set options = excluded.options where h.options <> excluded.options)
         select coalesce(jsonb_object_agg(c.kind, c.when_dead), '{}') into v_follow_ups from newest c;
         {seam.kinds_declared(v_follow_ups)}

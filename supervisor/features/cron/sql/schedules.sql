@@ -62,6 +62,15 @@ begin
         select d.name, d.kind, d.cron, d.tz, d.missed, d.queue, d.priority, d.max_attempts, d.max_crashes, d.unique_key, d.payload,
                coalesce(d.options, '{}'), coalesce(d.jitter, 0)
           from defined d
+         where not exists (  -- a conflict would lock the row, and so write WAL, even without a change
+               select from {schema}.schedule o
+                where o.name = d.name
+                  and (o.added_at is not null
+                       or o.retired_at is null
+                          and (o.kind, o.cron, o.tz, o.missed, o.queue, o.priority, o.max_attempts, o.max_crashes, o.unique_key,
+                               o.payload, o.options, o.jitter)
+                              is not distinct from (d.kind, d.cron, d.tz, d.missed, d.queue, d.priority, d.max_attempts, d.max_crashes,
+                                                    d.unique_key, d.payload, coalesce(d.options, '{}'), coalesce(d.jitter, 0))))
             on conflict (name) do update
            set kind = excluded.kind, cron = excluded.cron, tz = excluded.tz, missed = excluded.missed, queue = excluded.queue,
                priority = excluded.priority, max_attempts = excluded.max_attempts, max_crashes = excluded.max_crashes,
@@ -71,11 +80,6 @@ begin
                next_at = case when coalesce(s.set_cron, s.cron) = coalesce(s.set_cron, excluded.cron)
                                and coalesce(s.set_tz, s.tz) = coalesce(s.set_tz, excluded.tz) then s.next_at end
          where s.added_at is null  -- the name belongs to the application
-           and (s.retired_at is not null
-            or (s.kind, s.cron, s.tz, s.missed, s.queue, s.priority, s.max_attempts, s.max_crashes, s.unique_key, s.payload, s.options, s.jitter)
-               is distinct from (excluded.kind, excluded.cron, excluded.tz, excluded.missed, excluded.queue, excluded.priority,
-                                 excluded.max_attempts, excluded.max_crashes, excluded.unique_key, excluded.payload,
-                                 excluded.options, excluded.jitter))
         returning s.name)
     select coalesce(array_agg(w.name), '{}') into v_changed from written w;
     with retired as (
