@@ -194,19 +194,33 @@ class SweepRange:
     front: str | None
 
 
-async def sweep_end_marks(
-    conn: AsyncConnection, schema: str, starts: Mapping[Lane, Mark], *, limit: int
-) -> dict[Lane, Mark]:
-    """Return the mark *limit* jobs after each of *starts*, for lanes that have more jobs than that, except parked."""
-    lanes = list(starts)
-    result = await rows(
-        conn,
-        schema,
-        "lane_cuts",
-        **_lane_parameters(starts.items()),
-        most=limit,
-    )
-    return {lanes[position - 1]: Mark(at, job_id) for position, at, job_id in result}
+class LanePiece(NamedTuple):
+    """Where the claimed jobs in a piece of a range end, and where the next piece begins. None: there are none."""
+
+    lane: Lane
+    claimed_below: Mark | None
+    resume_at: Mark | None
+
+
+async def lane_pieces(
+    conn: AsyncConnection, schema: str, ranges: Sequence[SweepRange], *, limit: int
+) -> list[LanePiece]:
+    """Read the first *limit* jobs of each of *ranges*. A shorter range without claimed jobs is left out."""
+    return [
+        LanePiece(ranges[row[0] - 1].lane, row[1] and Mark(row[1], row[2]), row[3] and Mark(row[3], row[4]))
+        for row in await rows(conn, schema, "lane_pieces", **_range_parameters(ranges), most=limit)
+    ]
+
+
+async def sweep_state(conn: AsyncConnection, schema: str) -> tuple[float, str]:
+    """The database's clock in epoch seconds, and a text that changes when earlier sweeps become unreliable."""
+    [(database_now, fingerprint)] = await rows(conn, schema, "sweep_state")
+    return database_now, fingerprint
+
+
+async def settled_pauses(conn: AsyncConnection, schema: str) -> dict[str, float]:
+    """The queues that have been paused for some seconds, each with the time of its pause."""
+    return {row[0]: row[1] for row in await rows(conn, schema, "settled_pauses")}
 
 
 async def sweep(
@@ -217,12 +231,7 @@ async def sweep(
         conn,
         schema,
         "sweep_lanes",
-        queues=quoted(item.lane.queue for item in ranges),
-        priorities=numbers(item.lane.priority for item in ranges),
-        lo_at=quoted(item.lo.at for item in ranges),
-        lo_id=numbers(item.lo.id for item in ranges),
-        hi_at=quoted(item.hi.at for item in ranges),
-        hi_id=numbers(item.hi.id for item in ranges),
+        **_range_parameters(ranges),
         fronts="{" + ",".join("NULL" if item.front is None else f'"{item.front}"' for item in ranges) + "}",
         base_s=base_s,
         cap_s=cap_s,
@@ -419,4 +428,16 @@ def _lane_parameters(marks: Collection[tuple[Lane, Mark]]) -> dict[str, str]:
         "priorities": numbers(lane.priority for lane, _ in marks),
         "mark_at": quoted(mark.at for _, mark in marks),
         "mark_id": numbers(mark.id for _, mark in marks),
+    }
+
+
+def _range_parameters(ranges: Sequence[SweepRange]) -> dict[str, str]:
+    """The six arrays in which a statement takes ranges."""
+    return {
+        "queues": quoted(item.lane.queue for item in ranges),
+        "priorities": numbers(item.lane.priority for item in ranges),
+        "lo_at": quoted(item.lo.at for item in ranges),
+        "lo_id": numbers(item.lo.id for item in ranges),
+        "hi_at": quoted(item.hi.at for item in ranges),
+        "hi_id": numbers(item.hi.id for item in ranges),
     }

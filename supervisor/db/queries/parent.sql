@@ -88,9 +88,31 @@ update {schema}.lane l
    and ((l.mark_at, l.mark_id) < (m.at, m.id) or %(lower)s or l.mark_at > clock_timestamp())
 
 
--- lane_cuts: find where a sweep of so many rows ends in each lane. See functions/070_sweep.sql.
-select ord, to_char(cut_at at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS.US"+00"'), cut_id
-  from {schema}.lane_cuts(%(queues)s::text[], %(priorities)s::smallint[], %(mark_at)s::timestamptz[], %(mark_id)s::bigint[], %(most)s)
+-- lane_pieces: find the claimed jobs among the first rows of each range. See functions/070_sweep.sql.
+select ord, to_char(claimed_at at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS.US"+00"'), claimed_id,
+       to_char(resume_at at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS.US"+00"'), resume_id
+  from {schema}.lane_pieces(%(queues)s::text[], %(priorities)s::smallint[], %(lo_at)s::timestamptz[], %(lo_id)s::bigint[],
+                            %(hi_at)s::timestamptz[], %(hi_id)s::bigint[], %(most)s)
+
+
+-- sweep_state: read the clock, and a fingerprint of the events after which any job may be held by a closed session.
+--
+-- Returns  epoch seconds, and a text. The text changes with the server, with the file of the table job, when a session
+--          is reaped, and when the times of a closed session show that the clock was set back.
+-- Locks    none.
+select extract(epoch from clock_timestamp())::float8,
+       concat_ws(' ', extract(epoch from pg_catalog.pg_postmaster_start_time()), pg_catalog.pg_relation_filenode('{schema}.job'),
+                 extract(epoch from max(s.closed_at)))
+  from {schema}.session s
+ where s.closed_as = 'reaped' or s.closed_at not between s.opened_at and clock_timestamp()
+
+
+-- settled_pauses: list the paused queues, except those in which a claim from before the pause may be about to commit.
+--
+-- Returns  the queue, and the time of its pause in epoch seconds.
+-- Locks    none. The table has a row per queue with settings.
+select q.name, extract(epoch from q.paused_at)::float8
+  from {schema}.queue q where q.paused_at < clock_timestamp() - interval '10 seconds'
 
 
 -- leased_of: find the runs that these sessions hold among the first due rows of each lane.

@@ -9,7 +9,7 @@ length. The one supervisor that gets a transaction-level lock (the others do not
     low water   find where the unclaimed rows of each lane begin
     sweep       repair the range from the low-water mark of ten seconds ago to the current one: late commits,
                 rolled-back claims, jobs of closed sessions. A *full sweep* covers the rest of each lane. It takes
-                2% of the time, starts at once after a reap, and reads the waiting jobs one batch per tick.
+                2% of the time, starts at once after a reap, and skips jobs that nobody can hold (sweep_passes.py).
     publish     raise a lane's mark if reading from it costs more than a millisecond. Lower it if more jobs are
                 behind it than one batch can move, such as after a long import.
 
@@ -43,10 +43,10 @@ from supervisor.db.connections.link import in_transaction
 from supervisor.db.connections.shared_links import AnyLink
 from supervisor.db.queries import parent as parent_sql
 from supervisor.db.queries.worker import Connection
-from supervisor.db.schema.constants import PARKED_AT
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import OTHER_LABEL, bounded_label, metrics
 from supervisor.model.claims import Lane, Mark, epoch_us, mark_at
+from supervisor.parent.maintenance.sweep_passes import SweepPasses
 from supervisor.runtime.log import get_logger
 from supervisor.settings import Settings
 
@@ -58,8 +58,6 @@ _LOOKBACK_S: Final = 1.0
 _PAUSE_PER_SCAN_TIME: Final = 50
 _PUBLISH_MS: Final = 1.0
 _MAX_REPAIRS: Final = 1000
-_MAX_PIECE_JOBS: Final = 50_000
-"""The maximum number of jobs above the lane marks that a tick reads, over all lanes."""
 _LONGEST_FULL_GAP_S: Final = 60.0
 
 log = get_logger("tender")
@@ -135,8 +133,7 @@ class Sweeper:
         self._dead_supervisors = gone
         self._schema = settings.schema_
         self._recent_marks: dict[Lane, deque[tuple[float, Mark]]] = {}
-        self._unswept: dict[Lane, Mark] = {}  # where the full sweep resumes
-        self._piece_jobs = _MAX_PIECE_JOBS
+        self._passes = SweepPasses(self._schema)
         self._full_sweep_s = 0.0
         self._next_discover = 0.0  # when to search for new lanes (monotonic)
         self._must_discover = False
@@ -192,7 +189,8 @@ class Sweeper:
             )
             report.reaped = [name for _, name in reaped]
         if report.reaped:
-            self._next_full, self._unswept = 0.0, {}
+            self._next_full = 0.0
+            self._passes.start_over()
         if self._must_discover or now >= self._next_discover:
             self._must_discover = False
             await parent_sql.discover_lanes(conn, schema)
@@ -216,10 +214,11 @@ class Sweeper:
         started_at = time.monotonic()
         if is_full_sweep:
             self._next_full = started_at + _LONGEST_FULL_GAP_S  # applies even if this sweep times out
-            if not self._unswept:
-                self._unswept, self._full_sweep_s = {low_water.lane: low_water.mark for low_water in low_waters}, 0.0
-        piece_jobs, self._piece_jobs = self._piece_jobs, self._piece_jobs // 4  # stays smaller if a statement times out
-        ranges_above, resume_marks = await self._next_piece(conn, piece_jobs)
+            if not self._passes.is_under_way:
+                self._full_sweep_s = 0.0
+                await self._passes.begin(conn, {low_water.lane: low_water.mark for low_water in low_waters})
+        has_piece = self._passes.is_under_way
+        ranges_above = await self._passes.read_piece(conn) if has_piece else []
         ranges = [
             *(
                 lane_range
@@ -268,14 +267,14 @@ class Sweeper:
                 ranges = [replace(lane_range, front=None) for lane_range in ranges]
             if ranges and time.monotonic() > started_at + _MAX_SWEEP_S:
                 break
-        self._piece_jobs = min(_MAX_PIECE_JOBS, 2 * piece_jobs + 1) if ranges_above else piece_jobs
+        if has_piece:
+            self._passes.finish_piece(is_swept=not ranges)
         if ranges:
             # Too much for one transaction: commit this part, and continue in the next tick.
             self._next_full = 0.0
-        elif is_full_sweep or ranges_above:
-            self._unswept = resume_marks
+        elif is_full_sweep or has_piece:
             self._full_sweep_s += time.monotonic() - started_at
-            if not resume_marks:
+            if not self._passes.is_under_way:
                 self._next_full = time.monotonic() + min(
                     _LONGEST_FULL_GAP_S, max(1.0, _PAUSE_PER_SCAN_TIME * self._full_sweep_s)
                 )
@@ -299,20 +298,6 @@ class Sweeper:
                 marks[low_water.lane] = low_water.mark
         await parent_sql.publish_marks(conn, self._schema, marks)
         return marks
-
-    async def _next_piece(self, conn: Connection, jobs: int) -> tuple[list[parent_sql.SweepRange], dict[Lane, Mark]]:
-        """Return the ranges for the next *jobs* jobs of the full sweep, and the positions at which it resumes.
-
-        Claims see every job above the mark, but a closed session may still hold some. A lane's last range ends where
-        the parked jobs begin, because no worker can have claimed those.
-        """
-        if not (starts := self._unswept):
-            return [], {}
-        resume_marks = await parent_sql.sweep_end_marks(conn, self._schema, starts, limit=max(1, jobs // len(starts)))
-        end = Mark(PARKED_AT, 0)
-        return [
-            parent_sql.SweepRange(lane, start, resume_marks.get(lane, end), None) for lane, start in starts.items()
-        ], resume_marks
 
     def _is_needed_for_ageing(self, low_water: parent_sql.LowWater, published: Mark, database_now: float) -> bool:
         """Whether to publish the mark so that workers see how old the lane's first job is (claiming/claim_order.py).

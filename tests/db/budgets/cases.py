@@ -57,7 +57,7 @@ PLAIN = """
     kinds_with_priority declare_key_priority ignored_priority doctor_restarts doctor_schedules items_set_aside
     drop_events drop_partitions forget_awaited gather_members give_parts health_lanes health_running held_keys holder
     job_logs journal_of keys_of_services kind_declared declared_for lanes leased_of look_at_leases low_water
-    lane_cuts low_water_of_all named_jobs need_of_job needs next_lapse open_need open_stack_questions
+    settled_pauses sweep_state low_water_of_all named_jobs need_of_job needs next_lapse open_need open_stack_questions
     outbox_parked outbox_pending outbox_relays outbox_state parent_gone parents pause_queue pause_schedule
     queue_names queue_settings rebuilds relay_gone remove_schedule replay_events resume_queue resume_schedule
     run_schedule set_schedule set_slots stream_names sweep_ended unset_schedule version waiting_messages
@@ -194,6 +194,7 @@ CASES = [
     case("update dead_letter set reason = 'crashes', claims = 1 where id = $dead", "reclaim", ids="{$running,$dead}",
          claims="{1,1}"),
     *each("renew say_doing", ids="{$session}", doing='{"{}"}'),
+    case("lane_pieces", lo_at="{epoch}", lo_id="{0}", hi_at="{infinity}", hi_id="{0}"),
     case("reap", "sweep_lanes", at="now", gone="{$session}", lo_at="{epoch}", lo_id="{0}", hi_at="{now}",
          hi_id="{0}", fronts="{now}"),
     case("update job set start_by = now() where id = $queued", "select expire_jobs('{$queued}')"),
@@ -303,6 +304,8 @@ CASES = [
     case("parent_beat", id=1, state="running"),
     case("publish_marks", mark_at="{now}", lower=False),
     case("declare_kinds", kinds='{"k": {"queue": "q", "unique_key": "k"}}'),
+    case("declare_kinds", "renew_kinds", kinds="{}", digest="99914b932bd37a50b983c5e7c90ae93b"),
+    case("renew_schedules", digest="", digests="{}"),
     case("withdraw_schedules"),
     case("declare_schedules", entries="[]", grows=ROWS),  # it compares all schedules with the declared ones
     case("plan_schedules", "fire_schedules", plans='[{"name": "daily", "revision": 1, "next_at": "2020-01-01"}]',

@@ -189,21 +189,48 @@ begin
 end
 $fn$;
 
--- lane_cuts: the upper bound in each lane that limits a sweep from the given position to p_rows rows.
+-- lane_pieces: read up to p_rows rows of each range, to find out which part of it needs a sweep.
 --
--- Returns  the array position (from 1) and the bound of each lane that has more rows than that, not counting parked
---          ones.
+-- Params   arrays of one length, with one range per position, as for sweep.
+-- Returns  the array position (from 1); the lane position just after the last claimed row, or null; and the one just
+--          after the last row that was read, or null if the range has ended. No row if both are null.
+-- Locks    none, so it also sees the rows that a sweep would skip.
 -- Index    job_lane.
-create or replace function {schema}.lane_cuts(p_queues text[], p_priorities smallint[], p_at timestamptz[], p_id bigint[], p_rows integer)
-returns table (ord integer, cut_at timestamptz, cut_id bigint)
+create or replace function {schema}.lane_pieces(
+    p_queues text[], p_priorities smallint[], p_lo_at timestamptz[], p_lo_id bigint[], p_hi_at timestamptz[], p_hi_id bigint[],
+    p_rows integer
+) returns table (ord integer, claimed_at timestamptz, claimed_id bigint, resume_at timestamptz, resume_id bigint)
 language plpgsql stable {pinned_scans} set enable_sort = off as $fn$
+declare
+    v_job record;
 begin
     for i in 1 .. coalesce(cardinality(p_queues), 0) loop
-        return query
-        select i, j.run_at, j.id from {schema}.job j
-         where j.queue = p_queues[i] and j.priority = p_priorities[i]
-           and (j.run_at, j.id + 0) >= (p_at[i], p_id[i]) and j.run_at < {parked_at}
-         order by j.run_at, j.id + 0 offset p_rows limit 1;
+        ord := i;
+        claimed_at := null;
+        claimed_id := null;
+        resume_at := null;
+        resume_id := null;
+        for v_job in
+            select x.* from (
+                select j.run_at, j.id, j.lease, row_number() over () = p_rows as is_last
+                  from (select j.run_at, j.id, j.lease from {schema}.job j
+                         where j.queue = p_queues[i] and j.priority = p_priorities[i]
+                           and (j.run_at, j.id + 0) >= (p_lo_at[i], p_lo_id[i]) and (j.run_at, j.id + 0) < (p_hi_at[i], p_hi_id[i])
+                         order by j.run_at, j.id + 0 limit p_rows) j) x
+             where x.lease is not null or x.is_last
+        loop
+            if v_job.lease is not null then
+                claimed_at := v_job.run_at;
+                claimed_id := v_job.id + 1;
+            end if;
+            if v_job.is_last then
+                resume_at := v_job.run_at;
+                resume_id := v_job.id + 1;
+            end if;
+        end loop;
+        if claimed_at is not null or resume_at is not null then
+            return next;
+        end if;
     end loop;
 end
 $fn$;

@@ -547,3 +547,23 @@ create or replace function {schema}.park_received(
 language sql as $fn$
     select {schema}.park_received(p_consumer, p_topic, p_event_id, p_reason, p_body, p_headers, null, null)
 $fn$;
+
+-- lane_cuts: the upper bound in each lane that limits a sweep from the given position to p_rows rows.
+--
+-- Returns  the array position (from 1) and the bound of each lane that has more rows than that, not counting parked
+--          ones.
+-- Index    job_lane.
+-- Callers  release 0.8.0 and earlier.
+create or replace function {schema}.lane_cuts(p_queues text[], p_priorities smallint[], p_at timestamptz[], p_id bigint[], p_rows integer)
+returns table (ord integer, cut_at timestamptz, cut_id bigint)
+language plpgsql stable {pinned_scans} set enable_sort = off as $fn$
+begin
+    for i in 1 .. coalesce(cardinality(p_queues), 0) loop
+        return query
+        select i, j.run_at, j.id from {schema}.job j
+         where j.queue = p_queues[i] and j.priority = p_priorities[i]
+           and (j.run_at, j.id + 0) >= (p_at[i], p_id[i]) and j.run_at < {parked_at}
+         order by j.run_at, j.id + 0 offset p_rows limit 1;
+    end loop;
+end
+$fn$;
