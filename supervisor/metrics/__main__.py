@@ -43,6 +43,10 @@ The supervisor refreshes queue statistics every `SUPERVISOR_WATCH_EVERY_S`. Stat
 refreshed at six times that interval. If the database does not respond for three intervals, the endpoint omits these
 metrics rather than report stale values, and `supervisor_refresh_age_seconds` keeps growing.
 
+With more than about 5,000 scheduled, waiting or paused jobs, the large counts of these jobs can be up to five minutes
+old. That also applies to the dashboard and to `supervisor status --cached`. Every refresh still reads the due jobs of
+queues that are not paused, the running and dead jobs, and the age of the oldest job.
+
 ## Throughput without Prometheus
 
 The `tally` table holds one week of run counts by minute, queue and event. The events are done, failed, dead, crashed,

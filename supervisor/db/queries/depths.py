@@ -9,15 +9,18 @@ than a small one. Plans are pinned, so missing or stale statistics cannot turn a
 Elsewhere: sharing counts between supervisors (figures.py).
 """
 
-from collections.abc import Callable, Generator
+import json
+from collections.abc import Callable, Generator, Mapping
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple, TypeAlias, TypeVar, cast
+from typing import Final, Literal, NamedTuple, TypeAlias, TypeVar, cast
 
 from psycopg import AsyncConnection, Connection, errors
 
-from supervisor.db.fetch import FetchedRow, rows, rows_sync
+from supervisor.db.fetch import FetchedRow, execute, rows, rows_sync
 
 T = TypeVar("T")
+Part: TypeAlias = Literal["due", "later", "parked"]
+"""The three parts of a lane, in the order of its index."""
 
 MAX_COUNTED: Final = 10_000
 """The most jobs of one status that are counted per lane."""
@@ -53,6 +56,7 @@ class Depth:
         at_least: The names of the counts that are lower bounds.
         due_estimate: The estimated number of due jobs, if `due` is a lower bound. None if the sample has too few.
         due_margin: The estimate's margin of error, in jobs.
+        later_in_steps: The waiting jobs that are not parked, because their step ends at a known time.
     """
 
     queue: str
@@ -67,6 +71,29 @@ class Depth:
     at_least: list[str] = field(default_factory=list)
     due_estimate: int | None = None
     due_margin: int = 0
+    later_in_steps: int = field(default=0, compare=False)
+
+    def jobs_in(self, part: Part) -> int:
+        """How many jobs were counted in *part* of the queue's lanes."""
+        if part == "parked":
+            return 0 if self.waiting is None else self.waiting - self.later_in_steps
+        return self.due if part == "due" else self.scheduled + self.later_in_steps
+
+    def copy_from(self, other: "Depth", part: Part) -> None:
+        """Replace the counts of *part* with those of *other*."""
+        parked = (other if part == "parked" else self).jobs_in("parked")
+        if part == "due":
+            self.due, self.due_estimate, self.due_margin = other.due, other.due_estimate, other.due_margin
+            names = ("due", "running")
+        elif part == "later":
+            self.scheduled, self.later_in_steps = other.scheduled, other.later_in_steps
+            names = ("scheduled", "waiting")
+        else:
+            self.later_at_gates = other.later_at_gates
+            names = ("waiting", "later_at_gates")
+        if self.waiting is not None:
+            self.waiting = parked + self.later_in_steps
+        self.at_least += [name for name in names if name in other.at_least and name not in self.at_least]
 
     def add(self, name: str, jobs: int, limit: int, *, more: bool = False) -> None:
         """Add *jobs*, up to *limit*, to the count *name*. *more*: there may be others."""
@@ -100,8 +127,12 @@ class _ByQueue(dict[str, Depth]):
         return self.setdefault(queue, Depth(queue))
 
 
-async def depths(conn: AsyncConnection, schema: str) -> Depths:
-    """Count the jobs of the lanes that are registered, and all dead ones."""
+async def depths(conn: AsyncConnection, schema: str, probed: Mapping[Part, list[str]] | None = None) -> Depths:
+    """Count the jobs of the lanes that are registered, and all dead ones.
+
+    *probed* names queues for each part. There, counting stops at the first job of each lane. Inside a caller's
+    transaction, that lasts until *probed* is given again.
+    """
     counting = _count(MAX_COUNTED, MAX_COUNTED_TOTAL, running=True)
     query = _advance(counting, None)
     while isinstance(query, _Query):
@@ -109,6 +140,8 @@ async def depths(conn: AsyncConnection, schema: str) -> Depths:
         try:
             async with conn.transaction():
                 await conn.execute(plans_with_timeout() if short_timeout else PLANS)
+                if probed is not None:
+                    await execute(conn, schema, "probe_queues", queues=json.dumps(probed))
                 while isinstance(query, _Query) and query.short_timeout == short_timeout:
                     query = _advance(counting, await rows(conn, schema, query.name, limit=query.limit))
         except errors.QueryCanceled:
@@ -155,6 +188,7 @@ def _count(max_per_lane: int, max_total: int, *, running: bool) -> _Counting[Dep
         depth.add("due", due, due_limit)
         depth.add("scheduled", later - in_steps, due_limit, more=later > due_limit)
         depth.add("waiting", in_steps, due_limit, more=has_more)
+        depth.later_in_steps += min(in_steps, due_limit)
         if waited_s is not None:
             depth.oldest_due_s = max(waited_s, depth.oldest_due_s or 0.0)
 

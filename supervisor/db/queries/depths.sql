@@ -2,6 +2,7 @@
 --
 -- Params   limit: the most due jobs, and the most later jobs, that are counted per lane; a count of limit means "or
 --          more".
+--          Here and below, only one row per lane is read in the queues that probe_queues has named.
 -- Returns  per lane: queue, priority, due (run_at has come), later (run_at has not come; parked jobs are not included,
 --          see waiting_depths), seconds that the first due job has waited (null: none is due), how many of the later
 --          jobs wait in a step, and whether more of these may lie beyond the limit.
@@ -18,13 +19,17 @@ select l.queue, l.priority, due.count, later.count,
            select j.run_at from {schema}.job j
             where j.queue = l.queue and j.priority = l.priority and j.lease is null and j.run_at <= now()
               and (j.run_at, j.id + 0) >= (l.mark_at, l.mark_id)
-            order by j.run_at, j.id + 0 limit %(limit)s) x) due
+            order by j.run_at, j.id + 0
+            limit case when (select nullif(current_setting('pg_supervisor.probed', true), '')::jsonb -> 'due') ? l.queue
+                       then 1 else %(limit)s end) x) due
  cross join lateral (
        select count(*), count(*) filter (where {is_waiting}) as waiting from (
            select j.id, j.run_at, j.gated from {schema}.job j
             where j.queue = l.queue and j.priority = l.priority and j.lease is null and j.run_at > now()
               and j.run_at < {parked_at}
-            order by j.run_at, j.id + 0 limit %(limit)s) x) later
+            order by j.run_at, j.id + 0
+            limit case when (select nullif(current_setting('pg_supervisor.probed', true), '')::jsonb -> 'later') ? l.queue
+                       then 1 else %(limit)s end) x) later
  order by l.queue, l.priority
 
 
@@ -42,7 +47,9 @@ select l.queue, x.count
        select count(*) from (
            select from {schema}.job j
             where j.queue = l.queue and j.priority = l.priority and j.run_at = {parked_at}
-            order by j.run_at, j.id + 0 limit %(limit)s) y) x
+            order by j.run_at, j.id + 0
+            limit case when (select nullif(current_setting('pg_supervisor.probed', true), '')::jsonb -> 'parked') ? l.queue
+                       then 1 else %(limit)s end) y) x
  where x.count > 0
 
 
@@ -61,8 +68,16 @@ select l.queue, x.count, x.more
               count(*) = %(limit)s as more
          from (select j.id from {schema}.job j
                 where j.queue = l.queue and j.priority = l.priority and j.run_at = {parked_at}
-                order by j.run_at, j.id + 0 limit %(limit)s) y) x
+                order by j.run_at, j.id + 0
+                limit case when (select nullif(current_setting('pg_supervisor.probed', true), '')::jsonb -> 'parked') ? l.queue
+                           then 1 else %(limit)s end) y) x
  where x.count > 0 or x.more
+
+
+-- probe_queues: make the counts of this transaction only check whether some queues have any jobs.
+--
+-- Params   queues: a JSON object that maps due, later and parked to the names of queues.
+select from set_config('pg_supervisor.probed', %(queues)s, true)
 
 
 -- health_lanes: count the lanes.
@@ -85,7 +100,9 @@ select l.queue, x.count, extract(epoch from clock_timestamp() - x.first)::float8
        select count(y.lease), min(y.started_at) filter (where y.lease is not null) as first, count(*) as rows_read
          from (select j.lease, j.started_at from {schema}.job j
                 where j.queue = l.queue and j.priority = l.priority and j.run_at <= now()
-                order by j.run_at, j.id + 0 limit %(limit)s) y) x
+                order by j.run_at, j.id + 0
+                limit case when (select nullif(current_setting('pg_supervisor.probed', true), '')::jsonb -> 'due') ? l.queue
+                           then 1 else %(limit)s end) y) x
  where x.rows_read > 0
 
 

@@ -4,22 +4,29 @@
 
 There is no leader: the first supervisor that finds a figure older than its interval refreshes it.
 
-Always true: a cached figure comes with its age. Cheap counts are not cached, and without a recent figure the reader
-counts. So a small database shows each change at once, and no figure outlives the supervisors by more than a minute.
+Large numbers of jobs that cannot start are counted less often still: scheduled jobs, parked jobs, and the due jobs of
+paused queues. Their counts have a row of their own, from which they are copied into each refresh of the depths. Other
+due jobs, running and dead jobs, and all ages are read at every refresh.
+
+Always true: a cached figure comes with the age of its refresh. Cheap counts are not cached, and without a recent figure
+the reader counts. So a small database shows each change at once, and no reader sees a figure that has outlived the
+supervisors by more than a minute.
 
 Elsewhere: when supervisors count (parent/reporting/metrics_refresh.py); the other rows of the table (backlog.py).
 """
 
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
-from functools import cached_property
-from typing import Any, Final, Generic, TypeVar
+from dataclasses import dataclass, field, replace
+from functools import cached_property, partial
+from itertools import accumulate
+from typing import Any, Final, Generic, TypeVar, get_args
 
 from psycopg import AsyncConnection, Connection
 from pydantic import TypeAdapter, ValidationError
 
 from supervisor.db.fetch import FetchedRow, execute, rows, rows_sync
 from supervisor.db.queries import depths, failures, gates
+from supervisor.db.queries.parent import settled_pauses
 from supervisor.outbox.queries import operator as outbox_sql
 
 T = TypeVar("T")
@@ -28,16 +35,19 @@ COSTLY_ROWS: Final = 5_000
 _ROWS_PER_LANE: Final = 25  # what the look-ups for an empty lane cost
 _MAX_FAILURES: Final = 100
 _MAX_AGE_S: Final = 60.0
+_WAITING_ROWS_PER_REFRESH: Final = 1_000  # the average that large counts aim at; small counts may read as many
+_MAX_REUSES: Final = 30
+_MAX_REUSE_S: Final = 300.0
 
 
 @dataclass(frozen=True)
-class CachedCount(Generic[T]):
-    """A cacheable count. *cost* estimates the rows that were read for a result."""
+class Figure(Generic[T]):
+    """A row of the cache. *cost* estimates the rows that were read for a result."""
 
     name: str
     result_type: Any
-    count: Callable[[AsyncConnection, str], Awaitable[T]]
     cost: Callable[[T], int]
+    max_age_s: float = field(default=_MAX_AGE_S, kw_only=True)
 
     @cached_property
     def _json(self) -> TypeAdapter[T]:
@@ -46,6 +56,10 @@ class CachedCount(Generic[T]):
     def read_cached(self, conn: Connection, schema: str) -> tuple[T, float] | None:
         """Return the cached value and its age in seconds, or None if the caller must count."""
         return self._parse(rows_sync(conn, schema, "figure", name=self.name))
+
+    async def read_cached_async(self, conn: AsyncConnection, schema: str) -> tuple[T, float] | None:
+        """Do what `read_cached` does, on an async connection."""
+        return self._parse(await rows(conn, schema, "figure", name=self.name))
 
     async def read_cached_or_claim_refresh(
         self, conn: AsyncConnection, schema: str, every_s: float
@@ -59,7 +73,7 @@ class CachedCount(Generic[T]):
     async def update_cache(self, conn: AsyncConnection, schema: str, result: T, good_s: float) -> None:
         """Store *result* if it is costly. Otherwise remove the earlier figure."""
         value = self._json.dump_json(result).decode() if self.is_costly(result) else None
-        parameters = {"name": self.name, "value": value, "good_s": min(good_s, _MAX_AGE_S)}
+        parameters = {"name": self.name, "value": value, "good_s": min(good_s, self.max_age_s)}
         await execute(conn, schema, "share_figure", **parameters)
 
     def is_costly(self, result: T) -> bool:
@@ -71,6 +85,13 @@ class CachedCount(Generic[T]):
             return (self._json.validate_json(figure_rows[0][0]), figure_rows[0][1]) if figure_rows else None
         except ValidationError:  # another release has stored a different format
             return None
+
+
+@dataclass(frozen=True)
+class CachedCount(Figure[T]):
+    """A figure, and the function that counts it."""
+
+    count: Callable[[AsyncConnection, str], Awaitable[T]]
 
 
 def _cost_of_depths(counts: depths.Depths) -> int:
@@ -92,14 +113,81 @@ async def _count_failures(conn: AsyncConnection, schema: str) -> list[failures.F
     return [failure._replace(message="", place="") for failure in latest]
 
 
-DEPTHS: Final = CachedCount("depths", depths.Depths, depths.depths, _cost_of_depths)
-GATES: Final = CachedCount("gates", gates.WaitingCounts | None, gates.count_waiting_async, _cost_of_gates)
+DEPTHS: Final = CachedCount("depths", depths.Depths, _cost_of_depths, depths.depths)
+GATES: Final = CachedCount("gates", gates.WaitingCounts | None, _cost_of_gates, gates.count_waiting_async)
 OUTBOX: Final = CachedCount(
-    "outbox", outbox_sql.OutboxState, outbox_sql.state_async, lambda result: result.pending + result.parked
+    "outbox", outbox_sql.OutboxState, lambda result: result.pending + result.parked, outbox_sql.state_async
 )
 FAILURES: Final = CachedCount(
     "failures",
     list[failures.Failure],
-    _count_failures,
     lambda result: sum(failure.dead + failure.retried for failure in result),
+    _count_failures,
 )
+
+
+@dataclass(frozen=True, slots=True)
+class _LargeCounts:
+    """Counts of jobs that cannot start, and the pauses on which those of due jobs depend."""
+
+    counts: list[tuple[depths.Part, depths.Depth]]
+    pauses: dict[str, float]
+
+    def jobs(self) -> int:
+        return sum(depth.jobs_in(part) for part, depth in self.counts)
+
+
+def depths_for_supervisor(every_s: float) -> CachedCount[depths.Depths]:
+    """Return DEPTHS for a supervisor that refreshes them *every_s*, and reuses large counts of waiting jobs."""
+    return replace(DEPTHS, count=partial(_refresh_depths, every_s=every_s))
+
+
+async def _refresh_depths(conn: AsyncConnection, schema: str, *, every_s: float) -> depths.Depths:
+    if cached := await _LARGE_COUNTS.read_cached_async(conn, schema):
+        large, age_s = cached
+        is_recent = age_s < every_s * min(_MAX_REUSES, large.jobs() / _WAITING_ROWS_PER_REFRESH)
+        if is_recent and (result := await _count_the_rest(conn, schema, large)):
+            return result
+    pauses = await settled_pauses(conn, schema)
+    result = await depths.depths(conn, schema, probed={})
+    large = _large_counts(result, pauses)
+    if cached or _LARGE_COUNTS.is_costly(large):
+        await _LARGE_COUNTS.update_cache(conn, schema, large, _MAX_REUSE_S)
+    if not _LARGE_COUNTS.is_costly(large):
+        return result
+    # Without the large counts, due jobs get more of the budget. Their number must not dip whenever those are renewed.
+    return await _count_the_rest(conn, schema, large) or result
+
+
+def _large_counts(result: depths.Depths, pauses: dict[str, float]) -> _LargeCounts:
+    """Select the counts to reuse: those of jobs that cannot start, except as many small ones as a refresh can read."""
+    counts = [
+        (part, depth)
+        for depth in result.queues
+        for part in get_args(depths.Part)
+        if part != "due" or (depth.queue in pauses and depth.running == 0)
+    ]
+    counts.sort(key=lambda count: count[1].jobs_in(count[0]))
+    totals = accumulate(depth.jobs_in(part) for part, depth in counts)
+    large = [count for count, total in zip(counts, totals, strict=True) if total > _WAITING_ROWS_PER_REFRESH]
+    return _LargeCounts(large, {depth.queue: pauses[depth.queue] for part, depth in large if part == "due"})
+
+
+async def _count_the_rest(conn: AsyncConnection, schema: str, large: _LargeCounts) -> depths.Depths | None:
+    """Count what *large* lacks, and combine the two. Return None if one of its queues was resumed or emptied."""
+    if large.pauses and large.pauses.items() - (await settled_pauses(conn, schema)).items():
+        return None
+    probed: dict[depths.Part, list[str]] = {}
+    for part, earlier in large.counts:
+        probed.setdefault(part, []).append(earlier.queue)
+    result = await depths.depths(conn, schema, probed)
+    by_queue = {depth.queue: depth for depth in result.queues}
+    for part, earlier in large.counts:
+        depth = by_queue.get(earlier.queue)
+        if depth is None or not depth.jobs_in(part):
+            return None
+        depth.copy_from(earlier, part)
+    return result
+
+
+_LARGE_COUNTS: Final = Figure("large counts", _LargeCounts, _LargeCounts.jobs, max_age_s=_MAX_REUSE_S)

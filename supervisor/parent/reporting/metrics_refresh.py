@@ -2,6 +2,7 @@
 
     every SUPERVISOR_WATCH_EVERY_S        depths and ages of the queues; the tally; rare events; the history of backlogs
     six times less often                  sizes, dead rows, bloat, snapshots, slots; blocked, failed and stuck jobs
+    up to thirty times less often         large numbers of scheduled, paused and parked jobs in the depths
 
 An idle supervisor (parent/idle_backoff.py) refreshes 2.5 times less often. A scrape never queries the database. Values
 expire after three intervals, so they disappear during an outage, while the age of the last refresh keeps growing.
@@ -30,7 +31,7 @@ from supervisor.db.queries import run_stats
 from supervisor.db.queries import set_aside as set_aside_sql
 from supervisor.db.queries import stuck as stuck_sql
 from supervisor.db.queries.depths import Depths
-from supervisor.db.queries.figures import DEPTHS, FAILURES, GATES, OUTBOX, CachedCount
+from supervisor.db.queries.figures import DEPTHS, FAILURES, GATES, OUTBOX, CachedCount, depths_for_supervisor
 from supervisor.db.queries.held import MAX_HELD, HeldCompensations
 from supervisor.metrics import Gauges
 from supervisor.metrics.gauges import GaugeValues
@@ -84,6 +85,7 @@ class MetricsRefresh:
         self._link = link
         self._schema = settings.schema_
         self._every_s = settings.watch_every_s
+        self._costly_depths = depths_for_supervisor(self._every_s)
         self._periodic = periodic
         self._gauges = facts
         self._tally = tally
@@ -141,7 +143,8 @@ class MetricsRefresh:
 
     async def _read_depths(self) -> tuple[Depths, float]:
         """Return the queue depths as `_figure` does, and record them in the backlog history."""
-        depths, age_s = await self._figure(DEPTHS, self._every_s)
+        figure = DEPTHS if DEPTHS.name in self._cheap_figures else self._costly_depths
+        depths, age_s = await self._figure(figure, self._every_s)
         if self._now() >= self._record_due and any(depth.due for depth in depths.queues):
             self._record_due = self._now() + _RECORD_EVERY_S
             await self._link.call(lambda conn: backlog_sql.record(conn, self._schema, depths.queues, age_s))
