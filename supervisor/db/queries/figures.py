@@ -41,7 +41,7 @@ _MAX_REUSE_S: Final = 300.0
 
 
 @dataclass(frozen=True)
-class Figure(Generic[T]):
+class CacheEntry(Generic[T]):
     """A row of the cache. *cost* estimates the rows that were read for a result."""
 
     name: str
@@ -88,7 +88,7 @@ class Figure(Generic[T]):
 
 
 @dataclass(frozen=True)
-class CachedCount(Figure[T]):
+class CachedCount(CacheEntry[T]):
     """A figure, and the function that counts it."""
 
     count: Callable[[AsyncConnection, str], Awaitable[T]]
@@ -190,4 +190,4 @@ async def _count_the_rest(conn: AsyncConnection, schema: str, large: _LargeCount
     return result
 
 
-_LARGE_COUNTS: Final = Figure("large counts", _LargeCounts, _LargeCounts.jobs, max_age_s=_MAX_REUSE_S)
+_LARGE_COUNTS: Final = CacheEntry("large counts", _LargeCounts, _LargeCounts.jobs, max_age_s=_MAX_REUSE_S)
