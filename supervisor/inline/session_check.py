@@ -54,7 +54,7 @@ def is_cleanup_off() -> bool:
 
 
 @dataclass(slots=True)
-class Findings:
+class SessionFindings:
     """What the blocks of a run have *left*, and what is *unchecked*, with the reason."""
 
     left: set[SessionState] = field(default_factory=set)
@@ -95,7 +95,7 @@ class SessionCheck:
     """Collects what the blocks on one connection leave in its session."""
 
     def __init__(self) -> None:
-        self._findings = Findings()
+        self._findings = SessionFindings()
         self._to_repeat: list[_Settings] = []
         self._conninfo = ""
         # Of the current block:
@@ -141,9 +141,9 @@ class SessionCheck:
             else:
                 self._findings.left.add(state)
 
-    def take_findings(self) -> Findings:
+    def take_findings(self) -> SessionFindings:
         """Return and forget the findings so far. This may block on a second connection."""
-        findings, self._findings = self._findings, Findings()
+        findings, self._findings = self._findings, SessionFindings()
         while self._to_repeat:
             block = self._to_repeat.pop()
             untraced, traced = block.changed.keys() & block.untraced, block.changed.keys() - block.untraced
@@ -156,7 +156,7 @@ class SessionCheck:
         return findings
 
 
-def warn_of_session_state(handler: Handler[...], findings: Findings) -> None:
+def warn_of_session_state(handler: Handler[...], findings: SessionFindings) -> None:
     """Report the *findings* of a run that has ended, so that *handler* cannot catch the warnings."""
     for state, reason in sorted(findings.unchecked.items()):
         log.warning(

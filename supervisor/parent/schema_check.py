@@ -104,8 +104,8 @@ def log_pooler_rule(settings: Settings) -> None:
     """Say what handlers must observe behind a pooler. It is no warning for an application that has promised to."""
     (log.warning if settings.pooler_cleanup else log.info)(
         "pooler.session_state",
-        reason="the connection goes through a pooler, where a setting made by SET or set_config(..., false) may "
-        "outlive its job and reach other jobs and clients",
+        reason="the connection goes through a pooler, where a setting may outlive its job and reach other jobs and "
+        "clients if it is made by SET, or by set_config with false as its third argument",
         remedy="use SET LOCAL or set_config(..., true) in handlers (docs/postgresql.md#pgbouncer)",
     )
 
