@@ -43,7 +43,7 @@ class ImmediateServices:
         """Nothing is to be finished in the transaction of a library. Others need the queue."""
         return self._raise_unsupported("job.transaction()") if lend is None else lend()
 
-    def batch_transaction(self) -> NoReturn:
+    def batch_transaction(self, lend: LibraryTransactionFactory | None = None) -> NoReturn:
         """Fail."""
         self._raise_unsupported("a batch")
 

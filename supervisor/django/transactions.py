@@ -25,6 +25,7 @@ from supervisor.adapters.exactly_once import allows_settings_mismatch, may_end_t
 from supervisor.django.database import queue_alias, worker_database
 from supervisor.django.one_database import current_atomic_block, other_database_error
 from supervisor.errors import NotExactlyOnce
+from supervisor.model.batch import Batch, first_job
 from supervisor.model.job import Job
 from supervisor.model.run_services import TransactionInStep
 from supervisor.patches.django_internals import is_test_block
@@ -32,7 +33,7 @@ from supervisor.patches.sql_text import ends_transaction, may_modify_data, text_
 
 
 @contextmanager
-def job_atomic(job: Job, *, read_committed: bool = False) -> Iterator[None]:
+def job_atomic(job: Job | Batch[Any], *, read_committed: bool = False) -> Iterator[None]:
     """Open a `transaction.atomic()` block that also finishes *job*, so that its ORM writes happen exactly once.
 
     The block uses Django's connection to the database that contains the queue. In an async handler, put the block in a
@@ -42,6 +43,7 @@ def job_atomic(job: Job, *, read_committed: bool = False) -> Iterator[None]:
     `Job.transaction`). In an async handler, write ``await job.step("book", sync_to_async(book), job)``.
 
     Args:
+        job: The job, or the `Batch` of a batch handler. The block then finishes all of its jobs.
         read_committed: Run at READ COMMITTED even if the connection has a stricter isolation level.
 
     Raises:
@@ -50,14 +52,14 @@ def job_atomic(job: Job, *, read_committed: bool = False) -> Iterator[None]:
             happens at a stricter isolation level, after `set_rollback(True)`, and when AUTOCOMMIT is off.
         RuntimeError: The caller is already inside `atomic()`.
     """
+    is_batch, job = isinstance(job, Batch), first_job(job)
     if job.services is None:
         raise RuntimeError(f"job {job.id} runs outside a worker: there is no transaction to finish it in")
     alias = worker_database() or queue_alias()
     with ExitStack() as stack:
         was_open = connections[alias].in_atomic_block
-        block = job.services.transaction(
-            partial(_open_transaction, job, alias, read_committed, in_test=job.services.in_test)
-        )
+        begin = job.services.batch_transaction if is_batch else job.services.transaction
+        block = begin(partial(_open_transaction, job, alias, read_committed, in_test=job.services.in_test))
         stack.enter_context(block)
         if isinstance(block, TransactionInStep):
             transaction.on_commit(block.mark_committed, using=alias)  # before those of the block, which may raise

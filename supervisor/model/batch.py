@@ -44,6 +44,7 @@ from supervisor.runtime import encryption
 T = TypeVar("T")
 
 MAX_BATCH: Final = 1000
+_NOT_IN_A_WORKER: Final = "this batch is not in a worker: there is no transaction to finish its jobs in"
 _ITEM_PREFIX: Final = '{"item":'
 
 
@@ -81,10 +82,19 @@ class Batch(list[T]):
             LeaseLost: At the end of the block, if this worker no longer owns one of the jobs. The whole transaction is
                 rolled back.
         """
-        services = self.jobs[0].services if self.jobs else None
+        services = first_job(self).services
         if services is None:
-            raise RuntimeError("this batch is not in a worker: there is no transaction to finish its jobs in")
+            raise RuntimeError(_NOT_IN_A_WORKER)
         return services.batch_transaction()
+
+
+def first_job(job: Job | Batch[Any]) -> Job:
+    """The job that stands for a batch in its transaction, or *job* itself. Raises RuntimeError if there is none."""
+    if not isinstance(job, Batch):
+        return job
+    if not job.jobs:
+        raise RuntimeError(_NOT_IN_A_WORKER)
+    return job.jobs[0]
 
 
 def split_batch_result(return_value: object, count: int) -> Sequence[object]:

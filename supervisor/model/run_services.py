@@ -155,8 +155,8 @@ class RunServices(Protocol):
         """
         ...
 
-    def batch_transaction(self) -> JobTransaction:
-        """Return a new transaction that finishes all jobs of the batch."""
+    def batch_transaction(self, lend: LibraryTransactionFactory | None = None) -> JobTransaction:
+        """Return a new transaction that finishes all jobs of the batch. *lend* is as in `transaction`."""
         ...
 
     def progress(self, share: float, note: str | None) -> None:

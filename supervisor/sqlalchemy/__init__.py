@@ -32,6 +32,7 @@ from sqlalchemy.orm import Session, scoped_session
 from sqlalchemy.util import await_only
 
 from supervisor.errors import NotExactlyOnce
+from supervisor.model.batch import Batch, first_job
 from supervisor.model.job import Job
 from supervisor.model.run_services import TransactionInStep
 from supervisor.patches import sqlalchemy_session
@@ -51,14 +52,16 @@ Ending = tuple[type[BaseException] | None, BaseException | None, TracebackType |
 
 
 @overload
-def job_session(job: Job) -> JobSession: ...
-@overload
-def job_session(job: Job, sessions: Callable[[], S], *, read_committed: bool = False) -> AbstractContextManager[S]: ...
+def job_session(job: Job | Batch[Any]) -> JobSession: ...
 @overload
 def job_session(
-    job: Job, sessions: Callable[[], A], *, read_committed: bool = False
+    job: Job | Batch[Any], sessions: Callable[[], S], *, read_committed: bool = False
+) -> AbstractContextManager[S]: ...
+@overload
+def job_session(
+    job: Job | Batch[Any], sessions: Callable[[], A], *, read_committed: bool = False
 ) -> AbstractAsyncContextManager[A]: ...
-def job_session(job: Job, sessions: Any = None, *, read_committed: bool = False) -> Any:
+def job_session(job: Job | Batch[Any], sessions: Any = None, *, read_committed: bool = False) -> Any:
     """Open a SQLAlchemy session whose writes commit atomically with the completion of `job`.
 
         async with job_session(job) as session:
@@ -83,6 +86,7 @@ def job_session(job: Job, sessions: Any = None, *, read_committed: bool = False)
     the queue's is read-only, and writing to it raises `NotExactlyOnce`.
 
     Args:
+        job: The job, or the `Batch` of a batch handler. The session then completes all of its jobs.
         sessions: Your session factory: a `sessionmaker`, an `async_sessionmaker`, a scoped session such as Flask's
             `db.session`, or a session class. By default you get a SQLAlchemy session, or a SQLModel session if SQLModel
             has been imported. Pass `sqlmodel.Session` explicitly so that type checkers know about its `exec` method.
@@ -99,8 +103,11 @@ def job_session(job: Job, sessions: Any = None, *, read_committed: bool = False)
 class JobSession:
     """The context manager that `job_session` returns. `with` yields a `Session`, and `async with` an `AsyncSession`."""
 
-    def __init__(self, job: Job, sessions: Callable[..., Any] | None, *, read_committed: bool = False) -> None:
-        self._job = job
+    def __init__(
+        self, job: Job | Batch[Any], sessions: Callable[..., Any] | None, *, read_committed: bool = False
+    ) -> None:
+        self._transaction = job.transaction
+        self._job = job = first_job(job)
         self._sessions = sessions
         self._read_committed = read_committed
         self._will_roll_back = job.services is not None and job.services.will_roll_back
@@ -127,7 +134,7 @@ class JobSession:
         session = (self._sessions or _session_module("sqlmodel", "sqlalchemy.orm").Session)()
         self._require_no_transaction(session)
         with ExitStack() as transaction, ExitStack() as stack:
-            block = self._job.transaction()
+            block = self._transaction()
             conn = transaction.enter_context(block)
             binding = stack.enter_context(self._binding(session, conn, scoped_session))
             commits = stack.enter_context(Commits(session, will_roll_back=self._will_roll_back))
@@ -150,7 +157,7 @@ class JobSession:
         )()
         self._require_no_transaction(session.sync_session)
         async with AsyncExitStack() as transaction, AsyncExitStack() as stack:
-            block = self._job.transaction()
+            block = self._transaction()
             conn = await transaction.enter_async_context(block)
             binding = self._binding(session, conn, async_scoped_session)
             stack.push_async_callback(session.run_sync, lambda _: binding.close())

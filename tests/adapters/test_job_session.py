@@ -12,7 +12,7 @@ from sqlalchemy import Engine, create_engine, text
 from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
-from supervisor import Job, handler
+from supervisor import Batch, Job, handler
 from supervisor.errors import InvalidStep
 from supervisor.patches.sql_text import ends_transaction, may_modify_data
 from supervisor.sqlalchemy import job_session
@@ -315,3 +315,25 @@ def test_a_drain_ends_a_job_whose_handler_has_chosen_another_class_of_cursors(db
     with psycopg.connect(db.conninfo) as conn:
         with_raw_cursors.enqueue(conn)
         assert [(ran.status, ran.error) for ran in drain(conn)] == [("done", None)]
+
+
+@pytest.mark.parametrize("served", [True, False], ids=["service", "drain"])
+def test_the_session_of_a_batch_commits_with_all_of_its_jobs_or_with_none(db, service, served):
+    conn, both = db.connect(), (kinds.write_batch, kinds.write_batch_async)
+    written, failed = (
+        [kind.enqueue(conn, {"fails": fails}).id for kind in both for _ in range(3)] for fails in ("after", "inside")
+    )
+    if served:
+        service(handlers="tests.support.session_handlers", processes=1)
+        db.wait_for("select count(*) from supervisor.job", 0, 60)
+    else:
+        drain(conn)
+
+    statuses = dict(db.rows("select id, status from supervisor.jobs"))
+    assert statuses == dict.fromkeys(written, "done") | dict.fromkeys(failed, "dead")
+    assert db.value("select array_agg(job_id order by job_id) from effects") == written
+
+
+def test_a_batch_without_jobs_has_no_session():
+    with pytest.raises(RuntimeError, match="not in a worker"):
+        job_session(Batch([{}]))

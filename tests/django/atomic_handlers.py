@@ -6,7 +6,7 @@ from asgiref.sync import sync_to_async
 from django.contrib.contenttypes.models import ContentType
 from django.db import connection, connections, transaction
 
-from supervisor import Job, handler
+from supervisor import Batch, Job, handler
 from supervisor.django import job_atomic
 
 
@@ -34,6 +34,15 @@ def write(job: Job, then: str, read_committed: bool = True, autocommit: bool = T
     with job_atomic(job, read_committed=read_committed):
         ContentType.objects.create(app_label="atomic", model=then)
         THEN[then]()
+
+
+@handler("atomic.batch", batch=3, max_attempts=1)
+def write_batch(items: Batch[dict[str, str]]) -> None:
+    with job_atomic(items):
+        for job in items.jobs:
+            ContentType.objects.create(app_label="atomic", model=str(job.id))
+        THEN[items[0]["then"]]()
+    raise ValueError("too late to fail any job")
 
 
 @handler("atomic.step", max_attempts=2)

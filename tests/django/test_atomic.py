@@ -90,3 +90,22 @@ def test_a_block_in_a_step_commits_with_that_step(site, db, service, served):
     assert db.statuses() == {"done": 2}
     parts = ("first 2", "second 2", "shipped")
     assert db.rows(WRITTEN) == [(f"{how} {part}",) for how in ("async", "plain") for part in parts]
+
+
+@pytest.mark.parametrize("served", [True, False], ids=["service", "drain"])
+def test_the_block_of_a_batch_commits_with_all_of_its_jobs_or_with_none(site, db, service, served):
+    db.execute("grant all on django_content_type to public")
+    for then in ["nothing"] * 3 + ["set_rollback"] * 3:
+        atomic_handlers.write_batch.enqueue(site, {"then": then})
+    if served:
+        service(
+            processes=1,
+            handlers="supervisor.django.handlers,tests.django.atomic_handlers",
+            env={"DJANGO_SETTINGS_MODULE": "tests.support.project.settings"},
+        )
+        db.wait_for("select count(*) from supervisor.job", 0, 60)
+    else:
+        with transaction.atomic():
+            drain(site)
+    assert db.statuses() == {"done": 3, "dead": 3}
+    assert db.rows(WRITTEN) == [("1",), ("2",), ("3",)]

@@ -6,7 +6,7 @@ from typing import Any
 from sqlalchemy import insert
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
-from supervisor import Job, enqueue, handler
+from supervisor import Batch, Job, enqueue, handler
 from supervisor.sqlalchemy import job_session
 
 
@@ -44,6 +44,24 @@ async def write_async(job: Job, fails: bool = False) -> None:
         if fails:
             await session.flush()
             raise ValueError("after a write")
+
+
+@handler("session.batch", batch=3, max_attempts=1)
+def write_batch(items: Batch[dict[str, str]]) -> None:
+    with job_session(items) as session:
+        session.add_all(Effect(**effect(job)) for job in items.jobs)
+        session.flush()
+        assert items[0]["fails"] != "inside"
+    raise ValueError("too late to fail any job")
+
+
+@handler("session.async_batch", batch=3, max_attempts=1)
+async def write_batch_async(items: Batch[dict[str, str]]) -> None:
+    async with job_session(items) as session:
+        session.add_all(Effect(**effect(job)) for job in items.jobs)
+        await session.flush()
+        assert items[0]["fails"] != "inside"
+    raise ValueError("too late to fail any job")
 
 
 @handler("session.ends")

@@ -64,10 +64,10 @@ class WorkerRunServices:
             self.steps.refuse("transaction", _OUTSIDE_OF_STEP.format("await " * handler.is_async), is_step=False)
         return FinishingTransaction([self._run], self._shared.transactions.with_connection(lend))
 
-    def batch_transaction(self) -> FinishingTransaction:
+    def batch_transaction(self, lend: LibraryTransactionFactory | None = None) -> FinishingTransaction:
         """A transaction that commits together with the completion of all jobs in the batch."""
         runs = [run for run in self._run.batch_runs or [self._run] if run.outcome is None]
-        return FinishingTransaction(runs, self._shared.transactions)
+        return FinishingTransaction(runs, self._shared.transactions.with_connection(lend))
 
     def progress(self, share: float, note: str | None) -> None:
         """Report progress; it is stored within about a second."""
