@@ -119,6 +119,16 @@ class DueJobs(NamedTuple):
     hit_row_limit: bool = False  # the scan stopped at its row limit
 
 
+class BatchRequest(NamedTuple):
+    """A request for *wanted* jobs that follow the job *last* within *most_rows*, and agree with it in *headers*."""
+
+    last: ClaimedJob
+    wanted: int
+    headers: Sequence[str]
+    most_rows: int
+    has_slot: bool
+
+
 class WorkAnswer(NamedTuple):
     """The result of one call of the SQL function `work()`."""
 

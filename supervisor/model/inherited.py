@@ -52,15 +52,31 @@ def batch_key(headers: str, batch_by: Sequence[str] | None, *, has_hook: bool) -
         return ""
     job_headers = json.loads(headers)
     try:
-        names = inherited_names(job_headers)
+        names = _key_names(job_headers, batch_by, has_hook=has_hook)
     except InvalidJob:  # an invalid list, stored through SQL: any header could be meant
         return headers
-    if has_hook:
-        names += application_header_names(job_headers)
-    if batch_by is not None:
-        names = [*batch_by] if all(job_headers.get(name) is not None for name in batch_by) else [*batch_by, *names]
     shared_headers = {name: job_headers[name] for name in names if job_headers.get(name) is not None}
     return json.dumps(shared_headers, sort_keys=True) if shared_headers else ""
+
+
+def batch_header_names(headers: str, batch_by: Sequence[str] | None, *, has_hook: bool) -> list[str]:
+    """The headers by which to search for jobs with the same `batch_key`. Only that key decides who shares a call."""
+    job_headers = json.loads(headers)
+    try:
+        names = _key_names(job_headers, batch_by, has_hook=has_hook)
+    except InvalidJob:
+        return list(job_headers)
+    # A job without a tenant has no name to compare, but differs from the others in having no list.
+    return sorted(set(names)) if names or batch_by is not None else [INHERITED_HEADER]
+
+
+def _key_names(job_headers: Mapping[str, Any], batch_by: Sequence[str] | None, *, has_hook: bool) -> list[str]:
+    names = inherited_names(job_headers)
+    if has_hook:
+        names += application_header_names(job_headers)
+    if batch_by is None:
+        return names
+    return [*batch_by] if all(job_headers.get(name) is not None for name in batch_by) else [*batch_by, *names]
 
 
 def shared_batch_headers(headers: Sequence[str], batch_by: Sequence[str] | None) -> str:

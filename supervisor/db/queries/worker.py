@@ -12,7 +12,7 @@ from operator import itemgetter
 from typing import Final, TypeAlias
 
 from psycopg import AsyncConnection
-from pydantic_core import from_json
+from pydantic_core import from_json, to_json
 
 from supervisor.db.arrays import numbers, quoted, raw_numbers, raw_quoted, row_places
 from supervisor.db.connections.link import is_pooled
@@ -22,6 +22,7 @@ from supervisor.db.fetch import rows
 from supervisor.model.claims import (
     SUSPECTS,
     AckRow,
+    BatchRequest,
     ClaimedJob,
     DueJobs,
     Lane,
@@ -29,6 +30,7 @@ from supervisor.model.claims import (
     Scan,
     UnfinishedLane,
     WorkAnswer,
+    mark_at,
 )
 
 Connection: TypeAlias = AsyncConnection
@@ -75,7 +77,7 @@ async def work(
     if len(set(ids)) < len(ids):
         ids, tokens, durations, tids = zip(*{ack[0]: ack for ack in sorted(acks)}.values(), strict=True)
     queues, priorities = zip(*lanes, strict=True) if lanes else ((), ())
-    mark_at, mark_id = zip(*marks, strict=True) if marks else ((), ())
+    mark_times, mark_id = zip(*marks, strict=True) if marks else ((), ())
     result = await conn.fetch(
         prepared_statement("work", schema),
         {
@@ -86,7 +88,7 @@ async def work(
             "keep": keep,
             "queues": raw_quoted(queues),
             "priorities": raw_numbers(priorities),
-            "mark_at": raw_quoted(mark_at),
+            "mark_at": raw_quoted(mark_times),
             "mark_id": raw_numbers(mark_id),
             "limit": limit,
             "lookback_s": lookback_s,
@@ -149,6 +151,50 @@ async def claim_one(conn: ServiceConnection, schema: str, *, session: int, job_i
         return None
     [(*job, now)] = result
     return WorkAnswer([] if job[0] is None else [ClaimedJob(*job)], {}, 0, [], True, None, now, starts_recorded=True)
+
+
+async def fill_batches(
+    conn: ServiceConnection,
+    schema: str,
+    *,
+    session: int,
+    batches: Sequence[BatchRequest],
+    in_order: bool = False,
+    foreign: Iterable[str] = (),
+    running: int = 0,
+) -> tuple[WorkAnswer, dict[int, int]]:
+    """Claim jobs for *batches*, which are of one lane. Raises like `work`.
+
+    Returns:
+        The jobs, and how many each batch lacks although others of its kind are waiting, by the id of its last job.
+    """
+    queue, priority = batches[0].last.queue, batches[0].last.priority
+    requests = [
+        {"id": last.id, "wanted": wanted, "headers": headers, "most_rows": most_rows, "has_slot": has_slot}
+        for last, wanted, headers, most_rows, has_slot in batches
+    ]
+    result = await conn.fetch(
+        prepared_statement("fill_batches", schema),
+        {
+            "session": session,
+            "queues": raw_quoted([queue]),
+            "priorities": raw_numbers([priority]),
+            "mark_at": raw_quoted([mark_at(int(min(batch.last.run_at for batch in batches) * 1e6) - 1)]),
+            "batches": to_json(requests).decode(),
+            "limit": sum(batch.wanted for batch in batches),
+            "in_order": in_order,
+            "foreign": raw_quoted(foreign),
+            "running": raw_numbers([running]),
+        },
+    )
+    control = from_json(result.pop()[3])
+    jobs = [ClaimedJob(id_, token, kind, queue, priority, *rest) for id_, token, kind, *rest in result]
+    answer = WorkAnswer(
+        [job for job in jobs if job.payload], {}, acked=0, lost=[], short=False, next_s=None, now=control["now"],
+        limited=frozenset(control["limited"] or ()), bytes=control["bytes"],
+        jobs_over_byte_limit=tuple(job for job in jobs if not job.payload),
+    )  # fmt: skip
+    return answer, {int(job_id): count for job_id, count in control["lacking"].items()}
 
 
 async def read_ahead(

@@ -16,6 +16,17 @@ select lane, id, claims, kind, payload, headers, attempts, max_attempts, crashes
                      %(backlog)s::integer, to_timestamp(%(since)s::float8), {claim_bytes})
 
 
+-- fill_batches: claim the rest of some batches. See functions/052_fill_batches.sql.
+--
+-- Params   mark_at: no batch has its last job before this time. running: how many jobs of the queue this worker holds.
+-- Returns  the claimed jobs, then always one control row.
+select id, claims, kind, payload, headers, attempts, max_attempts, crashes, false, timeout_s,
+       date_part('epoch', created_at), date_part('epoch', run_at), tid::text
+  from {schema}.fill_batches(%(session)s, %(queues)s::text[], %(priorities)s::smallint[], %(mark_at)s::timestamptz[], '{0}',
+                             %(batches)s::text::jsonb, %(limit)s, %(in_order)s, %(foreign)s::text[], %(running)s::integer[],
+                             {claim_bytes})
+
+
 -- claim_one: claim the job that a wake-up has named. See functions/051_claim_one.sql.
 --
 -- Returns  the job and the database's clock. Only the clock if the job is taken, and no row if `work` has to decide.

@@ -93,7 +93,7 @@ class ClaimLoop:
         self._wakeup = asyncio.Event()
         self._claimer = Claimer(
             executor, self._jobs, executor.pacer, self._results, self._recovery, link=link, session=session,
-            marks=marks, settings=settings, board=board, counts=counts, known=known, on_request=self._wakeup.set,
+            marks=marks, settings=settings, board=board, counts=counts, on_request=self._wakeup.set,
             on_short=on_short, on_full=on_full, on_paced=on_paced,
         )  # fmt: skip
         # The parent's messages go straight to the claimer.

@@ -4,7 +4,7 @@
     every kind can start                      claim from all lanes, in order
     some kinds are held or lack room          read ahead, and claim what may pass them
 
-A claim that ends in the middle of a batch is followed by one for the rest of that batch.
+A claim that ends in the middle of a batch is followed by one for the rest of that batch (batch_filler.py).
 
 Always true: a request for a claim is served only by a claim that began after it, and took all jobs that could start.
 
@@ -17,13 +17,14 @@ Elsewhere: when a round trip is made (claim_loop.py); how many jobs to claim (cl
 
 import asyncio
 import time
-from collections.abc import Callable, Collection, Sequence, Set
+from collections.abc import Callable, Collection, Mapping, Sequence, Set
 from typing import Final, Protocol
 
 from supervisor.db.connections.link import RETRYABLE_SQLSTATES, DatabaseError, Link, first_line
 from supervisor.db.queries import worker as worker_sql
 from supervisor.errors import DatabaseUnavailable
 from supervisor.model.claims import ClaimedJob, Lane, Mark, SettledJob, WorkAnswer, mark_at
+from supervisor.model.handler import Handler
 from supervisor.model.outcome import Outcome
 from supervisor.model.transitions import JobEvent
 from supervisor.settings import Settings
@@ -42,6 +43,7 @@ from supervisor.worker.state.session import Session
 from supervisor.worker.state.worker_jobs import ReleaseReason, WorkerJobs
 
 _NO_CLAIM: Final = ClaimPlan(0, 0, 0)
+_BATCH_CLAIM: Final = ClaimPlan(0, 0, 0, fills_batch=True)
 _RELEASED_FOR_OTHERS: Final[tuple[ReleaseReason, ...]] = ("paced", "stuck")
 """This worker may claim such jobs again, unless another one is faster."""
 
@@ -49,11 +51,11 @@ _RELEASED_FOR_OTHERS: Final[tuple[ReleaseReason, ...]] = ("paced", "stuck")
 class JobTaker(Protocol):
     """What a claimer needs of the executor, which documents these members."""
 
-    batch_kinds: frozenset[str]
+    batch_handlers: Mapping[str, Handler[...]]
 
     def room(self) -> WorkerRoom | None: ...
 
-    def missing_from_batch(self, kind: str) -> int: ...
+    def room_for_batches(self) -> int: ...
 
     def take(
         self,
@@ -76,7 +78,6 @@ class Claimer:
     """The claims of one worker, and the requests for them.
 
     Args:
-        known: The kinds that this worker has handlers for. The collection may grow later.
         on_request: Called when there is a new reason to claim.
         on_short: Called when a claim returns fewer jobs than requested. Receives the seconds until the next job is due
             (or None), whether any job was claimed, and whether due jobs are blocked by a queue limit.
@@ -98,7 +99,6 @@ class Claimer:
         settings: Settings,
         board: Scoreboard,
         counts: RunMetrics,
-        known: Collection[str],
         on_request: Callable[[], None],
         on_short: Callable[[float | None, bool, bool], None],
         on_full: Callable[[], None],
@@ -122,9 +122,13 @@ class Claimer:
         self._on_short = on_short
         self._on_full = on_full
         self._on_paced = on_paced
-        self._known_kinds = known
         keeps_order = settings.concurrency == settings.processes == 1
         self._read_ahead = ReadAhead(link, settings.schema_, marks, keeps_order=keeps_order)
+        self._filler = None
+        if executor.batch_handlers:
+            from supervisor.worker.claiming.batch_filler import BatchFiller
+
+            self._filler = BatchFiller(jobs, executor.batch_handlers, link, settings.schema_, keeps_order=keeps_order)
         self._requests = 1  # counts the reasons to believe that jobs are due
         self._served_requests = 0  # that count when the last claim was sent that took all due jobs
         self._is_claiming = True
@@ -369,7 +373,7 @@ class Claimer:
             return False
         answer, sent_at = await self._work(done, plan, lanes, marks, lookback_s, skipped)
         took_all = answer.short and not answer.jobs_over_byte_limit
-        if self._executor.batch_kinds and (not took_all or answer.left):
+        if self._filler is not None and (not took_all or answer.left):
             await self._take_with_full_batches(answer, sent_at, plan, took_all=took_all)
         else:
             self._take(answer, sent_at, plan, took_all=took_all)
@@ -414,9 +418,10 @@ class Claimer:
         )
 
     async def _claim_from_lane(self, done: list[Run], plan: ClaimPlan, route: Route) -> None:
-        [lane] = route.lanes
+        [(lane, mark)] = route.lanes.items()
         knew_limited_queues = bool(self._limited_queues)
-        answer, sent_at = await self._work_in_lane(done, plan, route)
+        answer, sent_at = await self._work(done, plan, [lane], [mark], skipped=route.skipped)
+        answer = self._with_other_limits(answer, lane.queue)
         await self._take_with_full_batches(answer, sent_at, plan, took_all=False)
         if answer.jobs:
             self._marks.turns.repay(lane.queue, len(answer.jobs))
@@ -428,11 +433,9 @@ class Claimer:
             if answer.next_s is not None and lane.queue in answer.limited:  # its rate limit allows more then
                 self._search_again_in(answer.next_s)
 
-    async def _work_in_lane(self, done: list[Run], plan: ClaimPlan, route: Route) -> tuple[WorkAnswer, float]:
-        [(lane, mark)] = route.lanes.items()
-        answer, sent_at = await self._work(done, plan, [lane], [mark], skipped=route.skipped)
-        # The reply speaks only of this lane's queue.
-        return answer._replace(limited=frozenset(self._limited_queues - {lane.queue}) | answer.limited), sent_at
+    def _with_other_limits(self, answer: WorkAnswer, queue: str) -> WorkAnswer:
+        """Add the other limited queues to a reply that speaks only of *queue*."""
+        return answer._replace(limited=frozenset(self._limited_queues - {queue}) | answer.limited)
 
     def _search_again_in(self, seconds: float) -> None:
         if self._search_timer is not None:
@@ -443,26 +446,29 @@ class Claimer:
         self, answer: WorkAnswer, sent_at: float, plan: ClaimPlan, *, took_all: bool
     ) -> None:
         """Take the jobs of *answer*. Before they start, claim the rest of their batches, which needs no more slots."""
-        executor = self._executor
-        last_jobs = {job.kind: job for job in answer.jobs if job.kind in executor.batch_kinds}
-        kinds_with_slot = {job.kind for job in answer.jobs[: plan.startable_now]}
         self._jobs.pause_reasons.add("completing_batch")
         try:
             self._take(answer, sent_at, plan, took_all=took_all)
-            for kind, last_job in last_jobs.items():
-                missing = 0 if answer.jobs_over_byte_limit else executor.missing_from_batch(kind)
-                route = missing and await self._read_ahead.rest_of_batch(
-                    last_job, missing, frozenset(self._known_kinds) - {kind}
-                )
-                if route and self._is_claiming:
-                    fill_plan = ClaimPlan(
-                        route.limit, route.limit if kind in kinds_with_slot else 0, route.limit, fills_batch=True
-                    )
-                    fill_answer, fill_sent_at = await self._work_in_lane([], fill_plan, route)
-                    self._take(fill_answer, fill_sent_at, fill_plan, took_all=False)
+            if not answer.jobs_over_byte_limit:
+                await self._fill_batches(answer.jobs)
         finally:
             self._jobs.pause_reasons.discard("completing_batch")
-            executor.fill_slots()
+            self._executor.fill_slots()
+
+    async def _fill_batches(self, claimed: list[ClaimedJob]) -> None:
+        if self._filler is None or self._executor.batch_handlers.keys().isdisjoint([job.kind for job in claimed]):
+            return
+        for batches in self._filler.requests(claimed, self._executor.room_for_batches()):
+            if not self._is_claiming:
+                return
+            sent_at = time.monotonic()
+            try:
+                answer = await self._filler.claim(self._session.id, batches, self._marks.foreign)
+            except DatabaseUnavailable as error:
+                self._recovery.must_move_jobs |= error.unsure
+                raise
+            self._counts.record_round_trip(answer.now, claimed=len(answer.jobs), acked=0, sent=sent_at)
+            self._take(self._with_other_limits(answer, batches[0].last.queue), sent_at, _BATCH_CLAIM, took_all=False)
 
     def _take(self, answer: WorkAnswer, sent_at: float, plan: ClaimPlan, *, took_all: bool) -> None:
         self._limited_queues, self._last_named_job_id = answer.limited, 0

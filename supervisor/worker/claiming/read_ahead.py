@@ -24,7 +24,7 @@ from typing import Final
 from supervisor.db.connections.link import Link
 from supervisor.db.queries import worker as worker_sql
 from supervisor.model.batch import MAX_BATCH
-from supervisor.model.claims import ClaimedJob, Lane, Mark, Scan, mark_at
+from supervisor.model.claims import Lane, Mark, Scan
 from supervisor.wire.hand_over_messages import Offer
 from supervisor.worker.claiming.claim_order import LOOKBACK_S, LaneMarks
 from supervisor.worker.claiming.claim_route import LaneFront, Route, SkippedKinds, choose_lane
@@ -133,18 +133,6 @@ class ReadAhead:
         if room.full_kinds:
             lanes = {lane: max(mark, self._cursors[lane].start(room.full_kinds)) for lane, mark in lanes.items()}
         return Route(lanes, *limits, room.full_kinds, lookback_s, has_all_lanes=True)
-
-    async def rest_of_batch(self, last_job: ClaimedJob, max_jobs: int, other_kinds: frozenset[str]) -> Route | None:
-        """Find up to *max_jobs* jobs of the kind of *last_job* that follow it in its lane."""
-        lane = Lane(last_job.queue, last_job.priority)
-        mark = Mark(mark_at(round(last_job.run_at * 1e6)), last_job.id)
-        skipped = frozenset[str]() if self._keeps_order else other_kinds
-        scan = Scan(lane, mark, mark, skipped.union(self._marks.foreign), max_jobs)
-        [due_jobs] = await self._link.call(
-            lambda conn: worker_sql.read_ahead(conn, self._schema, [scan], most_rows=_ROWS)
-        )
-        count = next((index for index, kind in enumerate(due_jobs.kinds) if kind != last_job.kind), len(due_jobs.kinds))
-        return Route({lane: due_jobs.mark}, count, count, other_kinds) if count else None
 
     def _choose(self, fronts: list[LaneFront], holds: SkippedKinds, plan: ClaimPlan) -> Route | None:
         blocked = {

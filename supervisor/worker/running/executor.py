@@ -141,7 +141,10 @@ class Executor:
         self._capacity = Capacity(slots, prefetch)
         self._capacity.keeps_min_backlog = main_thread is None
         self._limited_queues: Set[str] = frozenset()  # queues with a limit, as of the last claim
-        self.batch_kinds = frozenset(kind for kind, handler in handlers.items() if handler.batch is not None)
+        self.batch_handlers: Mapping[str, Handler[...]] = {
+            kind: handler for kind, handler in handlers.items() if handler.batch is not None
+        }
+        self.batch_kinds = frozenset(self.batch_handlers)
         self._slot_freed = asyncio.Event()
         self._lease_timer: asyncio.TimerHandle | None = None
         self._loop = asyncio.get_running_loop()
@@ -226,12 +229,11 @@ class Executor:
             count, free, limited, starts_left, pacing, keeps_order=self._keeps_order, per_slot=capacity.per_slot
         )
 
-    def missing_from_batch(self, kind: str) -> int:
-        """How many more jobs of *kind* to claim, so that the last batch in the backlog is full."""
+    def room_for_batches(self) -> int:
+        """How many more jobs may be claimed to fill the batches in the backlog."""
         jobs = self.jobs
-        missing = -sum(run.job.kind == kind for run in jobs.backlog) % (self._handlers[kind].batch or 1)
         starts_left = sys.maxsize if self._limits is None else self._limits.starts_left - len(jobs.backlog)
-        return max(0, min(missing, starts_left, self._capacity.room_for_batches(len(jobs.all()))))
+        return max(0, min(starts_left, self._capacity.room_for_batches(len(jobs.all()))))
 
     def refill_at(self) -> int:
         """The backlog size above which there is no `room`."""
@@ -261,11 +263,9 @@ class Executor:
         """
         self._capacity.record_payload_sizes(len(jobs), size)
         self._limited_queues = limited
-        if self.batch_kinds and jobs and not fills_batch:
-            handlers = [self._handlers.get(kind) for kind in {job.kind for job in jobs}]
-            max_batch = min(1 if handler is None else handler.batch or 1 for handler in handlers)
-            self._capacity.learn_batches(max_batch, len(jobs), self.jobs.slots_used)
         runs = list(map(Run, jobs, self._board.claim_all(jobs, self._counts.queue_numbers)))
+        if self.batch_kinds and runs and not fills_batch:
+            self._learn_batches(runs)
         if claim_sent < self._board.claims_withdrawn_before:
             self.release(runs, "withdrawn")
             return
@@ -287,6 +287,19 @@ class Executor:
             # The claim was sent just before.
             self.release(self.jobs.pop_waiting(), "drain" if "drain" in self.jobs.pause_reasons else "isolation")
         self.fill_slots()
+
+    def _learn_batches(self, runs: list[Run]) -> None:
+        """Estimate from the *runs* of a claim how many jobs of the next one will share a slot."""
+        handlers, kinds = self.batch_handlers, {run.job.kind for run in runs}
+        keys = [(kind, run.batch_key(handlers[kind])) for run in runs if (kind := run.job.kind) in handlers]
+        keyed_kinds = {kind for kind, key in keys if key or handlers[kind].batch_by}
+        self.jobs.hand_overs.room.note_keyed_kinds(keyed_kinds)
+        max_batch = min((handlers[kind].batch or 1) if kind in handlers else 1 for kind in kinds)
+        if keyed_kinds and max_batch > 1:
+            stay_small = kinds <= self.jobs.small_batch_kinds
+            self._capacity.learn_keyed_batches(max_batch, keys, stay_small=stay_small)
+        else:
+            self._capacity.learn_batches(max_batch, len(runs), self.jobs.slots_used)
 
     def take_suspect(self, job: ClaimedJob, claim_sent: float = math.inf) -> None:
         """Start a newly claimed suspect in the reserved slot, or hand it over."""

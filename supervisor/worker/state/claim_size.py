@@ -12,7 +12,8 @@ Elsewhere: starting jobs (executor.py); when to claim (claim_loop.py); the upper
 """
 
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from itertools import groupby
 from typing import Final
 
 from supervisor.model.batch import MAX_BATCH
@@ -52,6 +53,8 @@ class Capacity:
         self.slots = slots
         self.per_slot = 1
         """How many jobs of the next claim are expected to share one slot, as a batch."""
+        self.expects_batches = False
+        """Whether the jobs of the next claim are expected to begin batches."""
         self.keeps_min_backlog = True
         """Whether to keep a few jobs in the backlog even if they will not start in time."""
         self.records_starts = False
@@ -82,7 +85,7 @@ class Capacity:
             waiting: How many jobs wait.
             running: How many jobs run. There are more of them than slots if they run in batches.
         """
-        if self.per_slot > 1:  # no prefetching: a later claim may yield a fuller batch
+        if self.expects_batches:  # no prefetching: a later claim may yield a fuller batch
             return 0 if waiting else max(0, min((self.slots - used) * self.per_slot, self.room_for_batches(running)))
         prefetch = self._prefetch_now()
         if waiting and (waiting > self._refill_threshold(prefetch) or 2 * waiting > self._max_by_size):
@@ -155,6 +158,16 @@ class Capacity:
             claimed: The number of jobs in the last claim.
         """
         self.per_slot = max(1, min(max_batch, 2 * claimed // max(1, self.slots - used)))
+        self.expects_batches = self.per_slot > 1
+
+    def learn_keyed_batches(self, max_batch: int, keys: Sequence[object], *, stay_small: bool) -> None:
+        """Do the same after a claim of jobs that share a call only if their *keys* are equal.
+
+        The estimate is how many equal keys followed each other. If tenants alternate, a claim thus takes one job for
+        each slot, and leaves the rest to claiming/batch_filler.py. Batches that *stay_small* are prefetched instead.
+        """
+        self.per_slot = min(max_batch, len(keys) // len(list(groupby(keys))))
+        self.expects_batches = not stay_small
 
     # ---- how many to keep
 

@@ -9,7 +9,7 @@ Elsewhere: the offers (parent/workers/isolation/offers.py); what a claim does ab
 import math
 import time
 from collections import Counter, defaultdict, deque
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence, Set
 from typing import Final
 
 from supervisor.model.claims import DueJobs
@@ -25,6 +25,8 @@ _FULL_ROOM: Final = 1 + 1e-9  # shares are rounded
 class RoomLeft:
     """What is left of an *offer* after so many *calls* that it does not account for, and so many prefetched *jobs*.
 
+    The batches of *keyed_kinds* are divided by headers, so each job of a claim may begin a call of its own.
+
     Attributes:
         full_kinds: The kinds of which no job fits now.
         expected: How many calls of each kind fit once the processes that are on their way are ready.
@@ -33,7 +35,12 @@ class RoomLeft:
     """
 
     def __init__(
-        self, offer: Offer, handlers: Mapping[str, Handler[...]], calls: Counter[str], jobs: Counter[str]
+        self,
+        offer: Offer,
+        handlers: Mapping[str, Handler[...]],
+        calls: Counter[str],
+        jobs: Counter[str],
+        keyed_kinds: Set[str],
     ) -> None:
         self._batch_sizes: dict[str, int] = {}
         self._shares: dict[str, tuple[str, float]] = {}  # with whose room it is
@@ -44,7 +51,8 @@ class RoomLeft:
             self._batch_sizes[kind] = batch = (handler and handler.batch) or 1
             owner = "" if handler and handler.isolated else kind
             used_calls = calls[kind] + jobs[kind] / batch
-            self._shares[kind] = owner, 1 / (room * batch) if room else math.inf
+            per_call = 1 if kind in keyed_kinds or (handler and handler.batch_by) else batch
+            self._shares[kind] = owner, 1 / (room * per_call) if room else math.inf
             self._used[owner] += used_calls / max(1, room)
             self.expected[kind] = max(0, room + offer.coming.get(kind, 0) - int(used_calls))
         self.full_kinds = frozenset(
@@ -97,7 +105,8 @@ class OfferedRoom:
     def __init__(self, handlers: Mapping[str, Handler[...]]) -> None:
         self._handlers = handlers
         self.offer = Offer()
-        self._unused_room = RoomLeft(self.offer, handlers, Counter(), Counter())
+        self._keyed_kinds: set[str] = set()
+        self._unused_room = RoomLeft(self.offer, handlers, Counter(), Counter(), self._keyed_kinds)
         self._unaccounted_kinds: deque[str] = deque()  # the kinds of the hand-overs that the offer does not account for
         self._sent_count = 0
         self._expected_until = 0.0
@@ -108,9 +117,13 @@ class OfferedRoom:
         if (self.offer.room or offer.quarantined) and offer.room != self.offer.room:
             self._expect_jobs()
         self.offer = offer
-        self._unused_room = RoomLeft(offer, self._handlers, Counter(), Counter())
+        self._unused_room = RoomLeft(offer, self._handlers, Counter(), Counter(), self._keyed_kinds)
         while len(self._unaccounted_kinds) > self._sent_count - offer.seen:
             self._unaccounted_kinds.popleft()
+
+    def note_keyed_kinds(self, kinds: Set[str]) -> None:
+        """Note that headers divide the batches of *kinds*. It applies from the next hand-over or offer on."""
+        self._keyed_kinds.update(kinds)
 
     def handed_over(self, kind: str) -> None:
         """Note that a call of *kind* has been sent to the parent."""
@@ -122,9 +135,8 @@ class OfferedRoom:
         """The room for the next claim."""
         if not self._unaccounted_kinds and not (backlog and time.monotonic() < self._expected_until):
             return self._unused_room
-        return RoomLeft(
-            self.offer, self._handlers, Counter(self._unaccounted_kinds), Counter([run.job.kind for run in backlog])
-        )
+        prefetched = Counter([run.job.kind for run in backlog])
+        return RoomLeft(self.offer, self._handlers, Counter(self._unaccounted_kinds), prefetched, self._keyed_kinds)
 
     def may_exceed(self, room: RoomLeft, limit: int) -> bool:
         """Whether a claim of *limit* jobs is likely enough to take too many that the lanes have to be read first."""

@@ -38,6 +38,8 @@ class WorkerJobs:
     """Whether the suspect for which a slot is reserved may start here. Otherwise it waits for an extra worker."""
     backlog_released_at: float = 0.0
     """When pacing last released the backlog."""
+    small_batch_kinds: set[str] = field(default_factory=set)
+    """The kinds whose recent batches stayed small, because no due job could join them."""
 
     @property
     def slots(self) -> int:

@@ -188,6 +188,9 @@ CASES = [
          cursor_id="{0}"),
     case("read_ahead", skipped="{k}", skips="{1}", wanted="{10}", most_rows=100, rewind=10, enough=10, soon_s=2,
          cursor_at="{now}", cursor_id="{0}"),
+    *(case("fill_batches", queues=queues, in_order=False, running="{0}",
+           batches=f'[{{"id": {job}, "wanted": 5, "headers": ["tenant"], "most_rows": 20, "has_slot": true}}]')
+      for job, queues in (("$running", "{default}"), ("$queued", "{default}"), ("$limited", "{limited}"))),
     case("put_back", known="{other}", due_s=0),
     case("open_session", session=2),
     case("move_session", old="$session", new=2),
