@@ -28,7 +28,7 @@ def finished_calls(db):
 
 @pytest.mark.parametrize(("kind", "processes"), [("embed.shared", 2), ("embed.isolated", 2), ("embed.inherited", 1)])
 def test_the_backlogs_of_16_fair_tenants_make_full_batches(db, service, report, kind, processes):
-    count = len(enqueue_all(db, [job for tenant in range(16) for job in jobs_of(tenant, 4 * SIZE, kind)]))
+    count = len(enqueue_all(db, [job for tenant in range(16) for job in jobs_of(tenant, 6 * SIZE, kind)]))
 
     one = service(handlers=HANDLERS, processes=processes)
     sizes = [size for _, size in finished_calls(db)]
