@@ -21,6 +21,7 @@ from supervisor.db.schema.migrate import migrate
 from supervisor.errors import DatabaseUnavailable, JobCancelled, SettingsInvalid
 from supervisor.runtime import direct_hosts
 from tests.e2e.test_cli import Cli
+from tests.support.logins import as_login
 from tests.support.packages import psycopg2
 from tests.support.pgbouncer import PgBouncer
 from tests.support.service import ROOT
@@ -66,6 +67,7 @@ def test_a_service_and_the_commands_leave_nothing(db, pooled, service, tmp_path)
     db.execute("create table followed (id bigint, reason text, steps int, unfinished text[])")
     running = service(handlers=HANDLERS, processes=1, env={"SUPERVISOR_DATABASE_URL": pooled})
     db.wait_for("select count(*) from followed", 1, 60)
+    assert left_behind(as_login(db, pooled, "worker")) == []  # each role has its own sessions
     assert running.stop() == 0
     assert left_behind(pooled) == []
     cli = Cli(tmp_path, SUPERVISOR_DATABASE_URL=pooled, SUPERVISOR_HANDLERS=HANDLERS)
