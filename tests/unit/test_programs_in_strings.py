@@ -28,8 +28,10 @@ def missing_names(program):
 
 
 def test_a_missing_import_and_a_missing_attribute_are_found():
-    program = "from supervisor.model import backoff, gone; backoff.Backoff; backoff.GONE *= 2"
-    assert list(missing_names(program)) == ["supervisor.model.gone", "supervisor.model.backoff.GONE"]
+    program = "from supervisor.model import backoff, job; backoff.Backoff"
+    assert list(missing_names(program)) == []
+    outdated = program.replace("job", "gone") + "; backoff.GONE *= 2"
+    assert list(missing_names(outdated)) == ["supervisor.model.gone", "supervisor.model.backoff.GONE"]
 
 
 def test_each_name_exists():
