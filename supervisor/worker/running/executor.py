@@ -278,15 +278,23 @@ class Executor:
             admitted_handlers = filter(None, (self._handlers.get(job.kind) for job in jobs[:admitted]))
             self._threads.prepare(sum(not (handler.is_async or handler.batch) for handler in admitted_handlers))
         if limited:
-            self.jobs.backlog.extendleft(reversed([run for run in runs if run.job.queue in limited]))
+            self._put_first([run for run in runs if run.job.queue in limited])
             runs = [run for run in runs if run.job.queue not in limited]
-            if self._recorder is not None and (pending := self._recorder.pending):  # these have their slots already
-                self.jobs.backlog.extendleft(reversed(self.jobs.pop_waiting(pending.__contains__)))
         self.jobs.backlog.extend(runs)
         if "drain" in self.jobs.pause_reasons or "emptying" in self.jobs.pause_reasons:
             # The claim was sent just before.
             self.release(self.jobs.pop_waiting(), "drain" if "drain" in self.jobs.pause_reasons else "isolation")
         self.fill_slots()
+
+    def _put_first(self, runs: list[Run]) -> None:
+        """Add *runs*, which hold permits of limited queues, to the front of the backlog."""
+        jobs = self.jobs
+        if self.batch_kinds:  # the items of a batch keep their order
+            batches = {(run.job.queue, run.job.kind) for run in runs if run.job.kind in self.batch_kinds}
+            runs = jobs.pop_waiting(lambda run: (run.job.queue, run.job.kind) in batches) + runs
+        if self._recorder is not None and (pending := self._recorder.pending):  # these have their slots already
+            runs = jobs.pop_waiting(pending.__contains__) + runs
+        jobs.backlog.extendleft(reversed(runs))
 
     def _learn_batches(self, runs: list[Run]) -> None:
         """Estimate from the *runs* of a claim how many jobs of the next one will share a slot."""

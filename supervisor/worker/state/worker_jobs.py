@@ -67,7 +67,7 @@ class WorkerJobs:
         return held
 
     def pop_waiting(self, predicate: Callable[[Run], bool] = bool) -> list[Run]:
-        """Remove the runs that *predicate* selects from the backlog, and return them."""
+        """Remove the runs that *predicate* selects from the backlog, and return them. `backlog` is a new object."""
         taken = dict.fromkeys(filter(predicate, self.backlog))
         self.backlog = deque(run for run in self.backlog if run not in taken)
         return list(taken)
