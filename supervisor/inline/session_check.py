@@ -149,10 +149,13 @@ class SessionCheck:
             untraced, traced = block.changed.keys() & block.untraced, block.changed.keys() - block.untraced
             findings.unchecked |= dict.fromkeys(_as_state(untraced), "the statement that changed it is unknown")
             try:
-                findings.left |= _as_state(left_state.settings_after_commit(self._conninfo, block.setters, traced))
+                outlives = left_state.settings_after_commit(self._conninfo, block.setters, traced)
+                reason = "its statement has no effect on another connection, which does not see uncommitted rows"
             except DatabaseError as error:
+                outlives = {}
                 reason = f"repeating its statement on a read-only connection failed with {type(error).__name__}"
-                findings.unchecked |= dict.fromkeys(_as_state(traced), reason)
+            findings.left |= _as_state({name for name in outlives if outlives[name]})
+            findings.unchecked |= dict.fromkeys(_as_state(traced - outlives.keys()), reason)
         return findings
 
 

@@ -99,6 +99,16 @@ def test_a_write_is_never_repeated_and_what_cannot_be_checked_is_logged(db):
     assert unchecked == ["the setting shop.region", "the temporary object stage"]
 
 
+def test_a_setting_from_an_uncommitted_row_is_logged_as_unchecked(db):
+    db.execute("create table tenant (name text)")
+    statements = ["select set_config('shop.tenant', name, false) from tenant"]
+    with psycopg.connect(db.conninfo) as conn, warns_about(), capture_logs() as logged:
+        conn.execute("insert into tenant values ('acme')")
+        assert run(conn, "state.sync", statements=statements) == "done"
+    [reason] = [one["reason"] for one in logged if one["event"] == "session.unchecked"]
+    assert reason.startswith("the setting shop.tenant")
+
+
 def test_survives_warns_too(db):
     with psycopg.connect(db.conninfo) as conn, warns_about("the setting shop.tenant"):
         survives(conn, NewJob("state.tenant", {"is_local": False}))

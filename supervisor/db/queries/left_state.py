@@ -81,10 +81,13 @@ def changed_settings_gen(conn: Any, initial: Mapping[str, str]) -> Generator[Any
     return _differing(rows, initial)
 
 
-def settings_after_commit(conninfo: str, statements: Sequence[SentStatement], names: set[str]) -> set[str]:
-    """Repeat *statements* in a read-only transaction on a new connection. Return the *names* that outlive its commit.
+def settings_after_commit(conninfo: str, statements: Sequence[SentStatement], names: set[str]) -> dict[str, bool]:
+    """Repeat *statements* in a read-only transaction on a new connection.
 
     The session is restored before a pooler can reassign it.
+
+    Returns:
+        For each of the *names* that the statements have changed again, whether the change outlives the commit.
 
     Raises:
         psycopg.Error: A statement writes or depends on uncommitted work, or no session was available in time.
@@ -95,12 +98,13 @@ def settings_after_commit(conninfo: str, statements: Sequence[SentStatement], na
         timer = threading.Timer(_TIMEOUT_S, shut_down_socket, [conn])  # a full pooler would let it wait for minutes
         timer.start()
         try:
-            return names & _repeat(conn, statements, _settings_query(names)).keys()
+            outlives = _repeat(conn, statements, _settings_query(names))
+            return {name: outlives[name] for name in names & outlives.keys()}
         finally:
             timer.cancel()
 
 
-def _repeat(conn: Any, statements: Sequence[SentStatement], settings_query: str) -> dict[str, str]:
+def _repeat(conn: Any, statements: Sequence[SentStatement], settings_query: str) -> dict[str, bool]:
     conn.execute("begin read only")
     to_restore = dict(conn.execute(settings_query))
     initial = dict(conn.execute(_ALL_SETTINGS)) | to_restore
@@ -112,10 +116,11 @@ def _repeat(conn: Any, statements: Sequence[SentStatement], settings_query: str)
     except psycopg.Error:
         conn.execute("; ".join(["rollback and chain", *release, "commit"]))
         raise
-    conn.execute("commit and chain")
     changed = _differing(conn.execute(settings_query), initial)
+    conn.execute("commit and chain")
+    lasting = _differing(conn.execute(settings_query), initial)
     conn.execute("; ".join([*session_state.restore(to_restore), *release, "close all", "commit"]))
-    return changed
+    return {name: name in lasting for name in changed | lasting}
 
 
 def _settings_query(names: Iterable[str]) -> str:
