@@ -125,7 +125,7 @@ class BatchFiller:
                 batch=size,
                 headers=[name for name in batch.headers if name != PROGRESS_HEADER],
                 reason="its batches stay small, because few of the next due jobs agree in these headers and in their "
-                "timeout",
-                remedy="name only the headers that must be equal in batch_by. If many tenants have backlogs, give each "
-                "a fair_key, by which its jobs are found",
+                "timeout. Jobs that wait for a limit or an ordering key cannot join a batch",
+                remedy="raise such a limit, if the jobs have one. Otherwise name only the headers that must be equal "
+                "in batch_by, and give each tenant a fair_key, by which its jobs are found",
             )
