@@ -258,10 +258,12 @@ class Dashboard:
 def _strip_doubled_root(scope: Scope) -> None:
     """Remove the root path once if the path starts with it twice.
 
-    The server puts the root path before the path that it receives. A proxy may have left it there already.
+    The server puts the root path before the path that it receives. A proxy may have left it there already. That
+    does not apply to the path of a mount: below /jobs, the list of jobs really is /jobs/jobs.
     """
     root = scope.get("root_path", "").rstrip("/")
-    if root and (scope["path"] + "/").startswith(f"{root}{root}/"):
+    is_mounted = scope.get("app_root_path", root).rstrip("/") != root
+    if root and not is_mounted and (scope["path"] + "/").startswith(f"{root}{root}/"):
         scope["path"] = scope["path"][len(root) :]
         scope["raw_path"] = scope["path"].encode()
 

@@ -165,6 +165,13 @@ def shop(db: Database, mount: str, **env: str) -> Iterator[httpx.Client]:
         process.wait(10)
 
 
+def test_a_mount_may_have_the_name_of_a_page(db):
+    [job_id] = enqueue(db, "t.noop", delay=3600)
+    with shop(db, "/jobs", GUARDED="1") as client:
+        assert f'href="/jobs/jobs/{job_id}"' in client.get("/jobs/jobs").text
+        assert client.get(f"/jobs/jobs/{job_id}").status_code == 200
+
+
 def test_mounted_under_a_path_every_link_stays_below_it(db: Database, browser: Browser) -> None:
     [job_id] = enqueue(db, "t.noop", delay=3600)
     with shop(db, "/admin/jobs-of-ours", GUARDED="1") as client:
