@@ -187,7 +187,7 @@ class Host(Protocol):
         ...
 
     def on_thread_exit(self) -> None:
-        """Report that the calling thread, which runs a branch, is about to exit."""
+        """Report that the calling thread, which has run a branch or a tool, is about to exit."""
         ...
 
     def watch_statements(self) -> None:

@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import json
-from collections.abc import Awaitable, Coroutine, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
@@ -215,7 +215,7 @@ class _Run(AgentRun):
             name = f"tool.{operation.inputs[0]}"
             body = partial(_or_unstorable, body)
             if not getattr(operation.inputs[-1], "is_async", True):
-                body = partial(_await_despite_cancellation, body)
+                body = partial(_await_despite_cancellation, body, self.owner.bridge.steps.host.on_thread_exit)
         try:
             return await self.owner.bridge.step(f"{self.agent}.{name}", body, self._item(operation))
         except UserError as error:  # Pydantic AI has no narrower class for these
@@ -266,9 +266,9 @@ class ToolResult:
     """Stands for a result without a JSON form."""
 
 
-async def _await_despite_cancellation(body: Body) -> object:
+async def _await_despite_cancellation(body: Body, on_thread_exit: Callable[[], object]) -> object:
     """Await a synchronous tool even if its step is cancelled. Its thread cannot be stopped, so its result counts."""
-    async with thread_for_tool():
+    async with thread_for_tool(on_thread_exit):
         task = asyncio.ensure_future(body())
         while not task.done():
             with suppress(asyncio.CancelledError):  # the engine interrupts the branch's next call instead

@@ -51,3 +51,16 @@ async def long(job: Job) -> None:
 @workflow("c.step", max_attempts=1)
 async def step(job: AsyncJob, waits: bool = False) -> None:
     await job.step("write", write_and_wait if waits else write_briefly, job.id)
+
+
+if "WITH_AGENT" in os.environ:
+    from pydantic_ai import Agent
+    from pydantic_ai.models.test import TestModel
+
+    from supervisor.pydantic_ai import JobDurability, run_agent
+
+    agent = Agent(TestModel(), name="writing", tools=[write_and_wait], capabilities=[JobDurability()])
+
+    @workflow("c.agent", max_attempts=1)
+    async def ask(job: AsyncJob) -> None:
+        await run_agent(job, agent.run("write"))

@@ -21,7 +21,7 @@ SYNC_TASK = "from supervisor.django import task\n@task\ndef mail(): ..."
 def start(service, tmp_path):
     env = {"DJANGO_SETTINGS_MODULE": "tests.support.project.settings", "RELEASE": str(tmp_path / "release")}
     worker = partial(service, handlers="tests.django.connection_handlers", processes=1)
-    return lambda pool="", **settings: worker(env={**env, "ORM_POOL": pool}, **settings)
+    return lambda pool="", more_env=(), **settings: worker(env=dict(more_env, **env, ORM_POOL=pool), **settings)
 
 
 def limit_connections(db, limit):
@@ -125,3 +125,15 @@ def test_shared_threads_return_their_connections_to_a_smaller_pool(db, start):
     db.wait_for(FINISHED, 10)
 
     assert db.statuses() == {"done": 10}
+
+
+def test_the_extra_thread_of_an_agents_tool_closes_its_connection(db, start, tmp_path):
+    anyio_threads = 40
+    enqueue(db, "c.agent", count=anyio_threads + 2)
+    start(more_env={"WITH_AGENT": "1"}, concurrency=50)
+    db.wait_for(OPEN, anyio_threads + 2, 90)
+
+    (tmp_path / "release").touch()
+
+    wait_done(db, anyio_threads + 2)
+    db.wait_for(OPEN, anyio_threads)

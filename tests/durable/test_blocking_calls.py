@@ -89,7 +89,7 @@ async def test_a_tool_waits_within_the_limit_of_the_application_and_can_be_cance
     limiter.total_tokens = 1
 
     def tool(*call):
-        return asyncio.create_task(_await_despite_cancellation(partial(to_thread.run_sync, *call)))
+        return asyncio.create_task(_await_despite_cancellation(partial(to_thread.run_sync, *call), pytest.fail))
 
     blocking = tool(release.wait, 30)
     await wait_until_async(lambda: limiter.borrowed_tokens)

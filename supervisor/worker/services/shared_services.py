@@ -21,7 +21,7 @@ from supervisor.patches import sync_to_async
 from supervisor.worker.hooks import orm_statements
 from supervisor.worker.hooks.running_hooks import RunningHooks
 from supervisor.worker.hooks.tracing import Traces
-from supervisor.worker.leftovers.frameworks import atomic_blocks, release_connections
+from supervisor.worker.leftovers.frameworks import atomic_blocks, close_all_connections
 from supervisor.worker.services.timeouts import RunTimeouts
 from supervisor.worker.services.transactions import StepCommit, Transactions
 from supervisor.worker.state.run import Run
@@ -129,8 +129,8 @@ class SharedServices:
         return self.time_limits.enforce_deadline(run, deadline)
 
     def on_thread_exit(self) -> None:
-        """Release this thread's Django connections."""
-        release_connections()
+        """Close this thread's Django connections."""
+        close_all_connections()
 
     def open_connections(self) -> set[object]:
         """The connections of Django on which the handler has entered `atomic()` in this thread."""
