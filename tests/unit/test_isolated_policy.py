@@ -181,7 +181,8 @@ def test_room_is_offered_once_and_stays_with_a_worker_that_may_be_using_it():
 
 def offered(**room):
     """The kinds a and b are isolated, b in batches of three. Other kinds with room are quarantined."""
-    found = OfferedRoom({"a": SimpleNamespace(isolated=True, batch=None), "b": SimpleNamespace(isolated=True, batch=3)})
+    sizes = {"a": None, "b": 3}
+    found = OfferedRoom({kind: SimpleNamespace(isolated=True, batch=sizes[kind], batch_by=None) for kind in sizes})
     found.update_offer(Offer(room=room))
     return found
 
