@@ -19,7 +19,7 @@ _ROW: Final = re.compile(
 _INTRODUCTION: Final = (
     "The [benchmarks](docs/benchmarks.md) compare pg-supervisor's speed with the fastest queue that we measured for "
     "each workload, on one small machine. Django tasks and workflows had only one competitor each. "
-    "*Level* means within the noise of the measurement."
+    "*Level* means that each side won some rounds."
 )
 
 
