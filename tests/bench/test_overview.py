@@ -56,14 +56,14 @@ def rows_after(place, **results):
 def test_the_readme_judges_its_chosen_rows_by_their_range(tmp_path, rates, verdict, speed):
     chosen = Comparison.of_rates("Backlog of empty jobs", rates, {"fast": [10, 10, 10]})
     _, readme = rows_after(tmp_path, latency=PICKUP, drain=chosen)
-    assert readme.endswith(f"measurement. It is **{verdict}** for empty jobs ({speed}x fast). {END}")
+    assert readme.endswith(f"rounds. It is **{verdict}** for empty jobs ({speed}x fast). {END}")
 
 
 def test_the_readme_names_the_worst_ordinary_row_although_nobody_chose_it():
     rows = [("Good jobs", "ordinary", 0.9), ("Bad jobs", "ordinary", 0.3), ("Steps", "options", 0.1)]
     page = "\n".join(f"| [{what}](#{name}) | 1/s | fast | 2/s | **{x} x** ({x} to {x}) |" for what, name, x in rows)
     readme = " ".join(with_speed(BEGIN + END, page, {}).split())
-    assert readme.endswith(f"measurement. Its worst ordinary workload is bad jobs (0.3x fast). {END}")
+    assert readme.endswith(f"rounds. Its worst ordinary workload is bad jobs (0.3x fast). {END}")
 
 
 def test_the_readme_has_the_figures_of_the_page():
