@@ -20,6 +20,7 @@ from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.results.run_metrics import RunMetrics
 from supervisor.worker.running.executor import Executor
 from supervisor.worker.services.shared_services import SharedServices
+from supervisor.worker.services.shared_threads import SharedThreads
 from tests.support.database import Database
 from tests.support.jobs import enqueue
 from tests.support.queue import Holder
@@ -123,6 +124,7 @@ def no_collector() -> Iterator[None]:
 
 async def run_one(db: Database, kind: str, event="done", claims=0) -> None:
     """Run one job in the slots of a worker."""
+    asyncio.get_running_loop().set_default_executor(SharedThreads())
     holder, board, sink = Holder(db), Scoreboard.create(8), Returned()
     link = Link(db.conninfo, name="test", statement_timeout_s=30, connect_timeout_s=30)
     slots = Executor(

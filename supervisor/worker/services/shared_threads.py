@@ -31,7 +31,7 @@ log = get_logger("worker")
 
 
 class _Queued(NamedTuple):
-    call: BlockingCall
+    result: Future[Any]
     wait: ThreadWait
 
 
@@ -40,7 +40,7 @@ class SharedThreads(ThreadPoolExecutor):
 
     def __init__(self) -> None:
         super().__init__(thread_name_prefix="asyncio")
-        self._queued: dict[Future[Any], _Queued] = {}  # the thread that removes a call runs it
+        self._queued: dict[BlockingCall, _Queued] = {}  # the thread that removes a call runs it
         self._finished = 0
         self._is_watching = False
         self._log_throttle = LogThrottle(60.0)
@@ -50,11 +50,11 @@ class SharedThreads(ThreadPoolExecutor):
         if not isinstance(fn, BlockingCall):
             return super().submit(fn, *args, **kwargs)
         result: Future[T] = Future()
-        self._queued[result] = _Queued(fn, ThreadWait(self._finished))
+        self._queued[fn] = _Queued(result, ThreadWait(self._finished))
         try:
-            in_pool = super().submit(self._run_in_shared_thread, result)
+            in_pool = super().submit(self._run_in_shared_thread, fn)
         except BaseException:
-            self._queued.pop(result, None)
+            self._queued.pop(fn, None)
             raise
         result.add_done_callback(lambda _: in_pool.cancel())
         if not self._is_watching:
@@ -67,44 +67,45 @@ class SharedThreads(ThreadPoolExecutor):
 
     def _check_queue(self) -> None:
         self._is_watching = False
-        for result, (call, wait) in self._queued.copy().items():
+        for call, (result, wait) in self._queued.copy().items():
             if result.cancelled():
-                self._queued.pop(result, None)
+                self._queued.pop(call, None)
             elif call.run not in runs_with_own_thread and wait.needs_own_thread(self._finished, self._max_workers):
-                self._start_own_thread(result, call.run)
+                self._start_own_thread(call, call.run)
         if self._queued:
             self._watch()
 
-    def _start_own_thread(self, result: Future[Any], run: object) -> None:
+    def _start_own_thread(self, call: BlockingCall, run: object) -> None:
         runs_with_own_thread.add(run)
         try:
-            threading.Thread(target=self._run_in_own_thread, args=(result, run), name="job-call", daemon=True).start()
+            threading.Thread(target=self._run_in_own_thread, args=(call, run), name="job-call", daemon=True).start()
         except (RuntimeError, MemoryError) as error:
             runs_with_own_thread.discard(run)
             self._log_throttle.emit(log.warning, "thread.refused", reason=repr(error), did="the call keeps waiting")
 
-    def _run_in_shared_thread(self, result: Future[Any]) -> None:
-        if self._run(result, release_pooled_connections):
+    def _run_in_shared_thread(self, call: BlockingCall) -> None:
+        if self._run(call, release_pooled_connections):
             self._finished += 1
 
-    def _run_in_own_thread(self, result: Future[Any], run: object) -> None:
+    def _run_in_own_thread(self, call: BlockingCall, run: object) -> None:
         try:
-            self._run(result, close_all_connections)
+            self._run(call, close_all_connections)
         finally:
             runs_with_own_thread.discard(run)
 
-    def _run(self, result: Future[Any], release_connections: Callable[[], None]) -> bool:
-        """Run the call of *result*. Return False if it was cancelled, or another thread has taken it."""
-        if (queued := self._queued.pop(result, None)) is None or not result.set_running_or_notify_cancel():
+    def _run(self, call: BlockingCall, release_connections: Callable[[], None]) -> bool:
+        """Run *call*. Return False if it was cancelled, or another thread has taken it."""
+        if (queued := self._queued.pop(call, None)) is None or not queued.result.set_running_or_notify_cancel():
             return False
         try:
             close_stale_connections()
             try:
-                value = queued.call()
+                value = call()
             finally:
                 release_connections()
         except BaseException as error:
-            result.set_exception(error)
+            queued.result.set_exception(error)
+            del queued  # the traceback holds this frame, and a cycle would keep the call's variables in memory
         else:
-            result.set_result(value)
+            queued.result.set_result(value)
         return True
