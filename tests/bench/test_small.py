@@ -203,7 +203,7 @@ def test_the_suite_makes_the_page_of_what_it_measured(
     assert found["failed"] == {}
     short = readme.read_text()
     assert short.startswith(f"before\n{BEGIN}\n")
-    assert " ".join(short.split()).endswith(f"measurement. It is **slower** for empty jobs (0.50x kept). {END} after")
+    assert " ".join(short.split()).endswith(f"rounds. It is **slower** for empty jobs (0.50x kept). {END} after")
     assert "old figures" not in short
     assert "cores shared" not in short
 
