@@ -101,7 +101,6 @@ class ClaimLoop:
         self.wake = self._claimer.wake
         self.note_offer_changed = self._claimer.note_offer_changed
         self._floods = UnknownKindFloods(link, marks, settings, known)
-        self._is_claiming = True
         self._round_began_at = 0.0
         self._closing = False
         self._wants_record = False
@@ -141,7 +140,7 @@ class ClaimLoop:
 
     async def claim_suspect(self) -> bool:
         """Claim one suspect and pass it to the executor, which runs nothing else; False if there was none."""
-        if not self._is_claiming:
+        if not self._claimer.is_claiming:
             return False
         self._suspect_request = asyncio.get_running_loop().create_future()
         self._wakeup.set()
@@ -160,7 +159,6 @@ class ClaimLoop:
 
     def stop_claiming(self) -> None:
         """Claim no more jobs."""
-        self._is_claiming = False
         self._claimer.stop()
         self._answer_suspect_request(False)
         self._wakeup.set()
@@ -227,7 +225,7 @@ class ClaimLoop:
 
     def _batch_time_left_s(self) -> float:
         """Seconds left to batch outcomes before sending them. Zero if anything else has to be sent."""
-        if not (self._jobs.backlog and self._is_claiming):
+        if not (self._jobs.backlog and self._claimer.is_claiming):
             return 0.0
         remaining_s = self._round_began_at + self._results.batch_interval_s - time.monotonic()
         return remaining_s if remaining_s > 0 and self._claimer.can_wait() and not self._has_urgent_work() else 0.0
@@ -260,7 +258,7 @@ class ClaimLoop:
         except SessionClosed:
             if self._recovery.handle_closed_session():
                 # Open a new session even if the executor needs a lease to claim.
-                self._recovery.must_check_session = self._is_claiming
+                self._recovery.must_check_session = self._claimer.is_claiming
             self._claimer.request()
         except DatabaseUnavailable as error:
             self._board.claim_fault = fault_of(error)
@@ -310,7 +308,7 @@ class ClaimLoop:
             await self._take_over(self.taken_calls, self.taken_calls.pending_requests.popleft())
         if self._results.needs_own_statement:
             await self._store_separately()
-        if self._floods.is_due and self._is_claiming:
+        if self._floods.is_due and self._claimer.is_claiming:
             await self._floods.put_back()
             self._claimer.request()
         done = await self._results.next_ack_batch() if self._results.has_any else []

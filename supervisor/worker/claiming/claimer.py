@@ -131,7 +131,7 @@ class Claimer:
             self._filler = BatchFiller(jobs, executor.batch_handlers, link, settings.schema_, keeps_order=keeps_order)
         self._requests = 1  # counts the reasons to believe that jobs are due
         self._served_requests = 0  # that count when the last claim was sent that took all due jobs
-        self._is_claiming = True
+        self.is_claiming = True  # until `stop`
         self._search_timer: asyncio.TimerHandle | None = None
         self._limited_queues: Set[str] = frozenset()  # queues with a limit, as of the last claim
         self._round_began_at = 0.0
@@ -148,7 +148,7 @@ class Claimer:
 
     def wake(self, job: int | None = None) -> None:
         """Request a claim, by id if *job* is given. If the lease may have expired, also check the session."""
-        if job is not None and self._requested_job_id is None and self._is_claiming:
+        if job is not None and self._requested_job_id is None and self.is_claiming:
             self._requested_job_id = job
             self._on_request()
         else:
@@ -184,13 +184,13 @@ class Claimer:
 
     def stop(self) -> None:
         """Claim no more jobs."""
-        self._is_claiming, self._requested_job_id = False, None
+        self.is_claiming, self._requested_job_id = False, None
 
     # ---- whether to claim
 
     def plan(self, *, only_by_id: bool = False, expiring: int = 0) -> ClaimPlan | None:
         """The claim that the worker could make now. `plan_claim` describes the arguments."""
-        room = self._executor.room() if self._is_claiming else None
+        room = self._executor.room() if self.is_claiming else None
         if room is None or (self._results.has_any and self._results.waiting >= self._max_unacked):
             return None
         return plan_claim(room, only_by_id=only_by_id, expiring=expiring)
@@ -209,7 +209,7 @@ class Claimer:
 
     def schedule_pacer_check(self) -> None:
         """Have the pacer observe again soon, if a claim waits for that."""
-        if self._requests != self._served_requests and self._is_claiming and (room := self._executor.room()):
+        if self._requests != self._served_requests and self.is_claiming and (room := self._executor.room()):
             self._pacer.note_allowance(room.pacing)
 
     # ---- round trips
@@ -459,7 +459,7 @@ class Claimer:
         if self._filler is None or self._executor.batch_handlers.keys().isdisjoint([job.kind for job in claimed]):
             return
         for batches in self._filler.requests(claimed, self._executor.room_for_batches()):
-            if not self._is_claiming:
+            if not self.is_claiming:
                 return
             sent_at = time.monotonic()
             try:
@@ -473,7 +473,7 @@ class Claimer:
     def _take(self, answer: WorkAnswer, sent_at: float, plan: ClaimPlan, *, took_all: bool) -> None:
         self._limited_queues, self._last_named_job_id = answer.limited, 0
         self._pacer.claimed(len(answer.jobs), took_all=took_all)
-        if not self._is_claiming:
+        if not self.is_claiming:
             self._release_claimed(answer.jobs, "drain")
         elif self._jobs.backlog_released_at > self._round_began_at:  # they would overtake the released jobs
             self._release_claimed(answer.jobs, "paced")
