@@ -7,6 +7,9 @@ import pytest
 from supervisor.queues import set_queue
 from tests.process.tenant_batch_handlers import SIZE
 from tests.support.jobs import enqueue_all
+from tests.support.logins import as_login
+from tests.support.pgbouncer import PgBouncer
+from tests.support.proxy import Proxy
 
 HANDLERS = "tests.process.tenant_batch_handlers"
 
@@ -39,6 +42,30 @@ def test_the_backlogs_of_16_fair_tenants_make_full_batches(db, service, report, 
     assert count / len(sizes) >= 0.8 * SIZE
     assert claims <= 1.25 * count
     assert one.events("batch.limited") == []
+
+
+def test_batches_are_also_full_behind_a_pooler(db, service):
+    enqueue_all(db, [job for tenant in range(16) for job in jobs_of(tenant, SIZE)])
+
+    with PgBouncer(db.server, pool=2) as pooler:
+        env = {"SUPERVISOR_DATABASE_URL": as_login(db, pooler.conninfo(db.name), "worker")}
+        one = service(handlers=HANDLERS, processes=1, env=env, listen_database_url=db.conninfo)
+        assert sorted(finished_calls(db)) == [(tenant, SIZE) for tenant in range(16)]
+        assert one.stop() == 0
+
+
+def test_the_jobs_of_a_lost_reply_come_back_and_run_once(db, service):
+    enqueue_all(db, [job for tenant in range(16) for job in jobs_of(tenant, SIZE)])
+
+    with Proxy(db.conninfo) as proxy:
+        proxy.lose_next("fill_batches")
+        one = service(handlers=HANDLERS, processes=1, lease_s=600, env={"SUPERVISOR_DATABASE_URL": proxy.conninfo})
+        assert sum(size for _, size in finished_calls(db)) == 16 * SIZE
+        assert one.stop() == 0
+
+    assert proxy.lost["fill_batches"] == 1
+    assert db.value("select max(claims) from supervisor.jobs") > 1
+    assert db.rows("select distinct status, attempts, crashes from supervisor.jobs") == [("done", 1, 0)]
 
 
 def test_priorities_and_weights_decide_whose_batch_is_next(db, service):
