@@ -67,7 +67,9 @@ class WorkerJobs:
         return held
 
     def pop_waiting(self, predicate: Callable[[Run], bool] = bool) -> list[Run]:
-        """Remove the runs that *predicate* selects from the backlog, and return them. `backlog` is a new object."""
+        """Remove the runs that *predicate* selects from the backlog, and return them."""
         taken = dict.fromkeys(filter(predicate, self.backlog))
-        self.backlog = deque(run for run in self.backlog if run not in taken)
+        kept = [run for run in self.backlog if run not in taken]
+        self.backlog.clear()  # in place, because a caller may hold the deque
+        self.backlog.extend(kept)
         return list(taken)
