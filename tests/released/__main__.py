@@ -23,6 +23,8 @@ from tests.released.selection import RELEASES, Selection, of_this_tree, select
 from tests.upgrade.releases import COMMITS
 
 _COMPLETE = (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED, pytest.ExitCode.NO_TESTS_COLLECTED)
+_TABLE = "tests/contract/"
+"""Its cells are in one file, but independent. So they are spread over the processes, and other tests go by file."""
 
 
 def main() -> int:
@@ -84,7 +86,9 @@ class Run:
             place.chmod(0o755)
             (place / "broken.txt").touch()
             tree.unpack(self._release, COMMITS[self._release], place / "tree", place / "old")
-            self._pytest(place, self.functions, ())
+            table = {function for function in self.functions if function.startswith(_TABLE)}
+            self._pytest(place, self.functions - table, ())
+            self._pytest(place, table, (), by_file=False)
             if cases := results.unexpected():
                 self._pytest(place, set(map(function_of, cases)), results.cases("passed", "failed", "skipped") - cases)
             self._errors += [f"cannot collect {file}" for file in {*(place / "broken.txt").read_text().split()}]
@@ -110,7 +114,9 @@ class Run:
         ]
         return [f"  {line}" for line in lines]
 
-    def _pytest(self, place: Path, functions: Collection[str], done: Collection[str]) -> None:
+    def _pytest(self, place: Path, functions: Collection[str], done: Collection[str], *, by_file: bool = True) -> None:
+        if not functions:
+            return
         plan = {
             "functions": list(functions),
             "done": list(done),
@@ -122,9 +128,10 @@ class Run:
         (place / "plan.json").write_text(json.dumps(plan))
         env = os.environ | {PLAN: str(place / "plan.json")}
         files = sorted({function.partition("::")[0] for function in functions})
-        jobs = min(self._asked.jobs, len(files))
+        jobs = min(self._asked.jobs, len(files)) if by_file else self._asked.jobs
         command = [sys.executable, "-m", "pytest", "-p", "released_plugin", "-q", "--tb=short", "--show-capture=no"]
-        command += ["-n", str(jobs), "--dist", "loadfile", "--no-loadscope-reorder"] if jobs > 1 else []
+        if jobs > 1:
+            command += [f"-n{jobs}", *(["--dist=loadfile", "--no-loadscope-reorder"] if by_file else [])]
         print(f"release {self._release}: {len(functions)} test functions in {len(files)} files", flush=True)
         code = subprocess.call([*command, *self._pytest_words, *files], cwd=place / "tree", env=env)
         if code not in _COMPLETE:
