@@ -1,8 +1,8 @@
 """Tracks a job's subprocesses, so that they [stop with it](hooks.md#run-a-subprocess).
 
-Changes: Wraps `subprocess._fork_exec`, `Popen.wait`, `os.system`, `os.posix_spawn` and the function that
-`multiprocessing` uses to spawn processes. Reads the caller's stack to recognize process pools. On systems other than
-Linux, also wraps the event loop's `subprocess_exec` and `subprocess_shell`.
+Changes: Wraps `subprocess._fork_exec`, `Popen.wait`, `os.system`, `os.posix_spawn`, the event loop's `subprocess_exec`
+and `subprocess_shell`, and the function that `multiprocessing` uses to spawn processes. Reads the caller's stack to
+recognize process pools.
 
 For: Every worker.
 
@@ -26,10 +26,10 @@ import subprocess
 import sys
 import threading
 import traceback
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Generator
 from functools import partial
 from subprocess import Popen  # by name: gevent may replace it in its module later
-from typing import Any, Final
+from typing import Any, Final, Self, TypeVar
 
 from supervisor.patches import Patch
 from supervisor.runtime.log import get_logger
@@ -42,6 +42,8 @@ _HELPER_MODULES: Final = (
     "multiprocessing.resource_tracker",
     "loky.backend.resource_tracker",
 )
+
+_T = TypeVar("_T")
 
 patch = Patch(__name__)
 logger = get_logger("worker")
@@ -73,6 +75,15 @@ class Marks:
         """Learn that the caller has waited for the program *pid*, and that SIGTERM has ended it."""
         raise NotImplementedError
 
+    def call_with_mark(self, mark: int, start: Callable[[], _T]) -> _T:
+        """Call *start* while this process has *mark*, so that a program inherits it."""
+        with self.turn:
+            self.backend.set_mark(mark)
+            try:
+                return start()
+            finally:
+                self.backend.set_mark(self.own_mark)
+
     def note(self, pid: int, mark: int) -> None:
         """Give *mark* to a program that has started. A failure must not hide it from the code that waits for it."""
         try:
@@ -84,6 +95,23 @@ class Marks:
                 did="it will keep running after its job or worker stops",
                 remedy="check that SUPERVISOR_RUN_DIR is writable, and that file descriptors have not run out",
             )
+
+
+class _MarkedStart(Generator[Any, Any, Any]):
+    """Awaits *start*. This process has *mark* only while that runs, and not while other tasks do."""
+
+    def __init__(self, marks: Marks, mark: int, start: Awaitable[Any]) -> None:
+        self._call = partial(marks.call_with_mark, mark)
+        self._steps = start.__await__()
+
+    def __await__(self) -> Self:
+        return self
+
+    def send(self, value: Any) -> Any:
+        return self._call(partial(self._steps.send, value))
+
+    def throw(self, *error: Any) -> Any:
+        return self._steps.throw(*error)
 
 
 _marks: Marks | None = None
@@ -107,8 +135,8 @@ def wrap_subprocess_starts() -> None:
 
 
 def wrap_loop(loop: asyncio.AbstractEventLoop) -> None:
-    """uvloop starts programs from C, and on macOS without the hooks of a fork."""
-    if patch.on and not way().inherited:
+    """uvloop starts programs from C. On macOS, and from uvloop 0.24 on, no hook of a fork runs in the child."""
+    if patch.on:
         patch.wrap(loop, "subprocess_exec", _start_on_loop)
         patch.wrap(loop, "subprocess_shell", _start_on_loop)
 
@@ -140,12 +168,7 @@ def _start(
         pid = start_in_new_session(start, *arguments, **options)
         _marks.note(pid, mark)
         return pid
-    with _marks.turn:
-        _marks.backend.set_mark(mark)
-        try:
-            return start(*arguments, **options)
-        finally:
-            _marks.backend.set_mark(_marks.own_mark)
+    return _marks.call_with_mark(mark, partial(start, *arguments, **options))
 
 
 def _fork_exec_in_new_session(start: Callable[..., int], /, *arguments: Any) -> int:
@@ -163,6 +186,8 @@ def _spawn_in_new_session(start: Callable[..., int], /, *arguments: Any, **optio
 
 
 async def _start_on_loop(start: Callable[..., Awaitable[Any]], /, *arguments: Any, **options: Any) -> Any:
+    if _marks is not None and _marks.backend.inherited:
+        return await _MarkedStart(_marks, _marks.mark_for_subprocess(), start(*arguments, **options))
     if _marks is None or (mark := _marks.mark_for_subprocess()) == _marks.no_mark:
         return await start(*arguments, **options)
     if options.get("preexec_fn") is None:

@@ -44,7 +44,6 @@ def notes(db: Database, job_id: int) -> list[str]:
     return [note for (note,) in db.rows("select note from effects where job_id = %s order by at", [job_id])]
 
 
-@pytest.mark.slow
 @shares_service
 @pytest.mark.parametrize(
     ("kind", "way"),
