@@ -158,13 +158,15 @@ def _enqueue_one(db: DatabaseOptions, job: "NewJob", on_conflict: OnConflict, *,
     from supervisor.errors import InvalidJob
 
     with db.connect() as conn, conn.transaction():
-        handler_options, served_kinds = options_and_served_kinds(conn, db.schema, job.kind)
         if needs_conversion(conn, db.schema, job.kind, [job.payload_json]):
+            handler_options, _ = options_and_served_kinds(conn, db.schema, job.kind)
             job = as_task_job(job, handler_options.get("arguments", {}))
         try:
             [enqueued] = enqueue_many(conn, [job], on_conflict=on_conflict, schema=db.schema)
         except InvalidJob as error:  # an index would mean nothing to the user
             raise InvalidJob(error.field.removeprefix("jobs[0]."), error.reason) from None
+        # After the enqueue, so that a role without privileges is told about `enqueue`.
+        handler_options, served_kinds = options_and_served_kinds(conn, db.schema, job.kind)
     if as_json:
         queue = job.decided.get("queue") or handler_options.get("queue", job.queue)
         output.print_json({"id": enqueued.id, "created": enqueued.created, "kind": job.kind, "queue": queue})
