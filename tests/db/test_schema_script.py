@@ -22,7 +22,7 @@ from supervisor.db.schema import late_indexes
 from supervisor.db.schema.migrate import COLUMN, TABLE, known_version, migrate, version_of
 from supervisor.db.schema.script import script
 from supervisor.runtime.version import VERSION, older, older_in_sql
-from tests.support.database import Database
+from tests.support.database import EFFECTS, Database
 from tests.support.libraries import url
 from tests.support.pages import examples
 from tests.support.roles import Roles
@@ -76,6 +76,7 @@ def by_alembic_offline(db: Database, text: str) -> None:
 def db(blank_db: Database) -> Database:
     """A new schema, because an upgraded one also records the release that ran its earlier migrations."""
     migrate(blank_db.conninfo)
+    blank_db.execute(EFFECTS)
     return blank_db
 
 

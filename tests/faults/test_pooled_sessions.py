@@ -24,6 +24,7 @@ from tests.e2e.test_cli import Cli
 from tests.support.logins import as_login
 from tests.support.packages import psycopg2
 from tests.support.pgbouncer import PgBouncer
+from tests.support.waiting import wait_until
 from tests.support.service import ROOT
 
 pytestmark = pytest.mark.slow
@@ -67,7 +68,10 @@ def test_a_service_and_the_commands_leave_nothing(db, pooled, service, tmp_path)
     db.execute("create table followed (id bigint, reason text, steps int, unfinished text[])")
     running = service(handlers=HANDLERS, processes=1, env={"SUPERVISOR_DATABASE_URL": pooled})
     db.wait_for("select count(*) from followed", 1, 60)
-    assert left_behind(as_login(db, pooled, "worker")) == []  # each role has its own sessions
+    running.wait_event("listener.deaf")  # until then, the listener's self-test needs its LISTEN
+    as_worker = as_login(db, pooled, "worker")  # each role has its own sessions
+    wait_until(lambda: "listen supervisor" not in left_behind(as_worker), 10, "the self-test has ended")
+    assert left_behind(as_worker) == []
     assert running.stop() == 0
     assert left_behind(pooled) == []
     cli = Cli(tmp_path, SUPERVISOR_DATABASE_URL=pooled, SUPERVISOR_HANDLERS=HANDLERS)
