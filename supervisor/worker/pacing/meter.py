@@ -28,6 +28,8 @@ _PROBE_S: Final = 0.0002
 """For how long a measurement keeps the interpreter lock: longer than a thread takes to notice that it must wait."""
 _MAX_CHECKED_THREADS: Final = 4
 """Reading the state of a thread gives the interpreter away, so only the likeliest threads are read."""
+_CONTENDED_S: Final = 0.005 * _MAX_CHECKED_THREADS
+"""If other threads use so much time during those readings, they had a whole turn with the interpreter for each."""
 
 
 class _ThisThread(threading.local):
@@ -105,7 +107,13 @@ class InterpreterMeter:
         """Whether the interpreter is used up, and one of *runs* has a part in that. *used* is the last measurement."""
         if used.keys().isdisjoint(runs):
             return self.is_any_runnable(runs)
-        return self.is_saturated or self.is_any_runnable(sorted(used, key=used.__getitem__))
+        if self.is_saturated:
+            return True
+        before_s = time.process_time() - time.thread_time()
+        if self.is_any_runnable(sorted(used, key=used.__getitem__)):
+            return True
+        # In a crowd, only the thread that has the interpreter lock is runnable, and it may not be among those read.
+        return len(used) > _MAX_CHECKED_THREADS and time.process_time() - time.thread_time() - before_s >= _CONTENDED_S
 
     def is_any_runnable(self, runs: Sequence[Run]) -> bool:
         """Whether one of the last few *runs* is ready to compute. On a busy machine it may not have used any time."""
