@@ -24,8 +24,8 @@ from tests.e2e.test_cli import Cli
 from tests.support.logins import as_login
 from tests.support.packages import psycopg2
 from tests.support.pgbouncer import PgBouncer
-from tests.support.waiting import wait_until
 from tests.support.service import ROOT
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
