@@ -42,9 +42,7 @@ _CLIENT_CALLS: Final = {
     "retry_job": ("repeated_steps", "orphans", "workflow_fate"),
     "retry_job_from": ("repeated_steps", "retry_workflows"),
     "repeated_steps": ("command_effects",),
-    "step": ("repeated_steps", "command_effects", "family_notices"),
-    "cancel_job": ("cancel_without_cleanup",),
-    "delete_job": ("delete_without_cleanup",),
+    "step": ("repeated_steps", "command_effects"),
     "job": ("paused_kinds",),
     "matching": ("paused_kinds", "repeated_steps"),
 }
