@@ -89,6 +89,7 @@ _TRY_LOCKS: Final = f"""
                     execute concat('lock table ', rel, ' in share update exclusive mode');
                 end loop;
                 ends_at := clock_timestamp() + max_block;
+                is_reordered := false;
                 {_wait_at_most(_TIME_LEFT)}
                 perform pg_advisory_xact_lock({door.LOCK_KEY});
                 -- A check of the gates takes `job` last. Without this lock it is skipped, also where there is no door.
@@ -111,7 +112,11 @@ _TRY_LOCKS: Final = f"""
                         end loop;
                         exit locking;
                     exception when lock_not_available or deadlock_detected then
-                        tables := rel || array_remove(tables, rel);
+                        -- An order that had only the rest of the time keeps its chance in the next attempt.
+                        if not is_reordered or clock_timestamp() <= ends_at then
+                            tables := rel || array_remove(tables, rel);
+                        end if;
+                        is_reordered := true;
                         if clock_timestamp() > ends_at then
                             raise;
                         end if;
@@ -134,6 +139,7 @@ _ACQUIRE_LOCKS: Final = f"""
         began timestamptz;
         ends_at timestamptz;
         max_wait interval;
+        is_reordered boolean;
     begin
         exit locking when cardinality(tables) = 0 and not {door.IS_INSTALLED};
         <<tries>>
