@@ -82,7 +82,7 @@ def test_calls_blocked_by_a_migration_run_on_the_new_release(blank_db, release):
     calls = [(db.connect(), call) for call in ANYTHING * 2 if "enqueue" in call]
     expected = [len(conn.execute(call.replace("KEY", "warm")).fetchall()) for conn, call in calls[: len(calls) // 2]]
     for conn, _ in calls[: len(calls) // 2]:
-        conn.execute("set lock_timeout = '1ms'")
+        conn.execute("set lock_timeout = '1s'")  # afterwards, the calls briefly wait for each other
 
     with ThreadPoolExecutor(len(calls)) as pool, db.connect(autocommit=False) as migration:
         migration.execute(script("supervisor", releases.SCHEMAS[release]))
@@ -90,7 +90,7 @@ def test_calls_blocked_by_a_migration_run_on_the_new_release(blank_db, release):
         waiting = (
             "select count(*) from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock'"
         )
-        db.wait_for(waiting, len(calls))
+        db.wait_for(f"{waiting} and query_start < clock_timestamp() - interval '2 s'", len(calls))
 
     added = [[one for (one,) in call.result()] for call in begun]
     assert [db.value("select count(*) from supervisor.job where id = any(%s)", [ids]) for ids in added] == expected * 2
