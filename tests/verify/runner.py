@@ -116,7 +116,8 @@ class Runner:
         plan.write_text(json.dumps({"suite": suite.name, "record": str(record), "only": [*only], "done": [*done]}))
         command = [sys.executable, "-m", "pytest", "-q", "-p", "tests.verify.plugin", f"--verify-plan={plan}"]
         if processes > 1:
-            command += [f"-n{processes}", *([] if suite.split_files else ["--dist=loadfile", "--no-loadscope-reorder"])]
+            command.append(f"-n{processes}")
+            command += ["--maxschedchunk=1"] if suite.split_files else ["--dist=loadfile", "--no-loadscope-reorder"]
         return subprocess.call([*command, *paths], cwd=self._root, env=self._env)
 
 
