@@ -43,7 +43,7 @@ Compatibility tests
   make released       the released tests that this tree has changed or removed, and the examples of the old manual
   make newest-python  the demo and make test on Python 3.15
   make upgrades       rolling upgrades with kills, and 20 migrations per release under load; TEST_ROUNDS=2 for less
-  make lowest         some tests on the oldest dependencies that pyproject.toml allows (3 minutes)
+  make lowest         some tests on the oldest dependencies that pyproject.toml allows (about 15 minutes)
   make portable       the demo, crashes and shutdowns without Linux-only features, as on macOS
   make neighbours     handlers with Sentry, ddtrace, gevent and others, on Python 3.11 and 3.14
   make celery         Celery's own tests and a benchmark, here and on Redis; 10,000 tasks with kills (needs Redis)

@@ -35,6 +35,7 @@ install "$extras" --requirement "$work/tools.txt" \
 [ -n "$quick" ] || run_tests "$@" -n 0 tests/unit/test_log.py # alone: it reads the log of its process, where other tests leave late lines
 [ -n "$quick" ] || run_tests "$@" \
     tests/unit --ignore tests/unit/test_log.py --ignore tests/unit/test_typing.py --ignore tests/unit/test_circles.py \
+    --ignore tests/unit/test_programs_in_strings.py \
     tests/cron/test_timetable.py tests/durable/test_thread_inspection.py tests/forecast/test_estimate.py \
     tests/needs/test_model.py tests/needs/test_outage_errors.py tests/outbox/test_driver.py \
     tests/outbox/test_event_buffer.py tests/outbox/test_event_content.py tests/queue_limits/test_parent.py \
@@ -58,7 +59,8 @@ if [ -n "$quick" ]; then
     run_tests "$@" -n 0 tests/celery/test_allow_list.py tests/celery/test_check.py tests/celery/test_sending.py
     exit
 fi
-run_tests "$@" tests/celery --ignore tests/celery/compare # the comparison makes its own environment with this Celery
+# The comparison makes its own environment with this Celery. The programs in strings import Celery too.
+run_tests "$@" tests/celery --ignore tests/celery/compare tests/unit/test_programs_in_strings.py
 
 # The libraries of these two extras need newer releases of others, so only their own bounds hold here.
 .venv/bin/python scripts/lowest.py mcp,pydantic-ai | grep -E '^(mcp|pydantic-ai-slim)==' > "$work/lowest.txt"
