@@ -40,6 +40,7 @@ PARTS: Final[tuple[Part, ...]] = (
     Command("released", "make released"),
     Command("time-limits", "make time-limits"),
     Command("newest-python", "make newest-python", ("python3.15", "micromamba", "mamba", "conda")),
+    # Without a path, conftest.py would schedule the tests by file, and two files take nearly all of the time.
     Suite("other-versions", 4, ("tests",), split_files=True),
     Command("lowest", "make lowest"),
     Command("portable", "make portable"),
