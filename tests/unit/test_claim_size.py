@@ -27,3 +27,14 @@ def test_jobs_with_recorded_starts_are_prefetched_only_if_many_share_a_claim(too
     assert capacity.room(0, 0, 0) > 1
     capacity.records_starts = True
     assert (capacity.room(0, 0, 0) > 1) is prefetches
+
+
+@pytest.mark.parametrize(
+    ("slots", "setting", "took_s", "prefetched"),
+    [(10, None, 0.4, 0), (10, None, 0.2, 2), (1000, None, 0.4, 125), (10, 5, 0.4, 1)],
+)
+def test_long_jobs_are_prefetched_only_in_numbers_or_if_the_setting_is_given(slots, setting, took_s, prefetched):
+    capacity = claim_size.Capacity(slots, setting)
+    for _ in range(100):
+        capacity.ended(took_s, 0.0)
+    assert capacity.room(slots, 0, slots) == prefetched

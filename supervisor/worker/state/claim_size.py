@@ -28,8 +28,8 @@ _KEPT_FOR_S: Final = 0.25
 _STUCK_AFTER_S: Final = 0.5
 _STREAM_ENDED_AFTER_S: Final = 0.12
 _STREAM_ENDED_AFTER_RUNS: Final = 10
-_MIN_RECORDED_PREFETCH: Final = 6
-"""A claim of one job records its start for free. To prefetch fewer jobs than this would only add round trips."""
+_MIN_USEFUL_PREFETCH: Final = 6
+"""A smaller backlog saves few claims. If starts are recorded, it adds round trips: a claim records them for free."""
 _UNLIMITED: Final = 1 << 16
 _MEAN_WEIGHT: Final = 0.1
 
@@ -114,7 +114,10 @@ class Capacity:
         """The current prefetch limit: as many jobs as the slots are expected to start within _PREFETCH_FOR_S."""
         if self._mean_s <= 0:
             return self._prefetch
-        if self.records_starts and self.slots * _PREFETCH_FOR_S < _MIN_RECORDED_PREFETCH * self._mean_s:
+        # Jobs that start together end together, so a prefetched one can wait a whole run while another worker is idle.
+        may_wait_too_long = self._prefetch_short and self._mean_s > _KEPT_FOR_S
+        saves_little = self.slots * _PREFETCH_FOR_S < _MIN_USEFUL_PREFETCH * self._mean_s
+        if saves_little and (self.records_starts or may_wait_too_long):
             return 0
         if self._prefetch_short and (short_job_prefetch := self._start_within(_PREFETCH_FOR_S)) > self._prefetch:
             return min(self._prefetch_short, short_job_prefetch)
