@@ -1,9 +1,12 @@
 """After a freeze, the processor time of each thread decides which job is charged for its timeout."""
 
+import asyncio
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
+
+import pytest
 
 from supervisor.worker.isolation import freezes
 
@@ -33,3 +36,40 @@ async def test_the_thread_that_computed_is_charged_and_the_one_that_waited_is_no
 
     assert blamed == ["busy"]
     assert [name for name, run in running.items() if watch.may_have_delayed(run)] == ["idle"]
+
+
+SYNC, ASYNC = SimpleNamespace(is_async=False), SimpleNamespace(is_async=True)
+
+
+@pytest.mark.parametrize(
+    ("other", "last_end", "is_charged"),
+    [
+        pytest.param({}, 0.0, True, id="a waiting task"),
+        pytest.param({"outcome": "done", "ended": 0.1}, 0.1, True, id="a task that ended before the freeze"),
+        pytest.param({"handler": SYNC, "awaited_task": object()}, 0.0, True, id="a thread that waits for the loop"),
+        pytest.param({"handler": SYNC, "outcome": "done", "ended": 0.1}, 0.0, True, id="a thread that ended before"),
+        pytest.param({"handler": SYNC}, 0.0, False, id="a thread without a clock"),
+        pytest.param(
+            {"handler": SYNC, "outcome": "done", "ended": FREEZE_S}, 0.0, False, id="a thread that just ended"
+        ),
+        pytest.param({"outcome": "done", "ended": FREEZE_S}, 0.0, False, id="a task that just ended"),
+        pytest.param({}, FREEZE_S, False, id="a run that has just left"),
+    ],
+)
+async def test_a_late_sample_blames_the_current_task_only_if_no_other_run_explains_the_freeze(
+    monkeypatch, other, last_end, is_charged
+):
+    clock = SimpleNamespace(monotonic=lambda: 0.0, thread_time=time.thread_time)
+    monkeypatch.setattr(freezes, "time", clock)
+    usual = dict.fromkeys(("outcome", "awaited_task", "task", "batch_runs", "protected"))
+    usual |= {"handler": ASYNC, "thread": 0, "thread_cpu_s": 0.0, "started": 0.0, "deadline": 1.0, "ended": 0.0}
+    runs = {"current": {"task": asyncio.current_task()}, "other": other}
+    running = {name: SimpleNamespace(key=name, entry=name, **usual | fields) for name, fields in runs.items()}
+    blamed = []
+    watch = freezes.FreezeWatch(running, SimpleNamespace(note_froze_worker=blamed.append), lambda: last_end)
+
+    clock.monotonic = lambda: FREEZE_S
+    watch._sample()
+
+    assert blamed == (["current"] if is_charged else [])
+    assert watch.may_have_delayed(running["current"]) is not is_charged

@@ -97,9 +97,7 @@ class FreezeWatch:
         computing = self._computing_threads(runs, period_s)
         if now - ticked_at < _LATE_S:
             return
-        # A thread with an `awaited_task` is only waiting for the event loop.
-        has_threads = any(run.thread and run.awaited_task is None for run in runs)
-        if period_s > _LATE_S and has_threads and self._loop_thread not in computing:
+        if period_s > _LATE_S and self._has_other_suspect(now - period_s + _LATE_S, computing):
             task = None  # this thread had to wait for the interpreter lock, and so may that task
         owner = None if task is None else owner_of(task)
         for run in runs:
@@ -109,6 +107,19 @@ class FreezeWatch:
             frozen_s = now - max(ticked_at, run.started)
             if run.deadline <= now and _is_to_blame(run, at_work_s.get(run.key, 0.0), frozen_s) and not run.ended:
                 self._board.note_froze_worker(run.entry)
+
+    def _has_other_suspect(self, late_at: float, computing: set[int]) -> bool:
+        """Whether a run other than the current task may have kept the interpreter lock beyond *late_at*.
+
+        This thread need not be the first to get the lock after a freeze, so that run may have ended by now.
+        """
+        calls = (run.batch_runs[0] if run.batch_runs else run for run in [*self._running.values()])
+        runs = [run for run in calls if not run.ended or run.ended > late_at]
+        if self._ended_at() > late_at or any(run.ended and not _is_in_thread(run) for run in runs):
+            return True  # the event loop has moved on
+        # A thread with an `awaited_task` is only waiting for the event loop.
+        has_threads = any(_is_in_thread(run) and run.awaited_task is None for run in runs)
+        return has_threads and self._loop_thread not in computing
 
     def _computing_threads(self, runs: list[Run], period_s: float) -> set[int]:
         """The threads that have used more of the processor than they could have before a freeze in this period."""
@@ -123,6 +134,11 @@ class FreezeWatch:
             for thread, used_s in self._clocks.items()
             if used_s - previous_clocks.get(thread, initial_clocks[thread]) > threshold_s
         }
+
+
+def _is_in_thread(run: Run) -> bool:
+    """Whether the handler of *run* is called in a thread. `run.thread` is 0 on systems without a clock for each."""
+    return bool(run.thread) or (run.handler is not None and not run.handler.is_async)
 
 
 def _is_to_blame(run: Run, at_work_s: float, frozen_s: float) -> bool:
