@@ -5,7 +5,7 @@ import sys
 
 # Each look meets garbage whose finalizer lets a thread begin, and frames that have no object yet.
 LOOKS = """
-import gc, threading, time
+import gc, sys, threading, time
 from supervisor.durable.branches.tree import Tree
 from supervisor.durable.inferred.branch_states import BranchStates
 
@@ -13,7 +13,8 @@ class Garbage:
     def __init__(self):
         self.me = self
     def __del__(self):
-        threading.Thread(target=int).start()
+        if not sys.is_finalizing():  # at exit, Python 3.11 would wait for ever for the thread to start
+            threading.Thread(target=int).start()
 
 def busy():
     while True:
