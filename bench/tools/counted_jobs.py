@@ -2,7 +2,7 @@
 
 The job `costs.begin` starts the counter. From then on, the worker answers each connection to the Unix socket in the
 variable BENCH_COUNTS with the number of calls of each function so far, as JSON. Python and C functions count, in all
-threads except the one that answers.
+threads except the one that answers. Calls during the worker's regular tick are listed apart, with the prefix IN_TICK.
 """
 
 import json
@@ -17,10 +17,15 @@ from types import CodeType, FrameType
 from typing import Any, Final
 
 from supervisor import Job, handler
+from supervisor.worker.lifecycle.main import Worker
 from supervisor.worker.pacing import connections, rule
 
 SOCKET: Final = "BENCH_COUNTS"
+IN_TICK: Final = "tick: "
+_TICK: Final = Worker._tick.__code__
 _calls: Counter[CodeType | tuple[str, CodeType]] = Counter()
+_tick_calls: Counter[CodeType | tuple[str, CodeType]] = Counter()
+_thread = threading.local()
 log = logging.getLogger("bench")
 
 
@@ -38,10 +43,13 @@ async def begin() -> None:
 
 def count(frame: FrameType, event: str, function: Any) -> None:
     """Count a call, as the profile function of a thread."""
+    if frame.f_code is _TICK:
+        _thread.is_in_tick = event != "return"  # a coroutine also returns when it waits
+    calls = _tick_calls if getattr(_thread, "is_in_tick", False) else _calls
     if event == "call":
-        _calls[frame.f_code] += 1
+        calls[frame.f_code] += 1
     elif event == "c_call":
-        _calls[function.__qualname__, frame.f_code] += 1
+        calls[function.__qualname__, frame.f_code] += 1
 
 
 def _answer(door: socket.socket) -> None:
@@ -49,8 +57,10 @@ def _answer(door: socket.socket) -> None:
     while True:
         with door.accept()[0] as client:
             names: Counter[str] = Counter()
-            for called, times in dict(_calls).items():
-                names[_name(called) if isinstance(called, CodeType) else f"{_name(called[1])} > {called[0]}"] += times
+            for prefix, calls in (("", _calls), (IN_TICK, _tick_calls)):
+                for called, times in dict(calls).items():
+                    name = _name(called) if isinstance(called, CodeType) else f"{_name(called[1])} > {called[0]}"
+                    names[prefix + name] += times
             client.sendall(json.dumps(names).encode())
 
 

@@ -118,36 +118,41 @@ class CountedWorker:
     def in_backlog(self, kind: str, jobs: int | None = None) -> Cost:
         """The mean cost of a job in a backlog."""
         self._producer.run(kind, _WARM)
-        return self._measure(kind, rounds=1, jobs=jobs or BACKLOGS[kind])
+        return self._measure(kind, rounds=1, jobs=jobs or BACKLOGS[kind], with_ticks=True)
 
     def alone(self, kind: str) -> Cost:
-        """The lowest cost of a single job. That leaves out the worker's regular tick and the parent's polls."""
-        self._producer.run(kind, _WARM)
-        return self._measure(kind, rounds=_SINGLES, jobs=1)
+        """The lowest cost of a single job, which leaves out the parent's polls.
 
-    def _measure(self, kind: str, rounds: int, jobs: int) -> Cost:
-        first, before = self._when_quiet()
+        The worker's regular tick is not counted, because on a busy machine one falls into every job.
+        """
+        self._producer.run(kind, _WARM)
+        return self._measure(kind, rounds=_SINGLES, jobs=1, with_ticks=False)
+
+    def _measure(self, kind: str, rounds: int, jobs: int, *, with_ticks: bool) -> Cost:
+        first, before = self._when_quiet(with_ticks)
         costs = []
         for _ in range(rounds):
             self._producer.run(kind, jobs)
-            last, after = self._when_quiet()
+            last, after = self._when_quiet(with_ticks)
             costs.append([(now - then) / jobs for now, then in zip(after, before, strict=True)])
             before = after
         self.by_function = {name: times / jobs / rounds for name, times in (last - first).most_common()}
         return Cost(*map(min, zip(*costs, strict=True)))
 
-    def _when_quiet(self) -> tuple[Counter[str], Cost]:
+    def _when_quiet(self, with_ticks: bool) -> tuple[Counter[str], Cost]:
         """The totals so far, once two readings agree. A worker still has work to do after a job has left the queue."""
         previous = None
-        while (totals := self._totals()) != previous:
+        while (totals := self._totals(with_ticks)) != previous:
             previous = totals
         return totals
 
-    def _totals(self) -> tuple[Counter[str], Cost]:
+    def _totals(self, with_ticks: bool) -> tuple[Counter[str], Cost]:
         with socket.socket(socket.AF_UNIX) as client:
             client.connect(str(self._counts))
             with client.makefile("rb") as reply:
                 calls = Counter[str](json.load(reply))
+        if not with_ticks:
+            calls = Counter({name: times for name, times in calls.items() if not name.startswith(counted_jobs.IN_TICK)})
         return calls, Cost(calls.total(), self._proxy.statements(), self._proxy.trips())
 
 
