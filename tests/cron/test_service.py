@@ -51,6 +51,15 @@ end $$;
 create trigger note_claim after update on supervisor.job for each row
   when (new.lease is not null and old.lease is null) execute function note_claim();
 """
+# `created_at` is read before the unique key is checked, so it can be earlier than the end of the previous job's period.
+INSERTS = """
+create table inserted (id bigint, at timestamptz);
+create function note_insert() returns trigger language plpgsql as $$ begin
+    insert into public.inserted values (new.id, clock_timestamp());
+    return null;
+end $$;
+create trigger note_insert after insert on supervisor.job for each row execute function note_insert();
+"""
 
 
 def entries(**kinds: list[dict[str, Any]]) -> dict[str, str]:
@@ -187,6 +196,7 @@ def test_keys_and_limits_of_a_handler_count_for_the_jobs_of_its_ticks(db: Databa
         "once": {"unique_key": "u", "unique_for": 3.0, "runs_s": 0.0},
     }
     db.execute(CLAIMS)
+    db.execute(INSERTS)
     env = entries(**{kind: [EACH] for kind in options}) | {"CRON_OPTIONS": json.dumps(options)}
     service(**QUICK, concurrency=20, env=env)
     for kind in options:
@@ -200,8 +210,10 @@ def test_keys_and_limits_of_a_handler_count_for_the_jobs_of_its_ticks(db: Databa
     assert [told[job] for job in ran] == sorted(told.values())[: len(ran)], "in the order of their ticks"
     starts = [row[0] for row in db.rows("select at from claimed where kind = 'paced' order by at")]
     assert min(later - earlier for earlier, later in pairwise(starts)) >= 2 * SECOND
-    added = [row[0] for row in db.rows("select created_at from supervisor.jobs where kind = 'once' order by 1")]
-    assert min(later - earlier for earlier, later in pairwise(added)) >= 2.99 * SECOND  # the clock is read just before
+    added = db.rows(
+        "select created_at, at from supervisor.jobs join inserted using (id) where kind = 'once' order by 1"
+    )
+    assert min(inserted - previous for (previous, _), (_, inserted) in pairwise(added)) >= 3 * SECOND
     assert stored(db, "once", "skipped") > 0, "a tick whose key is taken adds nothing"
 
 
