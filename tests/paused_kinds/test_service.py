@@ -43,7 +43,8 @@ def test_a_running_job_finishes_and_prefetched_jobs_are_released(
     db: Database, service: Callable[..., Service], tmp_path: Path
 ) -> None:
     enqueue_all(db, [{"kind": "t.wait", "payload": {"file": str(tmp_path / "go")}}] * 4)
-    one = service(processes=1, concurrency=1, prefetch=3, health_port="auto")
+    handlers = "tests.support.handlers,tests.paused_kinds.kept_backlog"
+    one = service(handlers=handlers, processes=1, concurrency=1, prefetch=3, health_port="auto")
     db.wait_for("select count(*) from supervisor.job where claims > 0", 4)
     wait_slowly(lambda: db.effects("start"), 30, "the first job has started")
     pause_kind(db.connect(), "t.wait")
