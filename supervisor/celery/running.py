@@ -124,6 +124,8 @@ class TaskRun:
     def _send(self, task: SentTask) -> None:
         """Take a task that is sent during this run."""
         headers, request = task.message.headers, self._request
+        if headers["id"] == request["id"]:
+            task = task._replace(has_senders_id=True)
         is_retry = (headers["id"], headers["task"], headers["retries"]) == (
             request["id"],
             request["task"],

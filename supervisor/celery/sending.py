@@ -32,6 +32,8 @@ class SentTask(NamedTuple):
     message: TaskMessage
     queue: str
     priority: int
+    has_senders_id: bool = False
+    """Whether it retries or replaces the running task that sent it."""
 
 
 def rate_options(task: Any) -> dict[str, Any]:
@@ -66,22 +68,24 @@ def enqueue_task(task: SentTask) -> None:
         database.connection(for_task=True) if caller_conn is None else nullcontext(caller_conn) as conn,
     ):
         if len(payload["celery"]) < _LARGE_MESSAGE_BYTES:
-            _enqueue(conn, message, payload, options)
+            _enqueue(conn, task, payload, options)
         else:  # `enqueue` would count the base64 of the arguments against its limit
             text = encode_stored_payload(payload)
             with adapter_of(conn).atomic():
-                job_id = _enqueue(conn, message, {**payload, "celery": "{}"}, options)
+                job_id = _enqueue(conn, task, {**payload, "celery": "{}"}, options)
                 store.execute_on(conn, "celery_fill", id=job_id, payload=text)
     waits.record_send(message, caller_conn)
 
 
-def _enqueue(conn: Any, message: TaskMessage, payload: dict[str, Any], options: dict[str, Any]) -> int:
-    name = message.headers["task"]
-    label = unique_key_of(message.headers["id"])
-    job = enqueue(conn, name, payload, max_attempts=1, unique_key=label, **options)
-    if not job.created:  # Celery lets tasks share an id
-        job = enqueue(conn, name, payload, max_attempts=1, tags=[label], **options)
-    return int(job.id)
+def _enqueue(conn: Any, task: SentTask, payload: dict[str, Any], options: dict[str, Any]) -> int:
+    name = task.message.headers["task"]
+    label = unique_key_of(task.message.headers["id"])
+    # The sender's key is free if its lease has expired, but the sender needs that key to reclaim its job.
+    if not task.has_senders_id:
+        job = enqueue(conn, name, payload, max_attempts=1, unique_key=label, **options)
+        if job.created:  # Celery lets tasks share an id
+            return int(job.id)
+    return int(enqueue(conn, name, payload, max_attempts=1, tags=[label], **options).id)
 
 
 def enqueue_task_once(task: SentTask, deduplication_key: str, within_s: float) -> None:

@@ -31,6 +31,10 @@ def hold(self, gate, then=None, megabytes=0):
         wait_for(gate)
         if then == "retry":
             raise self.retry(countdown=0)
+        if then == "retry_elsewhere":
+            raise self.retry(countdown=0, queue="feeds")
+        if then == "replace":
+            raise self.replace(app.signature("pid"))
         if then == "fail":
             raise KeyError("late")
     return [os.getpid(), len(kept)]

@@ -182,6 +182,28 @@ def test_tasks_get_their_jobs_back_after_another_supervisor_has_given_them_up(db
         cut_off.stop()
 
 
+@pytest.mark.parametrize("then", ["retry", "retry_elsewhere", "replace"])
+def test_a_task_gets_its_job_back_after_it_has_sent_a_task_with_its_own_id(db, start, tmp_path, then):
+    with Proxy(db.conninfo) as proxy:
+        cut_off = start(database_url=proxy.conninfo, lease_s=3)
+        held = Held(tasks.hold, tmp_path / "gate", then=then)
+        other = start(lease_s=3)
+        proxy.freeze()
+        job_id = job_of(db, held.result, "dead")[0]
+        db.wait_for("select count(*) from supervisor.job", 0, PATIENCE_S)
+        other.stop()
+        with db.connect(autocommit=False) as blocker:  # the worker cannot take its job back until this commits
+            blocker.execute("select from supervisor.dead_letter where id = %s for update", [job_id])
+            held.release()
+            proxy.thaw()
+            job_of(db, held.result, "queued")
+        wait_until(lambda: shop.app.AsyncResult(held.result.id).state == "SUCCESS", PATIENCE_S)
+        db.wait_for("select count(*) from supervisor.job", 0, PATIENCE_S)
+        assert db.value("select status::text from supervisor.jobs where id = %s", [job_id]) == "done"
+        assert held.ends == 1
+        cut_off.stop()
+
+
 def test_an_idle_worker_claims_again_after_it_has_lost_its_session(db, start):
     with Proxy(db.conninfo) as proxy:
         running = start(database_url=proxy.conninfo, lease_s=2)
