@@ -9,7 +9,7 @@ from tests.support.database import Database
 from tests.support.jobs import enqueue, enqueue_all, wait_done
 from tests.support.service import Service
 from tests.support.sizes import within
-from tests.support.waiting import DEADLINE_S, wait_slowly
+from tests.support.waiting import DEADLINE_S, wait_slowly, wait_until
 
 PARKED = "select count(*) from supervisor.jobs where waits_for = 'resume'"
 
@@ -43,11 +43,11 @@ def test_a_running_job_finishes_and_prefetched_jobs_are_released(
     db: Database, service: Callable[..., Service], tmp_path: Path
 ) -> None:
     enqueue_all(db, [{"kind": "t.wait", "payload": {"file": str(tmp_path / "go")}}] * 4)
-    handlers = "tests.support.handlers,tests.paused_kinds.kept_backlog"
-    one = service(handlers=handlers, processes=1, concurrency=1, prefetch=3, health_port="auto")
+    conn = db.connect()  # in advance: after half a second, the worker releases its backlog even without a pause
+    one = service(processes=1, concurrency=1, prefetch=3, health_port="auto")
     db.wait_for("select count(*) from supervisor.job where claims > 0", 4)
-    wait_slowly(lambda: db.effects("start"), 30, "the first job has started")
-    pause_kind(db.connect(), "t.wait")
+    wait_until(lambda: db.effects("start"), 30, "the first job has started")
+    pause_kind(conn, "t.wait")
     db.wait_for(PARKED, 3, within(1.5, busy_s=DEADLINE_S))
     wait_slowly(lambda: one.metric("supervisor_released_total", reason="paused") == 3, 30, "the pause released them")
     (tmp_path / "go").touch()
