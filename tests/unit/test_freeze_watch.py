@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from supervisor.worker.isolation import freezes
+from supervisor.worker.pacing.meter import InterpreterMeter
 
 FREEZE_S = 2.0
 
@@ -73,3 +74,16 @@ async def test_a_late_sample_blames_the_current_task_only_if_no_other_run_explai
 
     assert blamed == (["current"] if is_charged else [])
     assert watch.may_have_delayed(running["current"]) is not is_charged
+
+
+async def test_a_measurement_after_a_freeze_does_not_count_as_another_job(monkeypatch):
+    meter, began = InterpreterMeter(), time.monotonic()
+    clock = SimpleNamespace(monotonic=lambda: began, thread_time=time.thread_time)
+    monkeypatch.setattr(freezes, "time", clock)
+    alone = SimpleNamespace(key="alone", started=began, deadline=began + 1, batch_runs=None, protected=False)
+    watch = freezes.FreezeWatch({"alone": alone}, None, lambda: meter.ended_at)
+
+    clock.monotonic = lambda: began + FREEZE_S
+    meter.measure([], began + FREEZE_S, len)
+
+    assert not watch.may_have_delayed(alone)

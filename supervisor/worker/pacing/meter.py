@@ -49,12 +49,14 @@ class InterpreterMeter:
         """Whether the interpreter has used a whole core between the last two measurements."""
         self.total_cpu_s = 0.0
         """The processor time of all jobs, as far as `measure` has seen it."""
+        self.ended_at = 0.0
+        """When a job last ended, in this period or an earlier one."""
         self._is_parallel = False
         self._sleeps = threads.voluntary_context_switches()
         self._restart(time.monotonic())
 
     def _restart(self, now: float) -> None:
-        self.measured_at = self.ended_at = now
+        self.measured_at = now
         self.runs_ended = 0
         """How many jobs have ended in this period. They get their share of the event loop's time up to `ended_at`."""
         self._process_s = time.process_time()
