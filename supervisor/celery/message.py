@@ -39,7 +39,7 @@ _DEFAULT_HEADERS: Final[dict[str, Any]] = {
 
 
 def unique_key_of(task_id: object) -> str:
-    """The unique key of a task's job. Further jobs with the same task id have it as a tag."""
+    """The unique key of a task's job. If another job has it, it is a tag."""
     label = f"celery:{task_id}"
     fits = len(label) <= MAX_TAG_CHARACTERS and label.isprintable() and "," not in label and label[-1] != " "
     return label if fits else f"celery:{hashlib.sha256(label.encode()).hexdigest()}"

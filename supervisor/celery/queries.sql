@@ -104,6 +104,15 @@ update {schema}.job j
 returning true
 
 
+-- celery_owns_key: whether a job has a unique key, or had it when it was recorded as crashed.
+--
+-- Returns  a row if so.
+-- Index    job_pkey, dead_letter_pkey.
+select true from {schema}.job j where j.id = %(id)s and j.unique_key = %(key)s
+union all
+select true from {schema}.dead_letter d where d.id = %(id)s and d.unique_key = %(key)s and d.reason = 'crashes'
+
+
 -- celery_retry: allow a running job one more attempt, with this payload.
 --
 -- Returns  no row if the run has lost the job.

@@ -124,8 +124,8 @@ class TaskRun:
     def _send(self, task: SentTask) -> None:
         """Take a task that is sent during this run."""
         headers, request = task.message.headers, self._request
-        if headers["id"] == request["id"]:
-            task = task._replace(has_senders_id=True)
+        if headers["id"] == request["id"] and self._job.services is not None and not self._job.rehearsal:
+            task = task._replace(sender_job_id=self._job.id)
         is_retry = (headers["id"], headers["task"], headers["retries"]) == (
             request["id"],
             request["task"],

@@ -32,8 +32,8 @@ class SentTask(NamedTuple):
     message: TaskMessage
     queue: str
     priority: int
-    has_senders_id: bool = False
-    """Whether it retries or replaces the running task that sent it."""
+    sender_job_id: int | None = None
+    """The job of the running task that it retries or replaces."""
 
 
 def rate_options(task: Any) -> dict[str, Any]:
@@ -81,7 +81,7 @@ def _enqueue(conn: Any, task: SentTask, payload: dict[str, Any], options: dict[s
     name = task.message.headers["task"]
     label = unique_key_of(task.message.headers["id"])
     # The sender's key is free if its lease has expired, but the sender needs that key to reclaim its job.
-    if not task.has_senders_id:
+    if task.sender_job_id is None or not store.execute_on(conn, "celery_owns_key", id=task.sender_job_id, key=label):
         job = enqueue(conn, name, payload, max_attempts=1, unique_key=label, **options)
         if job.created:  # Celery lets tasks share an id
             return int(job.id)

@@ -40,6 +40,11 @@ def hold(self, gate, then=None, megabytes=0):
     return [os.getpid(), len(kept)]
 
 
+@app.task(name="retry_in_other_queues", bind=True)
+def retry_in_other_queues(self):
+    raise self.retry(countdown=0, queue=f"retry{self.request.retries + 1}")
+
+
 @app.task(name="hold_late", acks_late=True)
 def hold_late(gate):
     wait_for(gate)

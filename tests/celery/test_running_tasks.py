@@ -204,6 +204,17 @@ def test_a_task_gets_its_job_back_after_it_has_sent_a_task_with_its_own_id(db, s
         cut_off.stop()
 
 
+def test_a_retry_gets_the_unique_key_if_the_job_that_sends_it_does_not_have_it(db, start):
+    result = tasks.retry_in_other_queues.apply_async(queue="first")
+    keys = []
+    for queue, next_queue in [("first", "retry1"), ("retry1", "retry2")]:
+        running = start(queues=queue)
+        db.wait_for("select array_agg(queue) from supervisor.job", [next_queue], PATIENCE_S)
+        running.stop()
+        keys.append(db.value("select unique_key from supervisor.job"))
+    assert keys == [None, f"celery:{result.id}"]
+
+
 def test_an_idle_worker_claims_again_after_it_has_lost_its_session(db, start):
     with Proxy(db.conninfo) as proxy:
         running = start(database_url=proxy.conninfo, lease_s=2)

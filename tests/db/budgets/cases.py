@@ -129,6 +129,7 @@ CASES = [
     case("celery_put", "celery_get", "celery_size_chord", "celery_end_member", "celery_end_member", "celery_forget",
          key="k", keys="{k}", part="p", final=True, size=1, more=0),
     case("celery_has", key="revoked"),
+    case("celery_owns_key", key="celery:1"),
     case("select enqueue('k', unique_key => 'celery:1')", "celery_uncommitted", "celery_cancel", keys="{celery:1}",
          kill=False),
     case("select enqueue('k', unique_key => 'celery:1')", "celery_revoke", keys="{celery:1}", kill=False,
