@@ -185,7 +185,7 @@ async def _mark_steps_for_retry(steps: WorkerSteps, error: BaseException, *, by_
         call.step = call.stored._replace(seen=None)
     marks = dict.fromkeys(unseen_failures, "next")
     if by_handler and conductor.loaded:
-        marks |= _retry_marks(conductor, error)
+        marks |= _retry_marks(conductor, error, steps.calls_in_error_handling())
     for call, mark in marks.items():
         call.step = call.stored._replace(again=mark)
         conductor.notes.add(call)
@@ -202,23 +202,29 @@ async def _mark_steps_for_retry(steps: WorkerSteps, error: BaseException, *, by_
         )
 
 
-def _retry_marks(conductor: Conductor, error: BaseException) -> dict[Call, str]:
+def _retry_marks(
+    conductor: Conductor, error: BaseException, reactions: list[tuple[Call, BaseException]]
+) -> dict[Call, str]:
     """Return the retry marks for calls that the handler has not acted on. Makes the job dead if a retry cannot help."""
     chain = list(with_causes(error, _context_or_cause, members=True))
     failed = [call for call in conductor.failed if call.cancelled_at is None]
     fatal_calls = [call for call in failed if any(link is call.error for link in chain)]
     timers = [call for call in failed if isinstance(call, Timer)]
-    if timers and any(
-        type(link) is TimeoutError and all(link is not call.error for call in fatal_calls) for link in chain
-    ):
+    timeouts = [
+        link for link in chain if type(link) is TimeoutError and all(link is not call.error for call in fatal_calls)
+    ]
+    errors = {call: call.error for call in failed}
+    if timers and timeouts:
         fatal_calls.append(timers[-1])
+        errors[timers[-1]] = timeouts[0]
+    answered = set() if conductor.replay.may_go_another_way() else _answered_calls(errors, reactions)
     # If the handler raised an error of its own, any step error that it received may be the cause.
     joins = {join for call in fatal_calls for branch in upwards(call.receiver) for join in branch.joins}
     causes = [call for call in failed if not fatal_calls or call in fatal_calls or not _is_caught(call, joins)]
     marks = {
         call: "retry" if _ended_a_wait(conductor, call) else "next"
         for call in causes
-        if not has_step_after_error(call, by_parents=call not in fatal_calls)
+        if not (call in answered or has_step_after_error(call, by_parents=call not in fatal_calls))
         or (not call.waits and call.is_action and conductor.replay.may_go_another_way())
     }
     if fatal_calls and not any(call in marks for call in fatal_calls):
@@ -232,6 +238,28 @@ def _retry_marks(conductor: Conductor, error: BaseException) -> dict[Call, str]:
         ):
             marks[call] = "next"
     return marks
+
+
+def _answered_calls(errors: dict[Call, BaseException | None], reactions: list[tuple[Call, BaseException]]) -> set[Call]:
+    """Return the failed calls whose error an `except` or `finally` block has answered with a step.
+
+    The next replay would learn this too late if the call holds a semaphore or a pool's thread, because it then retries
+    the call first, to make way for the other branches.
+
+    Args:
+        reactions: See `WorkerSteps.calls_in_error_handling`.
+    """
+    answered_at = {
+        id(link): reaction.step.place
+        for reaction, caught in reactions
+        if reaction.step is not None
+        for link in with_causes(caught, _context_or_cause, members=True)
+    }
+    return {
+        call
+        for call, error in errors.items()
+        if answered_at.get(id(error), 0) > (call.stored.seen or call.stored.place)
+    }
 
 
 def _is_caught(call: Call, joins: set[object]) -> bool:

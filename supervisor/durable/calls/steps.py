@@ -253,6 +253,13 @@ class WorkerSteps(Branching, TimeAndRandom):
         except SupervisorError as error:  # the library would never see this error without the engine
             self.conductor.halt(error)
 
+    def calls_in_error_handling(self) -> list[tuple[Call, BaseException]]:
+        """Return the calls made in `except` and `finally` blocks, each with the exception that was being handled.
+
+        A strict run does not track them, because its branches pass on their errors only through `job`.
+        """
+        return []
+
     def calls_to_forget(self, retried: list[Call]) -> list[Call]:
         """Return the calls of a library that have failed in a row."""
         return failed_in_a_row(self.conductor, [call for call in retried if call.only_asks and call.delivered])

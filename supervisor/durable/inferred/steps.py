@@ -24,7 +24,7 @@ from supervisor.durable.inferred.local_classes import variables_in
 from supervisor.durable.inferred.marks import STRANGER
 from supervisor.durable.inferred.series import WorkerSeries, asking
 from supervisor.durable.inferred.transaction_block import TransactionBlock
-from supervisor.durable.inferred.tree import WatchedTree
+from supervisor.durable.inferred.tree import WatchedTree, errors_being_handled
 from supervisor.durable.inferred.watch import watch
 from supervisor.durable.journal.call import UNSTORABLE, Call, Procedure
 from supervisor.durable.values import stored_errors
@@ -34,6 +34,7 @@ from supervisor.features.follow_ups.model import uses_later_option
 from supervisor.model.items import Item
 from supervisor.model.job_options import Seconds, check_timeout
 from supervisor.model.options import MAX_TIMEOUT_S
+from supervisor.runtime.causes import drop_tracebacks
 from supervisor.runtime.log import get_logger
 
 _IN_STEP: Final = "transaction_in_step"
@@ -53,6 +54,7 @@ class InferredSteps(WorkerSteps):
             self._is_unexpected = not (self._tree.watched and handler.expects_steps)
         self._strangers: dict[object, Branch] = {}
         self._in_background: list[tuple[Call, MessageTask]] = []  # messages for tasks that nothing waited for
+        self._in_error_handling: list[tuple[Call, BaseException]] = []
 
     def transaction(self, name: str, timeout: Seconds | None = None, item: Item | None = None) -> TransactionBlock:
         """A block whose writes commit together with the step."""
@@ -71,6 +73,8 @@ class InferredSteps(WorkerSteps):
         series = asking.get()
         call = super()._call_of(branch if series is None else series.branch, name, kind, args, function, item)
         self._last_call, self.run.ended_in_step = call, False
+        if self.conductor.failed and self._tree.has_branched and call.is_action:
+            self._in_error_handling += [(call, error) for error in errors_being_handled(branch)]
         if self._missed_timeouts and (call.waits or self.run.job.token > 1):
             self.conductor.leave(AT_ONCE)  # the job is replayed anyway, and the next run sees them
         if series is not None:
@@ -78,6 +82,16 @@ class InferredSteps(WorkerSteps):
         elif not args and function is None and kind not in ("jobs", "branch"):
             call.digest = digest_of_item(self.run.job.id, self._tree.package)
         return call
+
+    def calls_in_error_handling(self) -> list[tuple[Call, BaseException]]:
+        """Return them, including the calls of branches that such a block has started."""
+        return self._in_error_handling
+
+    def forget_values(self) -> None:
+        """Also drop the tracebacks of the exceptions that were being handled."""
+        super().forget_values()
+        for _, error in self._in_error_handling:
+            drop_tracebacks(error)
 
     def _check_keys_above(self, branch: Branch, name: str, item: int | str | None) -> None:
         """Allow it: applications written for earlier releases may pass a key to a task."""

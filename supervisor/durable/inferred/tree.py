@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import sys
 import zlib
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
@@ -38,6 +39,12 @@ def outside_of_steps(thread: int | None = None) -> WatchedBranch | None:
     return branch if branch.tree.watched and not branch.tree.over else None
 
 
+def errors_being_handled(branch: Branch) -> tuple[BaseException, ...]:
+    """Return the exceptions that the calling *branch* is handling, or that its ancestors were when they started it."""
+    inherited = branch.started_while_handling if isinstance(branch, WatchedBranch) else ()
+    return inherited if (error := sys.exception()) is None else (*inherited, error)
+
+
 @contextmanager
 def as_handler() -> Iterator[WatchedTree]:
     """For probes: make the patches treat this package as handler code inside the block."""
@@ -60,6 +67,8 @@ class WatchedBranch(Branch):
     """Whether the application started the branch, but a third-party factory created its task."""
     starts: WatchedBranch | None = None
     """The branch whose task this branch is currently creating."""
+    started_while_handling: tuple[BaseException, ...] = ()
+    """The exceptions whose `except` or `finally` blocks have started the branch."""
 
     @property
     def belongs(self) -> bool:
@@ -130,11 +139,18 @@ class WatchedTree(Tree):
         """Names the tasks of `as_completed`."""
         return TaskMarks(self.blind)
 
+    def spawn(self, parent: Branch, label: str, mark: str = "", *, own: bool = True, ordinal: int = 0) -> WatchedBranch:
+        """Register a branch, and the exceptions that *parent* is handling. Python does not pass those on."""
+        branch = cast("WatchedBranch", super().spawn(parent, label, mark, own=own, ordinal=ordinal))
+        if self.conductor is not None and self.conductor.failed:
+            branch.started_while_handling = errors_being_handled(parent)
+        return branch
+
     def notice(
         self, parent: Branch, function: Any, args: Iterable[object], *, own: bool, mark: tuple[str, int] = ("", 0)
     ) -> WatchedBranch:
         """Register that *parent* starts *function*, or a coroutine, as a task or in a thread."""
-        branch = cast("WatchedBranch", self.spawn(parent, label_of(function), mark[0], own=own, ordinal=mark[1]))
+        branch = self.spawn(parent, label_of(function), mark[0], own=own, ordinal=mark[1])
         inner = "<" in name_of(function, "__qualname__")
         branch.knows_job = own and (inner or any(type(one) is Job for one in args))
         return branch

@@ -1,0 +1,156 @@
+"""A step that fails behind a semaphore or in a full pool is retried only if the handler has not acted on its error."""
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from supervisor import Job
+from tests.db.shared import shares_db
+from tests.durable.stage import DAY, db, shared_dbs, stage  # noqa: F401
+
+pytestmark = shares_db
+# ruff: noqa: F811 - the fixtures
+
+JOINS = ["gather", "collected", "group"]
+
+
+@pytest.fixture
+def ship(stage):
+    """Parcel "a" fails once."""
+    flaky = stage.failing(1)
+
+    async def ship(parcel):
+        return await flaky(parcel) if parcel == "a" else stage.do(parcel)
+
+    return ship
+
+
+async def ship_all(job, ship, join):
+    turns = asyncio.Semaphore(1)
+
+    async def one(parcel):
+        async with turns:
+            await job.step("ship", ship, parcel)
+
+    if join == "group":
+        async with asyncio.TaskGroup() as group:
+            for parcel in "abc":
+                group.create_task(one(parcel))
+        return
+    for result in await asyncio.gather(*map(one, "abc"), return_exceptions=join == "collected"):
+        if result is not None:
+            raise result
+
+
+def assert_only_refunded(stage):
+    assert "acted on the error of step 'ship" in stage.error("handled")
+    stage.retry().error("handled")
+    assert [one for one in stage.effects if one in ("a failed", "a", "refund")] == ["a failed", "refund"]
+
+
+@pytest.mark.parametrize("join", JOINS)
+@pytest.mark.parametrize("where", ["except", "finally", "in a task", "in a spawned branch", "at the second try"])
+def test_a_task_does_not_ship_after_the_refund(stage, ship, join, where):
+    pay_back = stage.failing(where == "at the second try", OSError)
+
+    async def order(job: Job):
+        async def refund():
+            await job.step("refund", pay_back, "refund")
+
+        try:
+            await ship_all(job, ship, join)
+        except Exception as error:
+            if where == "in a task":
+                await asyncio.gather(refund())
+            elif where == "in a spawned branch":
+                await job.spawn("undo", refund)
+            elif where != "finally":
+                await refund()
+            raise RuntimeError("no order") from error
+        finally:
+            if where == "finally":
+                await refund()
+
+    assert_only_refunded(stage.play(order))
+
+
+def test_a_refund_for_a_member_of_an_exception_group_counts(stage, ship):
+    async def order(job: Job):
+        try:
+            await ship_all(job, ship, "group")
+        except* ValueError:
+            await job.step("refund", stage.do, "refund")
+            raise
+
+    assert_only_refunded(stage.play(order))
+
+
+@pytest.mark.parametrize(("threads", "permits"), [(1, 3), (3, 1)])
+def test_a_thread_does_not_ship_after_the_refund(stage, ship, threads, permits):
+    def order(job: Job):
+        turns = threading.Semaphore(permits)
+
+        def one(parcel):
+            with turns:
+                job.step("ship", ship, parcel)
+
+        try:
+            with ThreadPoolExecutor(threads) as pool:
+                for future in [pool.submit(one, parcel) for parcel in "abc"]:
+                    future.result()
+        except ValueError:
+            job.step("refund", stage.do, "refund")
+            raise
+
+    assert_only_refunded(stage.play(order))
+
+
+def test_a_step_that_timed_out_does_not_ship_after_the_refund(stage):
+    async def ship(parcel):
+        if not stage.effects:
+            stage.do(parcel, "hangs")
+            await asyncio.Event().wait()
+        stage.do(parcel)
+
+    async def order(job: Job):
+        turns = asyncio.Semaphore(1)
+
+        async def one(parcel):
+            async with turns, asyncio.timeout(2 if parcel == "a" else DAY):
+                await job.step("ship", ship, parcel)
+
+        try:
+            await asyncio.gather(*map(one, "abc"))
+        except TimeoutError:
+            await job.step("refund", stage.do, "refund")
+            raise
+
+    stage.play(order).error("handled")
+    assert [one for one in stage.effects if one in ("a", "refund")] == ["refund"]
+
+
+def test_a_step_for_another_error_does_not_prevent_the_retry(stage, ship):
+    async def order(job: Job):
+        shipping = asyncio.create_task(ship_all(job, ship, "collected"))
+        await asyncio.wait([shipping])
+        try:
+            raise KeyError("no address")
+        except KeyError:
+            await job.step("ask", stage.do, "ask")
+        await shipping
+
+    assert stage.play(order).done() == ["a failed", "b", "c", "ask", "a"]
+
+
+@pytest.mark.parametrize("join", JOINS)
+def test_an_error_that_is_only_logged_is_retried(stage, ship, join):
+    async def order(job: Job):
+        try:
+            await ship_all(job, ship, join)
+        except Exception:
+            await asyncio.to_thread(stage.do, "logged")
+            raise
+
+    assert sorted(stage.play(order).done()) == ["a", "a failed", "b", "c", "logged"]
