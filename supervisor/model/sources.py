@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from enum import Enum, EnumType
 from functools import cache
+from tokenize import TokenError
 from types import FunctionType, MemberDescriptorType, ModuleType
 from typing import Any, Final, cast
 
@@ -33,7 +34,7 @@ def sources_of(function: Callable[..., Any]) -> Iterator[tuple[FunctionType, ast
             lines, first_line = inspect.getsourcelines(candidate)
             indented = lines[0][0].isspace()
             tree = ast.increment_lineno(parse("if True:\n" * indented + "".join(lines)), first_line - 1 - indented)
-        except (OSError, SyntaxError):  # it has no file, or is a lambda in the middle of a statement
+        except (OSError, SyntaxError, TokenError):  # its file is missing or has changed, or it is a lambda
             continue
         yield candidate, tree
         pending += [resolve_global(node, candidate) for node in ast.walk(tree)]
@@ -43,7 +44,7 @@ def sources_of(function: Callable[..., Any]) -> Iterator[tuple[FunctionType, ast
 def fixed_step_names(workflow: Callable[..., Any]) -> frozenset[str]:
     """The literals, constants and enum members that *workflow* and its helpers pass to `step` or `step_transaction`."""
     names = (
-        _constant_value(name, function, tree)
+        constant_value(name, function, tree)
         for function, tree in sources_of(workflow)
         for call in ast.walk(tree)
         if isinstance(call, ast.Call) and name_of(call.func) in ("step", "step_transaction")
@@ -52,12 +53,12 @@ def fixed_step_names(workflow: Callable[..., Any]) -> frozenset[str]:
     return frozenset(name for name in names if isinstance(name, str))
 
 
-def _constant_value(node: ast.expr, function: FunctionType, tree: ast.AST | None) -> object:
+def constant_value(node: ast.expr, function: FunctionType, tree: ast.AST | None) -> object:
     """The value of *node* if it is known without running *function*, or else None. *tree* has its local variables."""
     if isinstance(node, ast.Constant):
         return node.value
     if isinstance(node, ast.Attribute):
-        owner = _constant_value(node.value, function, tree)
+        owner = constant_value(node.value, function, tree)
         if issubclass(type(owner), EnumType):  # `isinstance` would load a lazy object
             return cast(type[Enum], owner).__members__.get(node.attr)
         member = inspect.getattr_static(owner, node.attr, None)
@@ -72,7 +73,7 @@ def _constant_value(node: ast.expr, function: FunctionType, tree: ast.AST | None
         with suppress(ValueError):  # it has no value yet
             return (function.__closure__ or ())[outer_names.index(node.id)].cell_contents
     if tree is not None and (value := _only_assignment(node.id, tree)) is not None:
-        return _constant_value(value, function, None)
+        return constant_value(value, function, None)
     return resolve_global(node, function)
 
 

@@ -1,8 +1,9 @@
-"""A step that fails behind a semaphore or in a full pool is retried only if the handler has not acted on its error."""
+"""A step that fails behind a semaphore or in a full pool is not retried after an `except` block has run a step."""
 
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack
 
 import pytest
 
@@ -51,7 +52,7 @@ def assert_only_refunded(stage):
 
 
 @pytest.mark.parametrize("join", JOINS)
-@pytest.mark.parametrize("where", ["except", "finally", "in a task", "in a spawned branch", "at the second try"])
+@pytest.mark.parametrize("where", ["except", "in a task", "in a spawned branch", "at the second try"])
 def test_a_task_does_not_ship_after_the_refund(stage, ship, join, where):
     pay_back = stage.failing(where == "at the second try", OSError)
 
@@ -66,12 +67,9 @@ def test_a_task_does_not_ship_after_the_refund(stage, ship, join, where):
                 await asyncio.gather(refund())
             elif where == "in a spawned branch":
                 await job.spawn("undo", refund)
-            elif where != "finally":
+            else:
                 await refund()
             raise RuntimeError("no order") from error
-        finally:
-            if where == "finally":
-                await refund()
 
     assert_only_refunded(stage.play(order))
 
@@ -81,7 +79,7 @@ def test_a_refund_for_a_member_of_an_exception_group_counts(stage, ship):
         try:
             await ship_all(job, ship, "group")
         except* ValueError:
-            await job.step("refund", stage.do, "refund")
+            await job.step(f"refund [{job.id}]", stage.do, "refund")
             raise
 
     assert_only_refunded(stage.play(order))
@@ -154,3 +152,35 @@ def test_an_error_that_is_only_logged_is_retried(stage, ship, join):
             raise
 
     assert sorted(stage.play(order).done()) == ["a", "a failed", "b", "c", "logged"]
+
+
+@pytest.mark.parametrize("form", ["finally", "on both paths", "exit stack"])
+@pytest.mark.parametrize(("failures", "ending"), [(0, ["audit", "a"]), (1, ["audit failed", "a", "audit"])])
+def test_a_step_that_success_also_calls_lets_the_job_finish_as_in_0_8(stage, ship, form, failures, ending):
+    write = stage.failing(failures, OSError)
+
+    async def in_finally(job: Job):
+        try:
+            await ship_all(job, ship, "collected")
+        finally:
+            await job.step("audit", write, "audit")
+
+    async def on_both_paths(job: Job):
+        async def audit():
+            await job.step("audit", write, "audit")
+
+        try:
+            await ship_all(job, ship, "collected")
+        except ValueError:
+            await audit()
+            raise
+        await audit()
+
+    async def in_stack(job: Job):
+        async with AsyncExitStack() as stack:
+            stack.push_async_callback(job.step, "audit", write, "audit")
+            await ship_all(job, ship, "collected")
+
+    order = {"finally": in_finally, "on both paths": on_both_paths, "exit stack": in_stack}[form]
+
+    assert stage.play(order).done() == ["a failed", "b", "c", *ending]

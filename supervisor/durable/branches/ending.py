@@ -241,7 +241,7 @@ def _retry_marks(
 
 
 def _answered_calls(errors: dict[Call, BaseException | None], reactions: list[tuple[Call, BaseException]]) -> set[Call]:
-    """Return the failed calls whose error an `except` or `finally` block has answered with a step.
+    """Return the failed calls whose error an `except` block has answered with a step.
 
     The next replay would learn this too late if the call holds a semaphore or a pool's thread, because it then retries
     the call first, to make way for the other branches.

@@ -254,7 +254,7 @@ class WorkerSteps(Branching, TimeAndRandom):
             self.conductor.halt(error)
 
     def calls_in_error_handling(self) -> list[tuple[Call, BaseException]]:
-        """Return the calls made in `except` and `finally` blocks, each with the exception that was being handled.
+        """Return the calls that only `except` blocks make, each with the exception that was being handled.
 
         A strict run does not track them, because its branches pass on their errors only through `job`.
         """

@@ -19,6 +19,7 @@ from supervisor.durable.inferred import branch_tasks, branch_threads, transactio
 from supervisor.durable.inferred.branch_tasks import MessageTask
 from supervisor.durable.inferred.digests import digest_of
 from supervisor.durable.inferred.error_texts import from_text
+from supervisor.durable.inferred.failure_steps import is_failure_step
 from supervisor.durable.inferred.items import digest_of_item
 from supervisor.durable.inferred.local_classes import variables_in
 from supervisor.durable.inferred.marks import STRANGER
@@ -85,7 +86,9 @@ class InferredSteps(WorkerSteps):
 
     def calls_in_error_handling(self) -> list[tuple[Call, BaseException]]:
         """Return them, including the calls of branches that such a block has started."""
-        return self._in_error_handling
+        if (handler := self.run.handler) is None:
+            return []
+        return [(call, error) for call, error in self._in_error_handling if is_failure_step(handler.fn, call.name)]
 
     def forget_values(self) -> None:
         """Also drop the tracebacks of the exceptions that were being handled."""
