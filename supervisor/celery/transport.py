@@ -177,8 +177,8 @@ class Transport(virtual.Transport):
     A task's job has the unique key `celery:` followed by the task's id. `revoke` cancels the job. With `terminate`, a
     running task receives the signal, and its worker is killed if the task is still running 30 seconds later. A task
     that is sent with a revoked id or stamp is cancelled if it is due to start within three hours. A retry with a
-    different queue, priority or time limit becomes a new job. `inspect` reads from the database, and `purge` cancels
-    the queued tasks.
+    different queue, priority or time limit becomes a new job, as does a replacement. If the previous job has the key,
+    the new one gets it as a tag instead. `inspect` reads from the database, and `purge` cancels the queued tasks.
     """
 
     Channel = JobChannel
