@@ -48,9 +48,14 @@ def fixed_step_names(workflow: Callable[..., Any]) -> frozenset[str]:
         for function, tree in sources_of(workflow)
         for call in ast.walk(tree)
         if isinstance(call, ast.Call) and name_of(call.func) in ("step", "step_transaction")
-        for name in (*call.args[:1], *(keyword.value for keyword in call.keywords if keyword.arg == "name"))
+        for name in name_arguments(call)
     )
     return frozenset(name for name in names if isinstance(name, str))
+
+
+def name_arguments(call: ast.Call) -> list[ast.expr]:
+    """The arguments of *call* that may be a step's name: the first positional one, and `name=`."""
+    return [*call.args[:1], *(keyword.value for keyword in call.keywords if keyword.arg == "name")]
 
 
 def constant_value(node: ast.expr, function: FunctionType, tree: ast.AST | None) -> object:

@@ -16,7 +16,7 @@ from functools import cache
 from types import FunctionType
 from typing import Any, Final
 
-from supervisor.model.sources import constant_value, name_of, sources_of
+from supervisor.model.sources import constant_value, name_arguments, name_of, sources_of
 
 _METHODS: Final = ("step", "step_transaction", "gather")
 _FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef)
@@ -26,8 +26,10 @@ def is_failure_step(handler: Callable[..., Any], name: str) -> bool:
     """Return whether *handler* calls the step *name* only in `except` blocks and in their helper functions."""
     if not (inspect.isfunction(handler) or inspect.ismethod(handler)):
         return False
-    on_failure, elsewhere = (any(fnmatchcase(name, one) for one in patterns) for patterns in _step_names(handler))
-    return on_failure and not elsewhere
+    on_failure, elsewhere = _step_names(handler)
+    if any(fnmatchcase(name, pattern) for pattern in elsewhere):
+        return False
+    return any(fnmatchcase(name, pattern) for pattern in on_failure)
 
 
 @cache
@@ -65,7 +67,7 @@ def _reachable(start: Iterable[ast.AST], bodies: dict[str, list[ast.stmt]]) -> s
 
 def _name_pattern(call: ast.Call, function: FunctionType, tree: ast.AST) -> str | None:
     """Return an `fnmatch` pattern for the name of the step *call*. None if it is no step, or its name is unknown."""
-    names = [*call.args[:1], *(keyword.value for keyword in call.keywords if keyword.arg == "name")]
+    names = name_arguments(call)
     if name_of(call.func) not in _METHODS or not names:
         return None
     parts = names[0].values if isinstance(names[0], ast.JoinedStr) else names[:1]
