@@ -4,6 +4,7 @@ import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
+from functools import partial
 
 import pytest
 
@@ -184,3 +185,92 @@ def test_a_step_that_success_also_calls_lets_the_job_finish_as_in_0_8(stage, shi
     order = {"finally": in_finally, "on both paths": on_both_paths, "exit stack": in_stack}[form]
 
     assert stage.play(order).done() == ["a failed", "b", "c", *ending]
+
+
+@pytest.mark.parametrize("form", ["finally", "raised in finally", "exit stack"])
+def test_an_except_block_for_an_error_of_the_cleanup_lets_the_job_finish_as_in_0_8(stage, ship, form):
+    async def in_finally(job: Job):
+        try:
+            await ship_all(job, ship, "collected")
+        finally:
+            try:
+                raise FileNotFoundError("no label")
+            except FileNotFoundError:
+                await job.step("audit", stage.do, "audit")
+
+    async def raised_in_finally(job: Job):
+        try:
+            await ship_all(job, ship, "collected")
+        finally:
+            try:
+                raise FileNotFoundError("no label")
+            except FileNotFoundError:
+                await job.step("audit", stage.do, "audit")
+                if "a" not in stage.effects:
+                    raise
+
+    async def in_stack(job: Job):
+        async def remove_label():
+            try:
+                raise FileNotFoundError("no label")
+            except FileNotFoundError:
+                await job.step("audit", stage.do, "audit")
+
+        async with AsyncExitStack() as stack:
+            stack.push_async_callback(remove_label)
+            await ship_all(job, ship, "collected")
+
+    order = {"finally": in_finally, "raised in finally": raised_in_finally, "exit stack": in_stack}[form]
+
+    assert stage.play(order).done() == ["a failed", "b", "c", "audit", "a"]
+
+
+@pytest.mark.parametrize("form", ["finally", "on both paths"])
+def test_work_inside_the_except_block_of_an_earlier_error_finishes_as_in_0_8(stage, ship, form):
+    async def in_finally(job: Job):
+        try:
+            raise KeyError("not in the cache")
+        except KeyError:
+            try:
+                await ship_all(job, ship, "collected")
+            finally:
+                await job.step("audit", stage.do, "audit")
+
+    async def on_both_paths(job: Job):
+        try:
+            raise KeyError("not in the cache")
+        except KeyError:
+            try:
+                await ship_all(job, ship, "collected")
+            except ValueError:
+                await job.step("audit", stage.do, "audit")
+                raise
+            await job.step("audit", stage.do, "audit")
+
+    order = {"finally": in_finally, "on both paths": on_both_paths}[form]
+
+    assert stage.play(order).done() == ["a failed", "b", "c", "audit", "a"]
+
+
+@pytest.mark.parametrize("form", ["variable", "callback"])
+def test_a_step_that_success_calls_indirectly_lets_the_job_finish_as_in_0_8(stage, ship, form):
+    async def by_variable(job: Job):
+        try:
+            await ship_all(job, ship, "collected")
+        except ValueError:
+            await job.step("audit", stage.do, "audit")
+            raise
+        for name in ["audit"]:
+            await job.step(name, stage.do, "audit")
+
+    async def by_callback(job: Job):
+        try:
+            await ship_all(job, ship, "collected")
+        except ValueError:
+            await job.step("audit", stage.do, "audit")
+            raise
+        await partial(job.step, "audit", stage.do)("audit")
+
+    order = {"variable": by_variable, "callback": by_callback}[form]
+
+    assert stage.play(order).done() == ["a failed", "b", "c", "audit", "a"]

@@ -28,7 +28,7 @@ from supervisor.errors import InvalidStep
 from supervisor.model.outcome import Cancel, Outcome, decisive_error
 from supervisor.model.steps import ROUND_HEADER, Afresh, is_wait, restart_count_of
 from supervisor.model.transitions import JobEvent
-from supervisor.runtime.causes import with_causes
+from supervisor.runtime.causes import cause_of, with_causes
 from supervisor.runtime.log import get_logger
 
 if TYPE_CHECKING:
@@ -185,7 +185,7 @@ async def _mark_steps_for_retry(steps: WorkerSteps, error: BaseException, *, by_
         call.step = call.stored._replace(seen=None)
     marks = dict.fromkeys(unseen_failures, "next")
     if by_handler and conductor.loaded:
-        marks |= _retry_marks(conductor, error, steps.calls_in_error_handling())
+        marks |= _retry_marks(steps, error)
     for call, mark in marks.items():
         call.step = call.stored._replace(again=mark)
         conductor.notes.add(call)
@@ -202,10 +202,9 @@ async def _mark_steps_for_retry(steps: WorkerSteps, error: BaseException, *, by_
         )
 
 
-def _retry_marks(
-    conductor: Conductor, error: BaseException, reactions: list[tuple[Call, BaseException]]
-) -> dict[Call, str]:
+def _retry_marks(steps: WorkerSteps, error: BaseException) -> dict[Call, str]:
     """Return the retry marks for calls that the handler has not acted on. Makes the job dead if a retry cannot help."""
+    conductor = steps.conductor
     chain = list(with_causes(error, _context_or_cause, members=True))
     failed = [call for call in conductor.failed if call.cancelled_at is None]
     fatal_calls = [call for call in failed if any(link is call.error for link in chain)]
@@ -217,7 +216,7 @@ def _retry_marks(
     if timers and timeouts:
         fatal_calls.append(timers[-1])
         errors[timers[-1]] = timeouts[0]
-    answered = set() if conductor.replay.may_go_another_way() else _answered_calls(errors, reactions)
+    answered = set() if conductor.replay.may_go_another_way() else _answered_calls(steps, errors, chain)
     # If the handler raised an error of its own, any step error that it received may be the cause.
     joins = {join for call in fatal_calls for branch in upwards(call.receiver) for join in branch.joins}
     causes = [call for call in failed if not fatal_calls or call in fatal_calls or not _is_caught(call, joins)]
@@ -240,25 +239,30 @@ def _retry_marks(
     return marks
 
 
-def _answered_calls(errors: dict[Call, BaseException | None], reactions: list[tuple[Call, BaseException]]) -> set[Call]:
+def _answered_calls(
+    steps: WorkerSteps, errors: dict[Call, BaseException | None], chain: list[BaseException]
+) -> set[Call]:
     """Return the failed calls whose error an `except` block has answered with a step.
 
     The next replay would learn this too late if the call holds a semaphore or a pool's thread, because it then retries
     the call first, to make way for the other branches.
 
     Args:
-        reactions: See `WorkerSteps.calls_in_error_handling`.
+        chain: The error that failed the attempt, with its causes. Any other error may have its context by chance,
+            for example because an `__exit__` method raised and caught it.
     """
+    raised = set(map(id, chain))
     answered_at = {
         id(link): reaction.step.place
-        for reaction, caught in reactions
+        for reaction, caught in steps.calls_in_error_handling()
         if reaction.step is not None
-        for link in with_causes(caught, _context_or_cause, members=True)
+        for link in with_causes(caught, _context_or_cause if id(caught) in raised else cause_of, members=True)
     }
     return {
         call
         for call, error in errors.items()
         if answered_at.get(id(error), 0) > (call.stored.seen or call.stored.place)
+        and not steps.may_be_in_except_block(call)  # the other steps of that block may be those of its success
     }
 
 

@@ -260,6 +260,10 @@ class WorkerSteps(Branching, TimeAndRandom):
         """
         return []
 
+    def may_be_in_except_block(self, call: Call) -> bool:
+        """Return whether an `except` block might have made *call*. A strict run does not track that either."""
+        return False
+
     def calls_to_forget(self, retried: list[Call]) -> list[Call]:
         """Return the calls of a library that have failed in a row."""
         return failed_in_a_row(self.conductor, [call for call in retried if call.only_asks and call.delivered])

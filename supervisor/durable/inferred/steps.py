@@ -19,7 +19,7 @@ from supervisor.durable.inferred import branch_tasks, branch_threads, transactio
 from supervisor.durable.inferred.branch_tasks import MessageTask
 from supervisor.durable.inferred.digests import digest_of
 from supervisor.durable.inferred.error_texts import from_text
-from supervisor.durable.inferred.failure_steps import is_failure_step
+from supervisor.durable.inferred.failure_steps import is_failure_step, may_be_in_except_block
 from supervisor.durable.inferred.items import digest_of_item
 from supervisor.durable.inferred.local_classes import variables_in
 from supervisor.durable.inferred.marks import STRANGER
@@ -88,7 +88,11 @@ class InferredSteps(WorkerSteps):
         """Return them, including the calls of branches that such a block has started."""
         if (handler := self.run.handler) is None:
             return []
-        return [(call, error) for call, error in self._in_error_handling if is_failure_step(handler.fn, call.name)]
+        return [(call, error) for call, error in self._in_error_handling if is_failure_step(handler.written, call.name)]
+
+    def may_be_in_except_block(self, call: Call) -> bool:
+        """Look for its name in the handler's source."""
+        return self.run.handler is not None and may_be_in_except_block(self.run.handler.written, call.name)
 
     def forget_values(self) -> None:
         """Also drop the tracebacks of the exceptions that were being handled."""
