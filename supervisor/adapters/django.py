@@ -302,9 +302,22 @@ class DjangoAdapter(OrmAdapter):
     def running_job(self) -> Iterator[None]:
         reset_token = inline_job_db_alias.set(self._wrapper.alias)
         try:
-            yield
+            with self._shared_with_threads() if self._wrapper.in_atomic_block else nullcontext():
+                yield
         finally:
             inline_job_db_alias.reset(reset_token)
+
+    @contextmanager
+    def _shared_with_threads(self) -> Iterator[None]:
+        """Let the handler's threads store their steps here. Their own connections do not see the uncommitted claim."""
+        given = self._wrapper
+        wrapper = self._wrapper = connections[given.alias] if isinstance(given, ConnectionProxy) else given
+        wrapper.inc_thread_sharing()
+        try:
+            yield
+        finally:
+            wrapper.dec_thread_sharing()
+            self._wrapper = given
 
     def diverted_to(self) -> Any:
         usual_alias = _diverted_aliases.get((self._wrapper.alias, self._wrapper.settings_dict["NAME"]))

@@ -3,14 +3,14 @@
 import asyncio
 
 import pytest
-from django.db import transaction
+from django.db import connections, transaction
 
 import supervisor
 from supervisor import testing
 from supervisor.errors import InvalidJob, SupervisorError
 from supervisor.runtime.advice import redirected
 from supervisor.schedules import add_schedule, run_schedule
-from tests.django.promises.conftest import KIND
+from tests.django.promises.conftest import KIND, ways
 from tests.django.promises.table import covers
 
 ENQUEUEING = {
@@ -139,3 +139,54 @@ def test_jobs_are_found_and_erased_by_an_argument(subject):
 
     supervisor.delete_jobs(subject.conn, arguments={"user": 7})
     assert found() == [other]
+
+
+def test_a_step_that_failed_behind_a_lock_does_not_run_after_its_refund(subject):
+    above = """
+from concurrent.futures import ThreadPoolExecutor
+
+def ship(parcel):
+    seen.append(parcel)
+    if seen == ["a"]:
+        raise ConnectionError
+
+async def ship_all(job):
+    turns = asyncio.Lock()
+
+    async def one(parcel):
+        async with turns:
+            await job.step("ship", ship, parcel)
+
+    await asyncio.gather(one("a"), one("b"))
+
+def ship_all_in_pool(job):
+    with ThreadPoolExecutor(1) as pool:
+        futures = [pool.submit(job.step, "ship", ship, parcel) for parcel in "ab"]
+    return [future.result() for future in futures]
+"""
+    body = f"""try:
+        await {"ship_all" if subject.is_async else "ship_all_in_pool"}(job)
+    except ConnectionError:
+        await job.step("refund", seen.append, "refund")
+        raise"""
+    subject.deploy("max_attempts=3", body=body, above=above)
+    subject.enqueue(7)
+
+    assert subject.statuses(ahead=3600)[-1] == "dead"
+    assert [effect for effect in subject.module.seen if effect != "b"] == ["a", "refund"]
+
+
+@ways("handler", "task")
+@pytest.mark.parametrize("by_alias", [False, True])
+def test_drain_in_a_transaction_stores_the_steps_of_a_thread_pool(subject, by_alias):
+    body = """with ThreadPoolExecutor(2) as pool:
+        futures = [pool.submit(job.step, "double", double, number, item=number) for number in (1, 2, 3)]
+    return [future.result() for future in futures]"""
+    subject.deploy(body=body, above="from concurrent.futures import ThreadPoolExecutor\ndef double(n): return 2 * n")
+    subject.enqueue(7)
+
+    with transaction.atomic():
+        [ran] = testing.drain(connections["default"] if by_alias else subject.conn, limit=2)
+
+    assert (ran.status, subject.results()) == ("done", [[2, 4, 6]])
+    assert not subject.conn.allow_thread_sharing
