@@ -5,6 +5,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
@@ -44,6 +45,33 @@ async def ship_all(job, ship, join):
     for result in await asyncio.gather(*map(one, "abc"), return_exceptions=join == "collected"):
         if result is not None:
             raise result
+
+
+async def ship_all_in_time(job, stage, *, collected=False):
+    """Parcel "a" times out once."""
+    turns = asyncio.Semaphore(1)
+
+    async def ship(parcel):
+        if not stage.effects:
+            stage.do(parcel, "hangs")
+            await asyncio.Event().wait()
+        stage.do(parcel)
+
+    async def one(parcel):
+        async with turns, asyncio.timeout(2 if parcel == "a" else DAY):
+            await job.step("ship", ship, parcel)
+
+    for result in await asyncio.gather(*map(one, "abc"), return_exceptions=collected):
+        if result is not None:
+            raise result
+
+
+async def ship_or_audit(job, ship, audit):
+    try:
+        await ship_all(job, ship, "collected")
+    except ValueError:
+        await job.step("audit", audit)
+        raise
 
 
 def assert_only_refunded(stage):
@@ -107,21 +135,9 @@ def test_a_thread_does_not_ship_after_the_refund(stage, ship, threads, permits):
 
 
 def test_a_step_that_timed_out_does_not_ship_after_the_refund(stage):
-    async def ship(parcel):
-        if not stage.effects:
-            stage.do(parcel, "hangs")
-            await asyncio.Event().wait()
-        stage.do(parcel)
-
     async def order(job: Job):
-        turns = asyncio.Semaphore(1)
-
-        async def one(parcel):
-            async with turns, asyncio.timeout(2 if parcel == "a" else DAY):
-                await job.step("ship", ship, parcel)
-
         try:
-            await asyncio.gather(*map(one, "abc"))
+            await ship_all_in_time(job, stage)
         except TimeoutError:
             await job.step("refund", stage.do, "refund")
             raise
@@ -274,3 +290,74 @@ def test_a_step_that_success_calls_indirectly_lets_the_job_finish_as_in_0_8(stag
     order = {"variable": by_variable, "callback": by_callback}[form]
 
     assert stage.play(order).done() == ["a failed", "b", "c", "audit", "a"]
+
+
+@pytest.mark.parametrize("form", ["keyword", "alias", "unpacked"])
+def test_a_step_whose_name_is_not_next_to_the_method_lets_the_job_finish_as_in_0_8(stage, ship, form):
+    audit = partial(stage.do, "audit")
+
+    async def by_keyword(job: Job):
+        await ship_or_audit(job, ship, audit)
+        await partial(job.step, name="audit")(function=audit)
+
+    async def by_alias(job: Job):
+        run = job.step
+        await ship_or_audit(job, ship, audit)
+        await run("audit", audit)
+
+    async def unpacked(job: Job):
+        await ship_or_audit(job, ship, audit)
+        arguments = {"name": "audit", "function": audit}
+        await job.step(**arguments)
+
+    order = {"keyword": by_keyword, "alias": by_alias, "unpacked": unpacked}[form]
+
+    assert stage.play(order).done() == ["a failed", "b", "c", "audit", "a"]
+
+
+@pytest.mark.parametrize("form", ["object", "closure"])
+def test_a_step_in_a_helper_that_is_not_found_lets_the_job_finish_as_in_0_8(stage, ship, form):
+    audit = partial(stage.do, "audit")
+
+    async def write(job):
+        await job.step("audit", audit)
+
+    auditor = SimpleNamespace(write=write)
+
+    async def by_object(job: Job):
+        await ship_or_audit(job, ship, audit)
+        await auditor.write(job=job)
+
+    async def by_closure(job: Job):
+        await ship_or_audit(job, ship, audit)
+        await write(job)
+
+    assert stage.play(by_object if form == "object" else by_closure).done() == ["a failed", "b", "c", "audit", "a"]
+
+
+def test_a_gather_that_success_calls_by_a_computed_name_lets_the_job_finish_as_in_0_8(stage, ship):
+    async def order(job: Job):
+        try:
+            await ship_all(job, ship, "collected")
+        except ValueError:
+            await job.gather("audit", [])
+            raise
+        for name in ["audit"]:
+            await job.gather(name, [])
+
+    assert stage.play(order).done() == ["a failed", "b", "c", "a"]
+
+
+def test_a_timeout_inside_the_except_block_of_an_earlier_error_finishes_as_in_0_8(stage):
+    async def order(job: Job):
+        try:
+            raise KeyError("not in the cache")
+        except KeyError:
+            try:
+                await ship_all_in_time(job, stage, collected=True)
+            except TimeoutError:
+                await job.step("audit", stage.do, "audit")
+                raise
+            await job.step("audit", stage.do, "audit")
+
+    assert [one for one in stage.play(order).done() if one in ("a", "audit")] == ["audit", "a"]

@@ -262,8 +262,13 @@ def _answered_calls(
         call
         for call, error in errors.items()
         if answered_at.get(id(error), 0) > (call.stored.seen or call.stored.place)
-        and not steps.may_be_in_except_block(call)  # the other steps of that block may be those of its success
+        and not _may_be_in_except_block(steps, call)  # the other steps of that block may be those of its success
     }
+
+
+def _may_be_in_except_block(steps: WorkerSteps, call: Call) -> bool:
+    """Return whether an `except` block might have made *call*. A timeout has no name, so the cancelled calls decide."""
+    return any(map(steps.may_be_in_except_block, steps.conductor.cancelled if isinstance(call, Timer) else [call]))
 
 
 def _is_caught(call: Call, joins: set[object]) -> bool:

@@ -3,14 +3,15 @@
 Once such a step is recorded, a successful retry of the failed step cannot be replayed to the end. That is different
 from a step that both paths call, as in a `finally` block. Python does not tell the two blocks apart at run time.
 
-Always true: a step does not count if it is not found in the source, or if success might call it too.
+A step does not count if it is not found in the source, or if other code might call it too. Code that is given the job,
+but whose source is not found, might call any step.
 """
 
 import ast
 import glob
 import inspect
 from collections import defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from fnmatch import fnmatchcase
 from functools import cache
 from itertools import pairwise
@@ -49,17 +50,20 @@ def _read_step_names(handler: Callable[..., Any]) -> tuple[set[str], set[str]]:
     bodies: defaultdict[str, list[ast.stmt]] = defaultdict(list)
     except_blocks: list[ast.stmt] = []
     finally_blocks: list[ast.stmt] = []
+    nodes: list[ast.AST] = []
     patterns: dict[ast.AST, str] = {}
     for function, tree in sources_of(handler):
         for node in ast.walk(tree):
+            nodes.append(node)
             if isinstance(node, _FUNCTIONS):
                 bodies[node.name] += node.body
             elif isinstance(node, ast.ExceptHandler):
                 except_blocks += node.body
             elif isinstance(node, (ast.Try, ast.TryStar)):
                 finally_blocks += node.finalbody
-            elif isinstance(node, ast.Call) and (pattern := _name_pattern(node, function, tree)):
-                patterns[node] = pattern
+            elif isinstance(node, ast.Call):
+                patterns |= _name_patterns(node, function, tree)
+    patterns |= dict.fromkeys(_unnamed_steps(nodes, patterns, set(bodies)), _ANY_NAME)
     on_failure = _reachable(except_blocks, bodies)
     helpers = set(map(name_of, on_failure)) - {handler.__name__}
     elsewhere = _reachable((node for name in bodies.keys() - helpers for node in bodies[name]), bodies)
@@ -68,6 +72,20 @@ def _read_step_names(handler: Callable[..., Any]) -> tuple[set[str], set[str]]:
         {pattern for node, pattern in patterns.items() if node in on_failure},
         {pattern for node, pattern in patterns.items() if node in elsewhere},
     )
+
+
+def _unnamed_steps(nodes: list[ast.AST], patterns: dict[ast.AST, str], functions: set[str]) -> Iterator[ast.AST]:
+    """Yield the *nodes* that may run a step whose name is given elsewhere. *functions* are those with a source."""
+    methods = [node for node in nodes if isinstance(node, ast.Attribute) and node.attr in _METHODS]
+    jobs = {name_of(method.value) for method in methods if patterns.get(method, _ANY_NAME) != _ANY_NAME} - {""}
+    for method in methods:
+        if method not in patterns and name_of(method.value) in jobs:  # such as `run = job.step`
+            yield method
+    for call in nodes:
+        if isinstance(call, ast.Call) and call.func not in patterns:
+            arguments = {name_of(one) for one in (*call.args, *(keyword.value for keyword in call.keywords))}
+            if arguments & jobs and functions.isdisjoint({name_of(call.func), *arguments}):  # such as `mail.send(job)`
+                yield call
 
 
 def _reachable(
@@ -84,17 +102,20 @@ def _reachable(
     return found
 
 
-def _name_pattern(call: ast.Call, function: FunctionType, tree: ast.AST) -> str | None:
-    """Return an `fnmatch` pattern for the name of the step that *call* runs or passes on. None if there is no step."""
+def _name_patterns(call: ast.Call, function: FunctionType, tree: ast.AST) -> dict[ast.AST, str]:
+    """Return the step method that *call* runs or passes on, with an `fnmatch` pattern for the name. Empty if none."""
     if name_of(call.func) in _METHODS:
-        names = name_arguments(call)
+        named = [(call.func, name) for name in name_arguments(call)]
     else:  # such as `pool.submit(job.step, "ship", ship)`
-        names = [name for one, name in pairwise(call.args) if isinstance(one, ast.Attribute) and one.attr in _METHODS]
-    if not names:
-        return None
-    parts = names[0].values if isinstance(names[0], ast.JoinedStr) else names[:1]
+        named = [
+            pair for pair in pairwise(call.args) if isinstance(pair[0], ast.Attribute) and pair[0].attr in _METHODS
+        ]
+    if not named:
+        return {}
+    method, name = named[0]
+    parts = name.values if isinstance(name, ast.JoinedStr) else [name]
     texts = (constant_value(part, function, tree) for part in parts)
     pattern = "".join(glob.escape(text) if isinstance(text, str) else "*" for text in texts)
     if pattern.strip("*"):
-        return pattern
-    return None if name_of(call.func) == "gather" else _ANY_NAME  # `asyncio.gather` has no name
+        return {method: pattern}
+    return {} if name_of(call.func) == "gather" else {method: _ANY_NAME}  # `asyncio.gather` has no name
