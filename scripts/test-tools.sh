@@ -11,7 +11,7 @@ cd "$(dirname "$0")/.."
 
 PACKAGES="ca-certificates make mount openssl passwd procps python3 python3-venv git postgresql-15 pgbouncer faketime
     chromium chromium-driver chromium-headless-shell fonts-dejavu-core default-jdk-headless prometheus nats-server
-    rabbitmq-server redis-server runsc systemd tini"
+    rabbitmq-server redis-server runsc systemd tini gcc libc6-dev"
 POLICY=/usr/sbin/policy-rc.d
 
 absent() {

@@ -14,6 +14,7 @@ import contextlib
 import os
 import random
 import resource
+import shutil
 import signal
 import threading
 import time
@@ -53,8 +54,8 @@ def missing(world: World) -> dict[str, str]:
     found = {}
     if world.disk is None:
         found["disk_full"] = f"no file system for the database can be mounted ({world.no_disk})"
-    if not FAKETIME.exists():
-        found["skew_clock"] = f"{FAKETIME} is missing: apt install faketime"
+    if not (FAKETIME.exists() and shutil.which("cc")):
+        found["skew_clock"] = f"{FAKETIME} or a C compiler is missing: apt install faketime gcc"
     return found
 
 

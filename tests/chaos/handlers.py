@@ -20,11 +20,6 @@ from supervisor import Job, handler
 _local = threading.local()
 
 
-def _sleep(seconds: float) -> None:
-    """Sleep without time.sleep, which fails under libfaketime: the library confuses the two clocks there."""
-    threading.Event().wait(seconds)
-
-
 def write(sql: str, parameters: tuple[object, ...], *, patience_s: float = 60.0) -> None:
     """Commit one row, through restarts of the server: a run that cannot say what it did would prove nothing."""
     deadline = time.monotonic() + patience_s
@@ -43,7 +38,7 @@ def write(sql: str, parameters: tuple[object, ...], *, patience_s: float = 60.0)
                 _local.conn.close()
             if time.monotonic() > deadline:
                 raise
-            _sleep(0.05)
+            time.sleep(0.05)
 
 
 def begin(job: Job) -> None:
@@ -104,7 +99,7 @@ async def async_(job: Job, seconds: float) -> None:
 @handler("c.sync")
 def sync(job: Job, seconds: float) -> None:
     with recorded(job):
-        _sleep(seconds)
+        time.sleep(seconds)
 
 
 @handler("c.flaky", max_attempts=50)
@@ -142,11 +137,11 @@ def poison(job: Job) -> None:
     """Kills its worker, each time."""
     begin(job)
     os.kill(os.getpid(), signal.SIGKILL)
-    _sleep(60)
+    time.sleep(60)
 
 
 @handler("c.stubborn", timeout=0.3, kill_after=0.3, max_attempts=2)
 def stubborn(job: Job) -> None:
     """Ignores its time limit: its worker is killed for it."""
     begin(job)
-    _sleep(3600)
+    time.sleep(3600)

@@ -25,6 +25,7 @@ from tests.support.servers import Server
 from tests.support.service import Service
 
 _HANDLERS = "tests.chaos.handlers,tests.chaos.imported,tests.durable.programs.handlers"
+_READY_WITHIN_S = 60
 
 
 @dataclass
@@ -153,7 +154,10 @@ class World:
 
     def wait_at_work(self, until: float) -> None:
         """Wait for one of them, but not longer than *until* (monotonic)."""
+        overdue_at = time.monotonic() + _READY_WITHIN_S
         while not self.at_work() and time.monotonic() < until:
+            if time.monotonic() > overdue_at:  # or else the rest of the run would have no faults, and be called clean
+                raise TimeoutError(f"no supervisor has become ready within {_READY_WITHIN_S} s")
             self.revive()
             time.sleep(0.05)
 

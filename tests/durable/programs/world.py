@@ -317,7 +317,7 @@ class World:
 
     def dawdle_plain(self):
         if random.random() < 0.5:
-            threading.Event().wait(random.random() * _DAWDLE_S)  # time.sleep fails under libfaketime
+            threading.Event().wait(random.random() * _DAWDLE_S)
 
     def clock(self):
         return time.time()

@@ -1,0 +1,25 @@
+"""A wrong wall clock changes nothing else in a process, or the chaos run would test another program."""
+
+import os
+import subprocess
+import sys
+import time
+
+import pytest
+
+from tests.support.faketime import FAKETIME, environment
+from tests.support.tools import missing
+
+
+@pytest.mark.parametrize("shift", [-3600, 3600])
+def test_a_process_with_a_wrong_clock_can_sleep(tmp_path, shift):
+    if not FAKETIME.exists():
+        missing("libfaketime is missing: apt install faketime")
+    clock = tmp_path / "clock"
+    clock.write_text(f"{shift:+}s")
+    program = "import time; time.sleep(0.01); print(time.time())"
+
+    before = time.time()
+    printed = subprocess.check_output([sys.executable, "-c", program], env=os.environ | environment(clock), timeout=60)
+
+    assert before <= float(printed) - shift <= time.time()
