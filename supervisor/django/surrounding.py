@@ -18,6 +18,7 @@ Elsewhere: the order of the blocks (patches/django_nesting.py).
 
 from __future__ import annotations
 
+import shlex
 import threading
 import warnings
 from typing import Any, Final
@@ -63,7 +64,7 @@ def enqueue_alias() -> str:
     if alias != usual_alias and not has_tenant_databases() and not was_served(alias):
         warnings.warn(
             f"a task enqueued in a transaction on {alias!r} waits in the queue of {alias!r}, where no supervisor "
-            f"has ever run. Start `manage.py supervisor run --database {alias}`, or call "
+            f"has ever run. Start `manage.py supervisor run --database {shlex.quote(alias)}`, or call "
             f"`drain(connections[{alias!r}])` in a test. To send such tasks to {usual_alias!r}, let a router's "
             f"allow_migrate keep the app {LABEL!r} out of {alias!r}",
             RuntimeWarning,
@@ -168,7 +169,7 @@ def _takes_tasks(alias: str, usual_alias: str, *, warn: bool) -> bool:
         warnings.warn(
             f"a task enqueued in a transaction on {alias!r} goes to another database, and a rollback does not "
             f"undo it, because no supervisor has ever run on {alias!r}. Start `manage.py supervisor run --database "
-            f"{alias}`, or let allow_migrate keep the app {LABEL!r} out of it",
+            f"{shlex.quote(alias)}`, or let allow_migrate keep the app {LABEL!r} out of it",
             RuntimeWarning,
             stacklevel=2,
         )

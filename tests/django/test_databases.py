@@ -2,6 +2,7 @@
 
 import json
 import os
+import shlex
 import sys
 import warnings
 from contextlib import ExitStack, contextmanager
@@ -151,6 +152,22 @@ def test_a_task_in_a_queue_that_no_service_has_run_comes_with_a_warning(queues):
         enqueue_in("two")
         assert (with_jobs(queues), queues["two"].statuses()) == (["two"], {"queued": 5})
         enqueue_in("default")
+
+
+@pytest.mark.parametrize("alias", ["eu west", "o'brien", "shop;$HOME"])
+@pytest.mark.parametrize("outcome", ["waits in the queue", "goes to another database"])
+def test_the_command_that_a_warning_suggests_passes_the_alias_as_one_argument(queues, alias, outcome):
+    if outcome == "goes to another database":
+        serve(queues["default"])
+    connections.settings[alias] = {**connections.settings["two"]}
+    try:
+        with pytest.warns(RuntimeWarning, match=outcome) as caught:
+            enqueue_in(alias)
+    finally:
+        connections[alias].close()
+        del connections[alias], connections.settings[alias]
+    command = shlex.shlex(str(caught.pop(RuntimeWarning).message).split("`")[1], posix=True, punctuation_chars=True)
+    assert list(command) == ["manage.py", "supervisor", "run", "--database", alias]
 
 
 @pytest.mark.parametrize("drained", ["default", "two"])
