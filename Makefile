@@ -34,7 +34,7 @@ More tests (see tests/README.md)
   make chaos          half an hour of faults under load, then the mixer; ARGS='--seconds 60 --seed 7' for less
   make contract       every guarantee for every way of running a job (about 10 minutes)
   make ledger         2,000 random sagas under random commands: does each command do what its preview said?
-  make bad-neighbours ten minutes of healthy jobs next to kinds that hang, crash and leak, here and on 0.8.0
+  make bad-neighbours ten minutes of healthy jobs next to kinds that hang, crash and leak, here and on 0.9.0
   make mixer          half an hour of random jobs, options, commands, kills and deploys; the same ARGS
   make chat-turns     the processor time of the chat example in turns 10 and 100 of a conversation
   make chat-kills     the chat example in Chromium, while 50 workers are killed in the middle of an answer
@@ -207,7 +207,7 @@ ledger:
 .PHONY: bad-neighbours
 bad-neighbours:
 	@sh scripts/venv.sh dev
-	@.venv/bin/python -m tests.chaos.neighbours --release 0.8.0 $(ARGS)
+	@.venv/bin/python -m tests.chaos.neighbours --release 0.9.0 $(ARGS)
 
 mixer:
 	@sh scripts/venv.sh dev

@@ -1,25 +1,16 @@
 """The tests of earlier releases that must fail, that are not run, or that need an edit, each with its reason.
 
-Each key begins with the releases to which it applies: "78" stands for 0.7.0 and 0.8.0. The beginning of a test's id
+Each key begins with the releases to which it applies: "8,9" stands for 0.8.0 and 0.9.0. The beginning of a test's id
 follows, in which `pg18` stands for all versions of PostgreSQL.
 
 The tests in CORRECTED, ADDED, WORDING and INTERNAL are run. If all tests of an entry pass, `make released` fails.
 """
 
-CORRECTED = {
-    "7 follow_ups/test_held.py::test_a_compensation_does_not_wait_for_a_replaced": "a filter retried a replaced child",
-    "7 process/test_reuse.py::test_only_the_temporary_files": "a kill deleted files of mkstemp that other jobs needed",
-}
+CORRECTED = {}
 """These expect a wrong result."""
 
 ADDED = {
     "8 django/test_tasks.py::test_settings_of_a_task_become": "a declared timeout adds an internal header",
-    "7 e2e/test_cli.py::test_version_completion_and_typing_errors": "there is a further command, `jobs discard`",
-    "7 db/test_roles.py::test_the_page_gives_a_role_to_every_command": "there are more commands",
-    "7 follow_ups/test_compensation.py::test_a_name_that_matches_no_step_fails_each_test"
-    "[pg18-children": "`compensate` can name a gather",
-    "7 doctor/test_command.py::test_the_page_names_every_check": "there are more checks",
-    "7 process/test_settings.py::test_at_each_end_of_its_range": "its table lacks the newer `dashboard_user_header`",
 }
 """These expect that something is missing or refused."""
 
@@ -29,44 +20,42 @@ WORDING = {}
 INTERNAL = {
     # It needs the OpenTelemetry SDK to pass on the errors of a processor, which that has stopped doing in 1.46.
     "8 process/test_traces.py::test_a_broken_processor_harms_no_job": "traces.broken",
-    # It watches an internal column for prefetched jobs with max_crashes=0. Recorded starts now make those safe.
-    "7 process/test_prefetch_guard.py::test_guarded_jobs_never_wait": "new.had_slot",
-    "78 e2e/test_install.py::test_an_installation_is_whole_and_gets_extras_without_its_source[pg18-uv-git": '"git"',
+    "8,9 e2e/test_install.py::test_an_installation_is_whole_and_gets_extras_without_its_source[pg18-uv-git": '"git"',
 }
 """These depend on internals in a way that usage.py cannot see. The value is the text in the test's file that does."""
 
 NOT_RUN = {
     **dict.fromkeys(
-        ("78 bench/", "78 unit/test_bench_", "78 e2e/test_bench.py"), ("it tests the release's benchmarks", "bench")
+        ("8,9 bench/", "8,9 unit/test_bench_", "8,9 e2e/test_bench.py"), ("it tests the release's benchmarks", "bench")
     ),
-    "78 deploy/": ("it tests the release's deployment files", "deploy"),
+    "8,9 deploy/": ("it tests the release's deployment files", "deploy"),
     **dict.fromkeys(
-        ("7 manual/", "8 manual/test_pages", "8 manual/test_re", "8 manual/test_site"),
+        ("8,9 manual/test_pages", "8,9 manual/test_re", "8,9 manual/test_site"),
         ("it tests the release's manual", "manual"),
     ),
-    "78 pictures/": ("it tests the pictures of the release's manual", "pictures"),
-    "78 chaos/": ("it tests the release's chaos run", "tests.chaos"),
-    "78 mixer/": ("it tests the release's mixer", "tests.mixer"),
-    "78 process/test_head_start.py::test_the_imports_before": ("it counts the release's modules", "<= budget"),
-    "78 costs/": ("it tests the release's cost budgets", "budgets"),
-    "78 durable/test_random_programs.py::test_programs_find_the_faults": ("it runs the code of 0.2.0", "--previous"),
-    "78 faults/test_pooled_sessions.py::test_only_modules_that": ("it checks the source", "FOR_A_SESSION.search"),
-    "78 upgrade/test_compatibility.py::test_the_manual_has": ("it tests the release's manual", "docs/"),
-    "78 upgrade/test_compatibility.py::test_the_changelog_asks": ("it tests the release's changelog", "CHANGELOG.md"),
-    "78 upgrade/test_events.py": ("it tests the upgrades to that release", "releases"),
-    "78 unit/test_selection.py": ("it checks the test suite", "quick.txt"),
-    "78 upgrade/test_rolling.py": ("it tests the upgrades to that release", "releases"),
-    "78 upgrade/test_under_load.py": ("it tests the upgrades to that release", "releases"),
-    "78 unit/test_circles.py": ("it checks the source", "grimp"),
-    "78 unit/test_names.py": ("it checks the source", 'rglob("*.py")'),
-    "78 unit/test_contributor_guides.py": ("it checks the release's guides", "CONTRIBUTING.md"),
-    "78 unit/test_released_selection.py": ("it checks the test suite", "tests.released"),
-    "78 upgrade/test_released_share.py": ("it checks the test suite", "tests.released"),
-    "78 unit/test_typing.py::test_what_pyright": ("it checks the test suite", "pyright"),
-    "78 django/test_releases.py": ("it runs all tests of a folder, also those of internals", "pytest"),
-    "78 e2e/test_install.py::test_the_wheel_has_every": ("it checks the files that git tracks", '"git", "ls-files"'),
-    "78 e2e/test_install.py::test_no_text_sends_users": ("it checks the files that git tracks", '"git", "grep"'),
-    "78 unit/test_settings.py::test_the_page_of_settings_is": ("it tests the release's manual", "settings.md"),
+    "8,9 pictures/": ("it tests the pictures of the release's manual", "pictures"),
+    "8,9 chaos/": ("it tests the release's chaos run", "tests.chaos"),
+    "8,9 mixer/": ("it tests the release's mixer", "tests.mixer"),
+    "8,9 process/test_head_start.py::test_the_imports_before": ("it counts the release's modules", "<= budget"),
+    "8,9 costs/": ("it tests the release's cost budgets", "budgets"),
+    "8,9 durable/test_random_programs.py::test_programs_find_the_faults": ("it runs the code of 0.2.0", "--previous"),
+    "8,9 faults/test_pooled_sessions.py::test_only_modules_that": ("it checks the source", "FOR_A_SESSION.search"),
+    "8,9 upgrade/test_compatibility.py::test_the_manual_has": ("it tests the release's manual", "docs/"),
+    "8,9 upgrade/test_compatibility.py::test_the_changelog_asks": ("it tests the release's changelog", "CHANGELOG.md"),
+    "8,9 upgrade/test_events.py": ("it tests the upgrades to that release", "releases"),
+    "8,9 unit/test_selection.py": ("it checks the test suite", "quick.txt"),
+    "8,9 upgrade/test_rolling.py": ("it tests the upgrades to that release", "releases"),
+    "8,9 upgrade/test_under_load.py": ("it tests the upgrades to that release", "releases"),
+    "8,9 unit/test_circles.py": ("it checks the source", "grimp"),
+    "8,9 unit/test_names.py": ("it checks the source", 'rglob("*.py")'),
+    "8,9 unit/test_contributor_guides.py": ("it checks the release's guides", "CONTRIBUTING.md"),
+    "8,9 unit/test_released_selection.py": ("it checks the test suite", "tests.released"),
+    "8,9 upgrade/test_released_share.py": ("it checks the test suite", "tests.released"),
+    "8,9 unit/test_typing.py::test_what_pyright": ("it checks the test suite", "pyright"),
+    "8,9 django/test_releases.py": ("it runs all tests of a folder, also those of internals", "pytest"),
+    "8,9 e2e/test_install.py::test_the_wheel_has_every": ("it checks the files that git tracks", '"git", "ls-files"'),
+    "8,9 e2e/test_install.py::test_no_text_sends_users": ("it checks the files that git tracks", '"git", "grep"'),
+    "8,9 unit/test_settings.py::test_the_page_of_settings_is": ("it tests the release's manual", "settings.md"),
 }
 """Folders, files and tests that are not run: the reason, and a text in their source that confirms it."""
 
@@ -76,21 +65,13 @@ _FILL_MEMBER = (
 )
 EDITS = {
     # It fills each encrypted column by hand, and there is one more.
-    "7 e2e/test_encryption_rotation.py": (
-        "set identity = value",
-        "set identity = value; update supervisor.result set exact = value::json" + _FILL_MEMBER,
-    ),
     "8 e2e/test_encryption_rotation.py": ("set exact = value::json", "set exact = value::json" + _FILL_MEMBER),
     # It enqueues two jobs, and means the first. It failed in its own release too.
     "8 adapters/test_every_connection.py": ("'text' from supervisor.job", "'text' from supervisor.job where id = 1"),
-    # It reads the running tasks from an internal table, in which prefetched tasks now have a lease too.
-    "7 celery/test_kills.py": ('{open_jobs}")', '{open_jobs} and j.had_slot")'),
-    # It names an internal module, which has moved.
-    "7 process/test_failed_starts.py": ("parent.workers.stuck_workers", "parent.workers.watchdogs.stuck_workers"),
     # The package is a link here. Without this edit, each command that starts another would import everything again.
-    "78 support/warm/forks.py": ("__path__[0]).resolve().parent", "__path__[0]).parent.resolve()"),
+    "8,9 support/warm/forks.py": ("__path__[0]).resolve().parent", "__path__[0]).parent.resolve()"),
     # It compares an upgraded database with a new one, including the record of which release ran each migration.
-    "78 db/test_schema_script.py": (
+    "8,9 db/test_schema_script.py": (
         '"select version, name, functions, functions_by, roles from supervisor.migration order by version"',
         '"select version, name, roles, case when version = max(version) over () then (functions, functions_by) end "'
         '"from supervisor.migration order by version"',
@@ -112,7 +93,7 @@ QUOTED_OUTPUT = {
 def of_release(release, table):
     """The rows of *table* that apply to *release*, by their paths."""
     rows = ((*key.split(" ", 1), value) for key, value in table.items())
-    return {f"tests/{name}": value for releases, name, value in rows if release.split(".")[1] in releases}
+    return {f"tests/{name}": value for releases, name, value in rows if release.split(".")[1] in releases.split(",")}
 
 
 def expected_failures(release: str) -> dict[str, str]:

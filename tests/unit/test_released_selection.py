@@ -6,6 +6,7 @@ import json
 import pytest
 
 from tests.released import rewordings
+from tests.released.exceptions import of_release
 from tests.released.fingerprints import changed, fingerprints_of
 from tests.released.results import Results
 from tests.released.selection import Selection
@@ -111,12 +112,18 @@ def test_a_released_test_runs_if_it_has_changed_or_one_of_its_helpers_or_handler
     assert changed(before, after.values()) == expected
 
 
-LISTED = "tests/doctor/test_command.py::test_the_page_names_every_check"
+LISTED = "tests/django/test_tasks.py::test_settings_of_a_task_become"
 UNLISTED = "tests/doctor/test_command.py::test_other[pg18]"
 
 
+def test_an_entry_applies_to_whole_release_numbers():
+    table = {"9,10 test_a.py": 1, "10 test_b.py": 2, "1 test_c.py": 3}
+    assert of_release("0.10.0", table) == {"tests/test_a.py": 1, "tests/test_b.py": 2}
+    assert of_release("0.1.0", table) == {"tests/test_c.py": 3}
+
+
 def test_entries_that_the_source_does_not_confirm_are_reported():
-    wrong = Selection("0.7.0", sources={}, to_run=[], internal={}, not_run={}, fingerprints={}).wrong_entries()
+    wrong = Selection("0.8.0", sources={}, to_run=[], internal={}, not_run={}, fingerprints={}).wrong_entries()
     assert f"{LISTED} matches no test that is run" in wrong
     assert "tests/unit/test_circles.py does not contain 'grimp'" in wrong
     assert any(line.startswith("tests/db/test_schema_script.py does not contain") for line in wrong)
@@ -135,13 +142,13 @@ def test_entries_that_the_source_does_not_confirm_are_reported():
     ],
 )
 def test_an_edit_may_not_change_a_setting(monkeypatch, old, new, is_refused):
-    monkeypatch.setattr("tests.released.selection.EDITS", {"7 test_a.py": (old, new)})
-    selection = Selection("0.7.0", {"tests/test_a.py": "service(processes=4).workers()"}, [], {}, {}, {})
+    monkeypatch.setattr("tests.released.selection.EDITS", {"8 test_a.py": (old, new)})
+    selection = Selection("0.8.0", {"tests/test_a.py": "service(processes=4).workers()"}, [], {}, {}, {})
     assert any("changes a setting" in line for line in selection.wrong_entries()) == is_refused
 
 
 def results_of(directory, case, outcomes):
-    results = Results("0.7.0", directory)
+    results = Results("0.8.0", directory)
     results.file.write_text("".join(json.dumps({"id": case, "outcome": outcome}) + "\n" for outcome in outcomes))
     return results
 

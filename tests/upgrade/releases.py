@@ -38,8 +38,19 @@ COMMITS = {
     "0.6.0": "15379b18",
     "0.7.0": "6961f5df",
     "0.8.0": "66a36e45",
+    "0.9.0": "28c68eaa",
 }
-SCHEMAS = {"0.1.0": 11, "0.2.0": 29, "0.3.0": 42, "0.4.0": 48, "0.5.0": 48, "0.6.0": 51, "0.7.0": 53, "0.8.0": 57}
+SCHEMAS = {
+    "0.1.0": 11,
+    "0.2.0": 29,
+    "0.3.0": 42,
+    "0.4.0": 48,
+    "0.5.0": 48,
+    "0.6.0": 51,
+    "0.7.0": 53,
+    "0.8.0": 57,
+    "0.9.0": 58,
+}
 *_, PUBLISHED = COMMITS.values()
 BESIDE = [os.environ["TEST_UPGRADE_FROM"]] if os.environ.get("TEST_UPGRADE_FROM") else list(COMMITS)[1:]
 MIGRATIONS = "supervisor/db/schema/migrations"

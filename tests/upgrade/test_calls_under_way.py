@@ -53,7 +53,7 @@ select id, claims
 CHECK_GATES = "select looked from supervisor.pass_gates('-infinity', 100)"
 
 
-@pytest.fixture(params=["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"])
+@pytest.fixture(params=["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0"])
 def release(request):
     return request.param
 

@@ -43,6 +43,7 @@ def kept(stage):
         ("0.6.0", False, "0.5"),  # 0.6.0 added no switch
         ("0.7.0", False, "0.5"),
         ("0.8.0", False, "0.5"),
+        ("0.9.0", False, "0.5"),
     ],
 )
 def test_a_database_expects_the_release_that_it_comes_from(blank_db, monkeypatch, release, as_script, expected):
@@ -52,6 +53,17 @@ def test_a_database_expects_the_release_that_it_comes_from(blank_db, monkeypatch
     upgrade(blank_db, release, as_script)
     assert expected_release.read(blank_db.connect(), "supervisor") == expected
     assert migrate(blank_db.conninfo, as_release="0.5.0").as_release == "0.5"
+
+
+@pytest.mark.parametrize("is_exact", [True, False])
+def test_release_0_10_comes_after_0_9(db, is_exact):
+    assert migrate(db.conninfo, as_release="0.10.0").as_release == "0.10"
+    if not is_exact:
+        db.execute("update supervisor.migration set as_release = '0.10'")
+
+    assert expected_release.read(db.connect(), "supervisor") == "0.10"
+    assert compatibility.legacy_behaviours_of("0.10") == []
+    assert db.value("select supervisor.journal_release('0.10.0', '{}')") == "0.10"
 
 
 def test_the_manual_has_the_table_and_one_module_asks_for_each_point():

@@ -160,7 +160,9 @@ def test_a_cancel_by_filter_reaches_a_failure_handler_of_0_3(stage, as_0_3):
     assert [one.status for one in list_jobs(stage.conn, queue="alerts")] == ["cancelled" if as_0_3 else "queued"]
 
 
-@pytest.mark.parametrize(("stored", "variable", "found"), [("0.2", "", 1), ("0.5", "0.2", 1), ("0.2-via-0.4", "", 0)])
+@pytest.mark.parametrize(
+    ("stored", "variable", "found"), [("0.2", "", 1), ("0.5", "0.2", 1), ("0.2-via-0.4", "", 0), ("0.10", "", 0)]
+)
 def test_a_job_that_sleeps_is_scheduled_for_scripts_of_0_2(stage, monkeypatch, stored, variable, found):
     def campaign(job: Job):
         job.sleep("a day", DAY)

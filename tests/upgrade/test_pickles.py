@@ -21,7 +21,7 @@ def public_classes():
     return {name: one for name, one in found.items() if isinstance(one, type) and name not in NOT_PICKLED}
 
 
-@pytest.mark.parametrize("release", ["0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"])
+@pytest.mark.parametrize("release", ["0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0"])
 def test_a_pickle_of_an_earlier_release_finds_its_class(release):
     classes = public_classes()
     pattern = rf"^class ({'|'.join(classes)})\b"

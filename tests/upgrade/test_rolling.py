@@ -43,7 +43,10 @@ def kill_in_a_call(db, service):
 @pytest.mark.timeout(1800 if FULL else 400)
 @pytest.mark.parametrize(
     "way",
-    [("0.2.0", "this"), *((one, "this", one) for one in ("0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"))],
+    [
+        ("0.2.0", "this"),
+        *((one, "this", one) for one in ("0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0")),
+    ],
     ids="-".join,
 )
 def test_each_effect_happens_once_whichever_release_makes_an_attempt(blank_db, tmp_path, way):

@@ -20,7 +20,8 @@ _RECORD = "update supervisor.migration set skipped_0_6 = %s where version = 1"
 
 @pytest.mark.parametrize("as_sql", [False, True])
 @pytest.mark.parametrize(
-    ("release", "skipped"), [(None, False), ("0.5.0", True), ("0.6.0", False), ("0.7.0", False), ("0.8.0", False)]
+    ("release", "skipped"),
+    [(None, False), ("0.5.0", True), ("0.6.0", False), ("0.7.0", False), ("0.8.0", False), ("0.9.0", False)],
 )
 def test_a_migration_records_whether_it_has_skipped_the_release(blank_db, release, skipped, as_sql):
     conn = blank_db.connect()

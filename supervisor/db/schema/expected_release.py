@@ -4,6 +4,7 @@ Always true: an upgrade does not change it. Until a migration has stored it, it 
 
 The release is the greatest value of the column `as_release`. The row of version 1 has the value EXACT instead, if the
 database came straight from that release or its owner chose it. Release 0.4.0 ignores that value and never stores it.
+The column is text, in which 0.10 sorts before 0.2. So compare a release with a list, never with `<`.
 
 That row also records whether the schema has *skipped 0.6.0*: a later release has upgraded it from an earlier one. Two
 defaults depend on that, because 0.6.0 contradicts its predecessors (parent/schema_check.py, preflight/caller.py).
@@ -22,7 +23,7 @@ from supervisor.db.schema.constants import EXACT_RELEASE as EXACT
 
 QUERY: Final = f"""
 select coalesce(max(to_jsonb(m) ->> 'as_release')
-                || case when max(to_jsonb(m) ->> 'as_release') < '0.4'
+                || case when max(to_jsonb(m) ->> 'as_release') in ('0.1', '0.2', '0.3')
                          and min(to_jsonb(m) ->> 'as_release') <> '{EXACT}'
                         then '{VIA_0_4}' else '' end,
                 case when max(m.version) <= 29 then '0.2' when max(m.version) <= 42 then '0.3' else '{LATEST}' end)

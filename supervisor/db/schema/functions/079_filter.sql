@@ -80,7 +80,7 @@ language sql immutable as $fn$
                 -- A blocked job that is due later is both scheduled and waiting. A job that waits in a step is only
                 -- waiting, except for scripts of release 0.2.0 (control/as_0_2.py).
                 and (not {is_waiting} or {p_filter} ? 'as_0_2' or (
-                         select min(m.as_release) = {exact_release} and max(m.as_release) < '0.3' from {schema}.migration m) is true
+                         select min(m.as_release) = {exact_release} and max(m.as_release) in ('0.1', '0.2') from {schema}.migration m) is true
                      or exists (
                          select from {schema}.gated g where g.job_id = x.id and g.gate is not null and not {in_step} offset 0))
              or {p_filter} -> 'status' ? 'waiting' and {is_waiting}))
