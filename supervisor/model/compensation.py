@@ -2,6 +2,7 @@
 
 Always true: the arguments that its step digests are those of release 0.8.0, so that either release can continue a
 compensation job of the other. A ChildJob, and a result in its child's own type, are passed beside them.
+Decorators can see how an argument is passed, so that does not change either (`_is_called_by_name`).
 
 Elsewhere: the job that calls these functions (rollback.py); misspelled names (inline/mistakes.py).
 """
@@ -15,7 +16,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial, wraps
 from types import NoneType, UnionType
-from typing import Any, Final, Union, cast, get_args, get_origin
+from typing import Any, Final, NamedTuple, Union, get_args, get_origin
 
 from supervisor.errors import InvalidHandler, InvalidStep, PayloadInvalid
 from supervisor.model import signature
@@ -26,6 +27,7 @@ from supervisor.model.handler import Handler, registry
 from supervisor.model.hooks import start_hooks_by_parameter
 from supervisor.model.job import Job
 from supervisor.model.return_values import ReturnCodec, Unstorable
+from supervisor.model.task_parameters import ParameterList, own_signature
 
 _SIGNATURE_HINT: Final = (
     "Write `def undo(job: Job, result: ResultType, order_id: int)`. The first parameter after the optional `job` "
@@ -43,14 +45,7 @@ class Compensation:
         self.function = function
         arguments = workflow.signature.fields
         try:
-            if not inspect.isroutine(inspect.unwrap(function)) or function.__name__ == "<lambda>":
-                raise Unstorable("it must be a function, not a lambda, a partial or another object")
-            annotations = signature.annotations_of(workflow.kind, function, start_hooks_by_parameter(function))
-            types = {parameter: _union_members(annotation) for parameter, annotation in annotations.items()}
-            self.child_name = next((parameter for parameter in types if ChildJob in types[parameter]), None)
-            self._by_name = _called_by_name(function, self.child_name)
-            declared = signature.read_signature(workflow.kind, self._by_name if self.child_name else function)
-            ReturnCodec(function)  # validates the return type
+            declared, types, self.child_name = _read_parameters(workflow.kind, function)
             self.result_name = next((parameter for parameter in declared.positional[:1] if parameter != "item"), None)
             if unknown := sorted(declared.required - {self.result_name, "item", *arguments}):
                 raise Unstorable(f"{unknown[0]!r} is not an argument of the workflow")
@@ -108,7 +103,7 @@ class Compensation:
         """Return the function and the arguments for a step of *job*. *hook_values* is keyed by hook name."""
         provided = {name: hook_values[hook.name] for name, hook in self.signature.provided.items()}
         arguments = self.bind(job, ended.payload, value, step.item) | provided
-        call = inspect_signature(self._by_name).bind(**arguments)
+        call = _signature_without(self.function, self.child_name).bind(**arguments)
         extra: dict[str, Any] = {} if self.child_name is None else {self.child_name: child}
         if child is None:
             self.check_fits_step()
@@ -117,8 +112,15 @@ class Compensation:
                 if codec := self._codec_of_child(child.kind or ""):
                     extra[self.result_name] = codec.decode(json.dumps(value))
         if extra:
-            return partial(self._by_name, arguments | extra), *call.args
+            return self._with_arguments(arguments | extra), *call.args
         return partial(self.function, **call.kwargs) if call.kwargs else self.function, *call.args
+
+    def _with_arguments(self, arguments: Mapping[str, Any]) -> Callable[..., Any]:
+        """Return a function that calls the compensation with *arguments*, whatever its step passes to it."""
+        call = inspect_signature(self.function).bind(**arguments)
+        if _is_called_by_name(self.function, call.args, takes_child=self.child_name is not None):
+            return _with_fixed_arguments(self.function, (), arguments)
+        return _with_fixed_arguments(self.function, call.args, call.kwargs)
 
     def _codec_of_child(self, kind: str) -> ReturnCodec | None:
         """The codec for the results of *kind*, if the result parameter names their declared type."""
@@ -131,6 +133,35 @@ class Compensation:
         return codec if all(member in named for member in _union_members(codec.annotation)) else None
 
 
+class _Parameters(NamedTuple):
+    """The parameters of a compensation. *declared* lacks the one for a ChildJob, *child_name*."""
+
+    declared: signature.Signature
+    types: Mapping[str, list[Any]]
+    child_name: str | None
+
+
+def _read_parameters(kind: str, function: Callable[..., Any]) -> _Parameters:
+    """Read the signature of a compensation. Raises InvalidHandler or Unstorable."""
+    if not inspect.isroutine(inspect.unwrap(function)) or function.__name__ == "<lambda>":
+        raise Unstorable("it must be a function, not a lambda, a partial or another object")
+    annotations = signature.annotations_of(kind, function, start_hooks_by_parameter(function))
+    types = {parameter: _union_members(annotation) for parameter, annotation in annotations.items()}
+    child_name = next((parameter for parameter in types if ChildJob in types[parameter]), None)
+    readable: Any = function
+    if child_name is not None:
+        readable = wraps(function)(lambda: None)
+        readable.__signature__ = _signature_without(function, child_name)
+    declared = signature.read_signature(kind, readable)
+    ReturnCodec(function)  # validates the return type
+    return _Parameters(declared, types, child_name)
+
+
+def _signature_without(function: Callable[..., Any], hidden: str | None) -> inspect.Signature:
+    parameters = inspect_signature(function).parameters.values()
+    return inspect.Signature([parameter for parameter in parameters if parameter.name != hidden])
+
+
 def _union_members(annotation: Any) -> list[Any]:
     """The types that *annotation* allows, with those of `type` aliases."""
     if type(annotation).__name__ == "TypeAliasType":
@@ -140,16 +171,27 @@ def _union_members(annotation: Any) -> list[Any]:
     return [annotation]
 
 
-def _called_by_name(function: Callable[..., Any], hidden: str | None) -> Callable[..., Any]:
-    """Wrap *function* so that it takes a mapping of its arguments, and its signature lacks the parameter *hidden*."""
+def _is_called_by_name(function: Callable[..., Any], args: tuple[Any, ...], *, takes_child: bool) -> bool:
+    """Whether *function* gets keywords instead of *args*: if it takes a ChildJob, or a decorator refuses *args*."""
+    if hasattr(function, "dispatch") and hasattr(function, "registry"):  # `singledispatch` needs a position
+        return False
 
-    def plain(arguments: Mapping[str, Any], *_: object) -> Any:
-        return function(**arguments)
+    def refuses_positions(wrapper: Callable[..., Any]) -> bool:
+        own = own_signature(wrapper)
+        return own is not None and ParameterList(own, 0).surplus(args, ()) is not None
 
-    async def awaited(arguments: Mapping[str, Any], *_: object) -> Any:
-        return await function(**arguments)
+    return takes_child or refuses_positions(inspect.unwrap(function, stop=refuses_positions))
 
-    wrapper: Any = wraps(function)(awaited if inspect.iscoroutinefunction(function) else plain)
-    parameters = inspect_signature(function).parameters.values()
-    wrapper.__signature__ = inspect.Signature([parameter for parameter in parameters if parameter.name != hidden])
-    return cast(Callable[..., Any], wrapper)
+
+def _with_fixed_arguments(
+    function: Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]
+) -> Callable[..., Any]:
+    """Wrap *function* so that it gets *args* and *kwargs*, instead of the arguments of the call."""
+
+    def plain(*_: object, **__: object) -> Any:
+        return function(*args, **kwargs)
+
+    async def awaited(*_: object, **__: object) -> Any:
+        return await function(*args, **kwargs)
+
+    return wraps(function)(awaited if inspect.iscoroutinefunction(function) else plain)
