@@ -1,6 +1,7 @@
 """Converts the values of everyday code to plain ones, where nothing is lost.
 
     resolve_lazy_objects  the lazy results of Django and SQLAlchemy become lists, dicts and strings
+    FetchedValue          the same, and keeps the value as it was, for a type that needs an iterator
     has_same_data         whether a value has only changed its class, as from a tuple to a list, or from 0 to Decimal(0)
 
 Always true: neither library is imported here.
@@ -10,12 +11,14 @@ Elsewhere: converting to a declared type (return_values.py); results that are re
 
 import dataclasses
 from collections import deque
-from collections.abc import Collection, Mapping, Set, ValuesView
+from collections.abc import Callable, Collection, Iterator, Mapping, Set, ValuesView
 from functools import lru_cache
+from itertools import tee
 from typing import Any, Final, get_origin
 
 from pydantic import BaseModel
 
+from supervisor.model.losses import has_iterator
 from supervisor.model.payload import MAX_DEPTH
 
 _SCALARS: Final = frozenset({str, int, float, bool, type(None)})
@@ -51,26 +54,75 @@ def resolve_lazy_objects(value: Any) -> Any:
     A value that cannot be fetched is returned as it is, and is then refused as a result that cannot be stored. Raising
     would retry a function that has already had its effect.
     """
+    return _resolved(value, {})
+
+
+class FetchedValue:
+    """A *value* in two forms, each of which can be serialized without emptying the other.
+
+    Attributes:
+        resolved: The value without lazy objects, as from `resolve_lazy_objects`.
+    """
+
+    def __init__(self, value: Any) -> None:
+        self._value = value
+        self._spares: dict[int, Any] = {}  # by the id of each lazy object or iterator, what can take its place
+        self._can_repeat = True
+        self.resolved = _resolved(value, self._spares)
+        if self._spares and has_iterator(self.resolved):
+            self.resolved = _with_parts(self.resolved, self._split, 0)
+
+    def unresolved(self) -> list[Any]:
+        """Return [the value with its lazy objects, and with unread iterators], or [] if it has no such second form."""
+        if not (self._spares and self._can_repeat):
+            return []
+        return [_with_parts(self._value, lambda part: self._spares.get(id(part), part), 0)]
+
+    def _split(self, part: Any) -> Any:
+        if isinstance(part, Iterator) and not (isinstance(part, BaseModel) or dataclasses.is_dataclass(part)):
+            first, self._spares[id(part)] = tee(part)
+            return first
+        self._can_repeat &= not has_iterator(part)  # an iterator in a model cannot be replaced
+        return part
+
+
+def _with_parts(value: Any, replacement: Callable[[Any], Any], depth: int) -> Any:
+    """Return *value* with a *replacement* for whatever is not a list, a tuple or a dict."""
+    cls: Any = type(value)
+    if cls not in (list, tuple, dict) or depth > MAX_DEPTH:
+        return replacement(value)
+    if cls is dict:
+        return {key: _with_parts(member, replacement, depth + 1) for key, member in value.items()}
+    return cls(_with_parts(member, replacement, depth + 1) for member in value)
+
+
+def _resolved(value: Any, spares: dict[int, Any]) -> Any:
     try:
-        return _fetched(value, 0)
+        return _fetched(value, 0, spares)
     except Exception:
         return value
 
 
-def _fetched(value: Any, depth: int) -> Any:
+def _fetched(value: Any, depth: int, spares: dict[int, Any]) -> Any:
     cls: Any = type(value)
     if cls in _SCALARS or depth > MAX_DEPTH:
         return value
     if cls in (list, tuple):
-        return value if _SCALARS.issuperset(map(type, value)) else cls(_fetched(member, depth + 1) for member in value)
+        is_flat = _SCALARS.issuperset(map(type, value))
+        return value if is_flat else cls(_fetched(member, depth + 1, spares) for member in value)
     if cls is dict:
         is_flat = _SCALARS.issuperset(map(type, value.values()))
-        return value if is_flat else {key: _fetched(member, depth + 1) for key, member in value.items()}
-    match _plain_form(cls):
+        return value if is_flat else {key: _fetched(member, depth + 1, spares) for key, member in value.items()}
+    if (form := _plain_form(cls)) is not None:
+        spares[id(value)] = value
+    match form:
         case "rows":
-            return _fetched([list(row) if isinstance(row, tuple) else row for row in value], depth + 1)
+            rows = list(value)
+            if isinstance(value, Iterator):
+                spares[id(value)] = iter(rows)
+            return _fetched([list(row) if isinstance(row, tuple) else row for row in rows], depth + 1, spares)
         case "dict":
-            return _fetched(dict(value), depth + 1)
+            return _fetched(dict(value), depth + 1, spares)
         case "lazy" if value == str(value):  # a translation; other lazy objects are not text
             return str(value)
         case "id":

@@ -50,10 +50,10 @@ def has_iterator(value: Any) -> bool:
         if type(part) in _SCALARS or id(part) in seen:
             continue
         seen[id(part)] = part
-        if isinstance(part, Iterator):
-            return True
-        if (fields := _fields(part)) is not None:
+        if (fields := _fields(part)) is not None:  # it is serialized by its fields, even if it can be iterated
             pending += [getattr(part, name, None) for name in (*fields, "__pydantic_extra__")]
+        elif isinstance(part, Iterator):
+            return True
         elif isinstance(part, Mapping):
             pending += part.values()
         elif isinstance(part, list | tuple | deque | Set):

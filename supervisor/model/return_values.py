@@ -26,7 +26,7 @@ from pydantic_core import PydanticSerializationError, to_json
 
 from supervisor.errors import InvalidHandler, InvalidJob, InvalidResult
 from supervisor.model.annotations import raw_annotations_of
-from supervisor.model.conversions import has_same_data, resolve_lazy_objects, type_without_lazy_objects
+from supervisor.model.conversions import FetchedValue, has_same_data, type_without_lazy_objects
 from supervisor.model.large_floats import accept_large_floats
 from supervisor.model.losses import first_loss, first_type_change, has_iterator, is_same_plain_data
 from supervisor.model.payload import SIMPLE_INT_BITS, JsonText, encode_value
@@ -204,7 +204,8 @@ class ResultEncoder:
         raise Unstorable(loss)
 
     def _encode_or_convert(self, value: object) -> tuple[JsonText, object]:
-        value = resolve_lazy_objects(value)  # first, because the rows of a query can be read only once
+        fetched = FetchedValue(value)  # first, because the rows of a query can be read only once
+        value = fetched.resolved
         try:
             return self._codec.encode(value, field="result", max_bytes=self.max_bytes), value
         except Unstorable as error:
@@ -212,6 +213,9 @@ class ResultEncoder:
                 with suppress(Unstorable):
                     converted = self._codec.converted(value)
                     return self._codec.encode(converted, field="result", max_bytes=self.max_bytes), converted
+            for unresolved in fetched.unresolved():  # pydantic refuses a list as an Iterable
+                with suppress(Unstorable):
+                    return self._codec.encode(unresolved, field="result", max_bytes=self.max_bytes), unresolved
             raise InvalidResult(self.kind, str(error)) from error.__cause__
 
     def decode(self, text: str) -> Any:
