@@ -352,9 +352,8 @@ def on_enqueue(fn: EnqueueFunction) -> EnqueueFunction:
 def start_hooks_by_parameter(fn: Callable[..., Any]) -> Mapping[str, StartHook[Any]]:
     """Return the start hooks whose values *fn* takes, by parameter."""
     parameters = inspect_signature(fn).parameters.values()
-    return {
-        parameter.name: parameter.default.hook for parameter in parameters if isinstance(parameter.default, Provided)
-    }
+    # isinstance() would load a default that is a lazy object.
+    return {parameter.name: parameter.default.hook for parameter in parameters if type(parameter.default) is Provided}
 
 
 def _register(hooks: list[Hook], new: Hook) -> None:

@@ -18,16 +18,14 @@ import json
 import re
 import warnings
 from collections.abc import Callable, Container, Mapping, Sequence
-from contextlib import suppress
 from decimal import Decimal
 from typing import Any, Final, TypeAlias
 
-from pydantic_core import to_jsonable_python
-
 from supervisor.errors import InvalidJob
 from supervisor.model.annotations import inspect_signature
+from supervisor.model.defaults import with_default
 from supervisor.model.options import KEYS, check_tags
-from supervisor.model.payload import MAX_KEY_BYTES, encode
+from supervisor.model.payload import MAX_KEY_BYTES
 from supervisor.model.payload_bulk import Columns
 
 Arguments: TypeAlias = Mapping[str, Mapping[str, Any]]
@@ -116,7 +114,7 @@ def template_arguments(keys: Mapping[str, Any], arguments: Arguments) -> dict[st
     for option, key in keys.items():
         if option == "tags":
             used_arguments |= {
-                name: arguments[name] for tag in key for name, _ in _BRACES.findall(tag) if name in arguments
+                name: dict(arguments[name]) for tag in key for name, _ in _BRACES.findall(tag) if name in arguments
             }
             continue
         placeholders = _PLACEHOLDER.findall(key)
@@ -126,7 +124,7 @@ def template_arguments(keys: Mapping[str, Any], arguments: Arguments) -> dict[st
             if suffix or name not in arguments:
                 rule = "braces must hold the name of an argument, as in 'sync:{account}'"
                 raise InvalidJob(option, f"{key!r}: {rule}; {name + suffix!r} is not an argument")
-            used_arguments[name] = arguments[name]
+            used_arguments[name] = dict(arguments[name])
     return used_arguments
 
 
@@ -139,7 +137,7 @@ def warn_if_template(option: str, text: str, arguments: Arguments) -> None:
 
 def arguments_of(defaults: Mapping[str, Any], required: frozenset[str]) -> Arguments:
     """Return the arguments of a handler whose payload has the names of *defaults*."""
-    return {name: {} if name in required else _default(value) for name, value in defaults.items()}
+    return {name: {} if name in required else with_default({}, value) for name, value in defaults.items()}
 
 
 def arguments_of_call(target: Callable[..., Any], skipped: int) -> Arguments:
@@ -147,18 +145,10 @@ def arguments_of_call(target: Callable[..., Any], skipped: int) -> Arguments:
     arguments: dict[str, Mapping[str, Any]] = {}
     for position, parameter in enumerate([*inspect_signature(target).parameters.values()][skipped:]):
         if parameter.kind not in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
-            default = {} if parameter.default is parameter.empty else _default(parameter.default)
-            arguments[parameter.name] = {
-                "position": None if parameter.kind is parameter.KEYWORD_ONLY else position,
-                **default,
-            }
+            argument = {"position": None if parameter.kind is parameter.KEYWORD_ONLY else position}
+            has_default = parameter.default is not parameter.empty
+            arguments[parameter.name] = with_default(argument, parameter.default) if has_default else argument
     return arguments
-
-
-def _default(value: object) -> dict[str, Any]:
-    with suppress(ValueError, InvalidJob):  # a default without a JSON form is ignored, so the job must give a value
-        return dict(json.loads(encode({"default": to_jsonable_python(value, bytes_mode="base64")})))
-    return {}
 
 
 def _fill_tag(tag: str, values: Mapping[str, Any], arguments: Arguments) -> str:

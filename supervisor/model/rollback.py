@@ -11,17 +11,17 @@ from __future__ import annotations
 import inspect
 import math
 from collections.abc import Callable, Generator, Iterator, Mapping
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final, TypeAlias, cast
 
-from pydantic_core import PydanticUndefined, to_jsonable_python
+from pydantic_core import PydanticUndefined
 
 from supervisor.errors import InvalidHandler, InvalidStep
 from supervisor.model.annotations import inspect_signature
 from supervisor.model.child_job import ChildJob, ChildRecord
 from supervisor.model.compensation import Compensation
+from supervisor.model.defaults import json_form
 from supervisor.model.ended import Ended, EndedJob, EndedStep
 from supervisor.model.handler import Handler, handler, registry
 from supervisor.model.job import Job
@@ -191,9 +191,10 @@ def _defaults_of(kind: str | None) -> dict[str, Any]:
         return {}
     signature, defaults = child_handler.signature, {}
     for name, field in signature.fields.items():
-        if (default := signature.model.model_fields[field].default) is not PydanticUndefined:
-            with suppress(ValueError):  # a client or a sentinel has no JSON form, and so is not an argument of the job
-                defaults[name] = to_jsonable_python(default, bytes_mode="base64")
+        default = signature.model.model_fields[field].default
+        # A client or a sentinel has no JSON form, and so is not an argument of the job.
+        if default is not PydanticUndefined and (found := json_form(default)):
+            defaults[name] = found[0]
     return defaults
 
 
