@@ -46,12 +46,11 @@ from supervisor.django.one_database import check_task_database
 from supervisor.django.results import jobs_of, new_result, read, result_id, task_of
 from supervisor.django.surrounding import enqueue_alias
 from supervisor.errors import InvalidJob
-from supervisor.model.job_timeout import COPIED_TIMEOUT_HEADERS
 from supervisor.model.keys import fill_keys, key_templates
+from supervisor.model.marks import COPIED_TIMEOUT_HEADERS, OWN_MARK, UNFIT_CALL_HEADER
 from supervisor.model.new_job import NewJob, job_options
 from supervisor.model.options import merge_handler_and_job_options
 from supervisor.model.payload import encode
-from supervisor.model.task_signature import UNFIT_CALL_HEADER
 
 
 class Backend(BaseTaskBackend):
@@ -146,7 +145,7 @@ class Backend(BaseTaskBackend):
                 options |= fill_keys(keys, encode(payload), parameters.arguments)
         except InvalidJob as error:
             raise backport.error(InvalidTask, f"{task.module_path}: {error.field}: {error.reason}") from None
-        return payload, options, dict.fromkeys(marks, "true")
+        return payload, options, dict.fromkeys(marks, OWN_MARK)
 
     def get_result(self, result_id: str) -> TaskResult[..., Any]:
         """Fetch the result of a task, as seen by your current transaction.
@@ -212,7 +211,8 @@ def _with_marks(headers: Any, marks: dict[str, str]) -> Any:
     """The valid *headers* with the internal headers *marks*, unless there is no room for them."""
     if not headers:
         return marks
-    return json.loads(NewJob("task", headers=headers).with_headers(marks).headers_json)
+    stored = json.loads(NewJob("task", headers=headers).with_headers(marks).headers_json)
+    return {name: marks.get(name, value) for name, value in stored.items()}
 
 
 def _renamed_task(kind: str) -> AnyTask[..., Any] | None:

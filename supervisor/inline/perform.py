@@ -153,8 +153,8 @@ class InlineRun:
     def timeouts_of(self, handler: Handler[...]) -> tuple[float | None, float | None]:
         """The seconds that the run may take: in all, and without progress."""
         job = self.run.job
-        timeout = effective_timeout(job.timeout_s, handler.timeout, job.headers)
-        return timeout, progress_timeout_of(job.headers, handler.progress_timeout)
+        timeout = effective_timeout(job.timeout_s, handler, job.headers)
+        return timeout, progress_timeout_of(job.headers, handler)
 
     def hooks_for(self, handler: Handler[...]) -> Hooks:
         """The hooks that are called around the run."""

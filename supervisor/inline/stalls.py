@@ -33,7 +33,7 @@ _POLL_S: Final = 1.0
 
 def describe_overdue_run(run: Run, until: float) -> str | None:
     """A line about a run that a worker would have stopped before *until*."""
-    limit_s = effective_timeout(run.job.timeout_s, run.handler.timeout if run.handler else None, run.job.headers)
+    limit_s = effective_timeout(run.job.timeout_s, run.handler, run.job.headers)
     if limit_s is None or until - run.started <= limit_s:
         return None
     return (

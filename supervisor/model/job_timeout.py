@@ -2,21 +2,28 @@
 
 A job's own timeout overrides its handler's. But a Django task also stores its declared timeouts with each job. A header
 marks such a copy, so that a deploy can still raise or remove the timeout. A deploy never shortens a stored timeout.
+
+Always true: the mark has no effect on other handlers, whose jobs can only have copied it (marks.py).
 """
 
-from typing import Final
+from __future__ import annotations
 
-COPIED_TIMEOUT_HEADERS: Final = {
-    "timeout": "supervisor-declared-timeout",
-    "progress_timeout": "supervisor-declared-progress-timeout",
-}
+from typing import TYPE_CHECKING
+
+from supervisor.model.marks import COPIED_TIMEOUT_HEADERS, has_mark
+
+if TYPE_CHECKING:
+    from supervisor.model.handler import Handler
 
 
 def effective_timeout(
-    stored: float | None, declared: float | None, headers: str, option: str = "timeout"
+    stored: float | None, handler: Handler[...] | None, headers: str, option: str = "timeout"
 ) -> float | None:
     """The seconds that *option* allows a job with these *headers* (JSON text), or None if there is no limit."""
+    if handler is None:
+        return stored
+    declared: float | None = getattr(handler, option)
     if stored is None:
         return declared
-    is_raised = declared is None or declared > stored
-    return declared if is_raised and COPIED_TIMEOUT_HEADERS[option] in headers else stored
+    is_raised = handler.signature.copies_timeouts and (declared is None or declared > stored)
+    return declared if is_raised and has_mark(headers, COPIED_TIMEOUT_HEADERS[option]) else stored

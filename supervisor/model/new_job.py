@@ -26,6 +26,7 @@ from supervisor.model.branches import Result_co
 from supervisor.model.inherited import inherited_names
 from supervisor.model.job_options import MAX_DELAY_S, check_int, check_seconds
 from supervisor.model.keys import Arguments, fill_keys, key_templates
+from supervisor.model.marks import without_copied_marks
 from supervisor.model.options import (
     EXTRA_OPTIONS,
     KEYS,
@@ -113,6 +114,8 @@ class NewJob(JobFields, Generic[Result_co]):
         set_field(self, "headers_json", encode_headers(self.headers))
         if self.headers:
             inherited_names(self.headers)
+            if (unmarked := without_copied_marks(self.headers)) is not self.headers:
+                set_field(self, "headers_json", encode_headers(unmarked))
         set_field(self, "run_at_text", None if self.run_at is None else check_run_at(self.run_at))
         set_field(
             self, "delay_s", None if self.in_ is None else check_seconds("in_", self.in_, MAX_DELAY_S, allow_zero=True)
@@ -164,6 +167,7 @@ class NewJob(JobFields, Generic[Result_co]):
         Raises InvalidJob if they cannot be stored.
         """
         own_headers = {} if self.headers_json == EMPTY_JSON_OBJECT else json.loads(self.headers_json)
+        headers = without_copied_marks(headers)
         merged = {name: value for name, value in headers.items() if value is not None} | own_headers
         listed_names = inherited_names(own_headers)
         if not (names := [name for name in merged if name in headers or name in listed_names]):

@@ -3,18 +3,23 @@
 Elsewhere: writing the header (`enqueue` and `new_job` in SQL); applying the limit (worker/services/timeouts.py).
 """
 
+from __future__ import annotations
+
 import json
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from supervisor.model.job_timeout import effective_timeout
 from supervisor.model.options import MAX_TIMEOUT_S
 
+if TYPE_CHECKING:
+    from supervisor.model.handler import Handler
+
 PROGRESS_HEADER: Final = "supervisor-progress-timeout"
 
 
-def progress_timeout_of(headers: str, handler_timeout: float | None) -> float | None:
+def progress_timeout_of(headers: str, handler: Handler[...] | None) -> float | None:
     """The limit of the job with these *headers* (JSON text), in seconds: its own, or else that of its handler."""
     job_timeout = json.loads(headers).get(PROGRESS_HEADER) if PROGRESS_HEADER in headers else None
     if isinstance(job_timeout, int | float) and 0 < job_timeout <= MAX_TIMEOUT_S:
-        return effective_timeout(job_timeout, handler_timeout, headers, "progress_timeout")
-    return handler_timeout
+        return effective_timeout(job_timeout, handler, headers, "progress_timeout")
+    return None if handler is None else handler.progress_timeout

@@ -20,7 +20,7 @@ import typing
 from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import dataclass
 from types import NoneType, SimpleNamespace, UnionType
-from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, NamedTuple
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, Literal, NamedTuple
 
 from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError, create_model
 from pydantic.errors import PydanticSchemaGenerationError
@@ -110,6 +110,8 @@ class Signature:
     renamed: tuple[tuple[str, str], ...]
     plain: Mapping[str, frozenset[type]]
     required: frozenset[str]
+    copies_timeouts: ClassVar[bool] = False
+    """Whether producers store the declared timeouts with each job (job_timeout.py)."""
 
     @property
     def defaults(self) -> dict[str, Any]:

@@ -19,18 +19,16 @@ import dataclasses
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import cache
-from typing import Any, Final, Self
+from typing import Any, ClassVar, Self
 
 from supervisor.errors import UnknownArguments
 from supervisor.model.hooks import StartHook
 from supervisor.model.job import Job
 from supervisor.model.keys import Arguments
+from supervisor.model.marks import UNFIT_CALL_HEADER, has_mark
 from supervisor.model.payload import JsonText
 from supervisor.model.signature import SIGNATURE_ATTRIBUTE, Mismatch, Signature, read_signature
 from supervisor.model.task_parameters import TaskParameters
-
-UNFIT_CALL_HEADER: Final = "supervisor-unfit-call"
-"""Marks a call that the producer's own version of the task would refuse, so that no deploy can be expected to help."""
 
 
 @cache
@@ -118,6 +116,8 @@ class TaskSignature(Signature):
 class DjangoTaskSignature(TaskSignature):
     """The signature of a task that waits for other code, and takes the values of start hooks, as a handler does."""
 
+    copies_timeouts: ClassVar[bool] = True
+
     def __post_init__(self) -> None:
         object.__setattr__(self, "provided", self.parameters.provided)
 
@@ -141,7 +141,8 @@ class DjangoTaskSignature(TaskSignature):
 
     def _mismatch_of(self, values: Mapping[str, Any], headers: str) -> Mismatch | None:
         outermost, call = self.parameters.outermost, call_in(values)
-        if UNFIT_CALL_HEADER not in headers and not outermost.missing(*call) and (reason := outermost.surplus(*call)):
+        may_wait = not has_mark(headers, UNFIT_CALL_HEADER) and not outermost.missing(*call)
+        if may_wait and (reason := outermost.surplus(*call)):
             return Mismatch("waits", reason)
         return TaskSignature._mismatch_of(self, values, headers)
 

@@ -7,10 +7,9 @@ rollback would find different arguments. So these lists are closed: a new field 
 from typing import Any, Final
 
 from supervisor.model.ended import Ended, EndedJob, EndedStep
-from supervisor.model.job_timeout import COPIED_TIMEOUT_HEADERS
+from supervisor.model.marks import MARKS
 from supervisor.model.new_job import NewJob
 from supervisor.model.payload import encode_headers
-from supervisor.model.task_signature import UNFIT_CALL_HEADER
 
 _ADDED_IN_0_8: Final = frozenset({"ended_s", "members"})
 DIGESTED_FIELDS: Final[dict[type, frozenset[str]]] = {
@@ -41,6 +40,6 @@ class OwnFields:
 
 
 def digested_headers(job: NewJob) -> str:
-    """The headers of *job* without those that a Django task's `new_job` adds, which release 0.8.0 did not have."""
-    is_marked = any(name in job.headers_json for name in (UNFIT_CALL_HEADER, *COPIED_TIMEOUT_HEADERS.values()))
+    """The headers of *job* as they were given. Release 0.8.0 neither added marks to them nor removed any."""
+    is_marked = any(name in job.headers_json or name in (job.headers or ()) for name in MARKS)
     return encode_headers(job.headers) if is_marked else job.headers_json

@@ -413,7 +413,7 @@ class Executor:
                 return False
             timeout = handler.timeout
             if job.timeout_s is not None:
-                timeout = effective_timeout(job.timeout_s, timeout, job.headers)
+                timeout = effective_timeout(job.timeout_s, handler, job.headers)
             run.started = self._capacity.last_activity_at = now
             self.calls.begin(run, handler, timeout, run)
             jobs.main_thread_mode, jobs.in_main_thread = in_main_thread, run.key if in_main_thread else None

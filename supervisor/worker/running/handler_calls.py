@@ -99,7 +99,7 @@ class HandlerCalls:
         run.handler = handler
         has_deadline = timeout is not None or handler.progress_timeout is not None or PROGRESS_HEADER in run.job.headers
         if has_deadline:
-            run.set_deadline(timeout, progress_timeout_of(run.job.headers, handler.progress_timeout))
+            run.set_deadline(timeout, progress_timeout_of(run.job.headers, handler))
             has_deadline = run.deadline != math.inf
         if handler.signature.job_parameter is not None or self._hooks.middleware or handler.batch is not None:
             run.context = self.invoker.create_job(run, None if timeout is None else run.started + timeout)

@@ -298,7 +298,7 @@ def outcome_of_error(run: Run, error: BaseException) -> Outcome:
         get_logger("worker").warning("job.raised_after_commit", job_id=run.job.id, kind=run.job.kind, error=text)
         return Outcome(JobEvent.DONE)
     if run.stop_reason == "timeout":
-        timeout = effective_timeout(run.job.timeout_s, run.handler.timeout if run.handler else None, run.job.headers)
+        timeout = effective_timeout(run.job.timeout_s, run.handler, run.job.headers)
         if run.progress_extension is not None and run.deadline < run.progress_extension.max_deadline:
             timeout_outcome = Outcome.stalled(run.progress_extension.seconds).with_stack(run.stack)
         else:
