@@ -109,19 +109,23 @@ def name_as_written(app: Any, name: str) -> str:
     return next((spelling for spelling in names if any(spelling in source for source in app.conf.maps[1:-1])), name)
 
 
-def connected_signals() -> list[str]:
-    """The names of Celery's signals that have a receiver outside of Celery itself."""
+def connected_signals(task: Any = None) -> list[str]:
+    """The names of Celery's signals that have a receiver outside of Celery itself.
+
+    With a *task*, the receivers that are connected to `task_prerun` only for other tasks do not count.
+    """
 
     def is_foreign(receiver: Any) -> bool:
         receiver = receiver() if isinstance(receiver, weakref.ReferenceType) else receiver
         return receiver is not None and not str(getattr(receiver, "__module__", "")).startswith("celery.")
 
+    def receivers_of(signal: Any) -> list[Any]:
+        if task is not None and signal is signals.task_prerun:
+            return list(signal._live_receivers(task))
+        return [receiver for _, receiver in signal.receivers]
+
     signals_by_name = {name: member for name, member in vars(signals).items() if isinstance(member, signals.Signal)}
-    return [
-        name
-        for name, signal in signals_by_name.items()
-        if any(is_foreign(receiver) for _, receiver in signal.receivers)
-    ]
+    return [name for name, signal in signals_by_name.items() if any(map(is_foreign, receivers_of(signal)))]
 
 
 def task_options() -> set[str]:

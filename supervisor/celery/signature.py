@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
-from typing import Any
+from dataclasses import dataclass, replace
+from typing import Any, Final
 
 from celery import Task
 
@@ -15,9 +15,15 @@ from supervisor.model.signature import Mismatch
 from supervisor.model.task_parameters import TaskParameters
 from supervisor.model.task_signature import TaskSignature, call_in
 
+_SIGNALS_WITH_THE_CALL: Final = frozenset({"task_received", "task_prerun"})
+_START_SIGNALS: Final = frozenset({"celeryd_init", "worker_init", "celeryd_after_setup", "worker_process_init"})
+"""`check` does not send these, so it cannot see which receivers they connect in a worker."""
+
 
 @dataclass(frozen=True, slots=True)
 class _CelerySignature(TaskSignature):
+    task: Any = None
+
     def _mismatch_of(self, values: Mapping[str, Any], headers: str) -> Mismatch | None:
         """Compare only calls that the payload shows: message.py hides some, and arguments.py quotes some names."""
         args, kwargs = call_in(values)
@@ -26,7 +32,10 @@ class _CelerySignature(TaskSignature):
         call = {"args": args, "kwargs": {name.strip("'"): value for name, value in kwargs.items()}}
         if any("\\" in name for name in kwargs):
             return None
-        return TaskSignature._mismatch_of(self, call, headers)
+        mismatch = TaskSignature._mismatch_of(self, call, headers)
+        if mismatch and (_SIGNALS_WITH_THE_CALL | _START_SIGNALS).intersection(internals.connected_signals(self.task)):
+            return mismatch._replace(effect="may_fail")  # a receiver may change the arguments
+        return mismatch
 
 
 def _envelope(
@@ -41,4 +50,4 @@ def signature_of(kind: str, task: Any) -> TaskSignature:
         getattr(task.__class__, method, None) is getattr(Task, method) for method in ("__call__", "before_start")
     )
     outermost = inspect_signature(checker) if checker is not None and is_called_directly else None
-    return _CelerySignature.of(kind, _envelope, TaskParameters(task.run, outermost))
+    return replace(_CelerySignature.of(kind, _envelope, TaskParameters(task.run, outermost)), task=task)

@@ -106,8 +106,9 @@ def check(
     The warning `clock` reports Django's `timezone.now()` outside a step. It does not affect the exit code.
 
     Three warnings about Django and Celery tasks do not affect the exit code either. `surplus` means that a job would
-    wait, because it has an argument that the task does not take. `call` means that a job's arguments do not fit a
-    decorated function. `schedule` means that a declared schedule does not fit its task.
+    wait, because it has an argument that the task does not take. `call` means that a job's arguments do not fit, but
+    a decorator or a receiver of a Celery signal could change them. `schedule` means that a declared schedule does not
+    fit its task.
 
     For a Celery application, `refused` is a problem that prevents tasks from running. `ignored` is a warning about a
     setting or option that has no effect. `differs` is a note about one that works differently or is no longer needed.

@@ -56,7 +56,7 @@ RULES: Final = {
     ),
     "call": Rule(
         "warning",
-        "would fail, unless a decorator or the task's class changes the arguments",
+        "would fail, unless a decorator, the task's class or a signal's receiver changes the arguments",
         "if you have changed the parameters, give new ones a default, and keep the old ones until these jobs are done",
         can_fail=False,
     ),

@@ -1,0 +1,74 @@
+"""Reading a task's parameters changes nothing, and `check` is sure of a misfit only if nothing can change the call."""
+
+import json
+
+import pytest
+from celery import Celery, signals
+from django.utils.functional import SimpleLazyObject
+from flask import current_app
+
+from supervisor import enqueue
+from supervisor.celery.signature import signature_of
+from tests.celery.helpers import command
+
+SURPLUS = json.dumps({"args": [7], "kwargs": {"request_id": "r1"}})
+
+
+@pytest.fixture
+def app():
+    with Celery("signatures", set_as_current=False, fixups=[]) as app:
+        yield app
+
+
+def test_the_defaults_of_a_task_are_left_alone(app):
+    loaded, numbers = [], iter([1, 2])
+    lazy = SimpleLazyObject(lambda: loaded.append("site"))
+
+    @app.task(shared=False)
+    def export(user, flask_app=current_app, site=lazy, ids=numbers, lang="en"): ...
+
+    arguments = signature_of("export", export).arguments
+
+    assert (loaded, list(numbers)) == ([], [1, 2])
+    assert arguments["lang"] == {"position": 4, "default": "en"}
+    assert dict(arguments["flask_app"]) == {"position": 1}
+
+
+@pytest.mark.parametrize(
+    ("signal", "sender", "effect"),
+    [
+        ("task_prerun", None, "may_fail"),
+        ("task_prerun", "greet", "may_fail"),
+        ("task_received", None, "may_fail"),
+        ("worker_process_init", None, "may_fail"),
+        ("task_prerun", "other", "fails"),
+        ("task_postrun", None, "fails"),
+    ],
+)
+def test_a_call_may_fit_if_a_receiver_could_change_it(app, monkeypatch, signal, sender, effect):
+    for name, member in vars(signals).items():
+        if isinstance(member, signals.Signal):
+            monkeypatch.setattr(signals, name, signals.Signal(name=name))
+
+    def takes_a_user(user): ...
+
+    app.task(name="greet", shared=False)(takes_a_user)
+    app.task(name="other", shared=False)(takes_a_user)
+    signature = signature_of("greet", app.tasks["greet"])
+
+    getattr(signals, signal).connect(lambda **_: None, sender=app.tasks.get(sender), weak=False)
+
+    assert signature.mismatch(SURPLUS).effect == effect
+    assert signature.mismatch('{"args": [7]}') is None
+
+
+def test_check_only_warns_of_such_a_call(db):
+    job = enqueue(db.connect(), "add", {"args": [1, 2], "kwargs": {"request_id": "r1"}}).id
+
+    done = command(db, "check", "--json", "--fail-on", "problem", SHOP_SIGNALS="task_prerun")
+
+    findings = [finding for finding in json.loads(done.stdout)["findings"] if finding["of"] == "jobs"]
+    assert ([(finding["check"], finding["examples"]) for finding in findings], done.returncode) == (
+        [("call", [job])],
+        0,
+    )
