@@ -6,10 +6,11 @@ Then the queue moves by itself, and more threads would only open more database c
 Always true: a job has at most one thread of its own. A call either starts or is withdrawn, never both.
 
 Elsewhere: the threads of steps and hooks (worker/services/shared_threads.py), and of tools
-(pydantic_ai/tool_threads.py).
+(pydantic_ai/tool_threads.py); their limit if connections are short (worker/lifecycle/django_demand.py).
 """
 
 import contextvars
+import math
 import threading
 import time
 from collections.abc import Callable
@@ -24,6 +25,28 @@ _SHORT_CALL_S: Final = 0.3
 runs_with_own_thread: Final[set[object]] = set()
 calls_by_thread: Final[dict[int, "BlockingCall"]] = {}
 """The running calls, so that a job's stack trace can include their threads."""
+
+
+class OwnThreadLimit:
+    """How many jobs of this process may have a thread of their own.
+
+    Attributes:
+        on_reached: Called whenever a call must keep waiting because of *most*. It may be called in any thread.
+    """
+
+    most: float = math.inf
+    on_reached: Callable[[], object] | None = None
+
+    def allows_another(self) -> bool:
+        """Whether a call that needs a thread of its own may have it now."""
+        if len(runs_with_own_thread) + 1 <= self.most:
+            return True
+        if (notify := self.on_reached) is not None:
+            notify()
+        return False
+
+
+own_thread_limit: Final = OwnThreadLimit()
 
 
 class BlockingCall:
@@ -73,11 +96,14 @@ class ThreadWait:
         self._since, self._finished = time.monotonic(), finished
 
     def needs_own_thread(self, finished: int, threads: int) -> bool:
-        """Whether the call has waited a second, in which the pool's *threads* were occupied by slow calls."""
+        """Whether the call has waited a second, in which the pool's *threads* were occupied by slow calls.
+
+        The answer is no while `own_thread_limit` is reached.
+        """
         now = time.monotonic()
         if now - self._since < _MAX_WAIT_S:
             return False
         if (finished - self._finished) * _SHORT_CALL_S < threads * _MAX_WAIT_S:
-            return True
+            return own_thread_limit.allows_another()
         self._since, self._finished = now, finished
         return False

@@ -1,6 +1,7 @@
 """Django's connections in workers: they are counted, checked before they are used, and closed with their thread."""
 
 import json
+import time
 from functools import partial
 
 import pytest
@@ -137,3 +138,21 @@ def test_the_extra_thread_of_an_agents_tool_closes_its_connection(db, start, tmp
 
     wait_done(db, anyio_threads + 2)
     db.wait_for(OPEN, anyio_threads)
+
+
+@pytest.mark.parametrize(("kind", "shared"), [("c.step", SHARED), ("c.agent", 40)])
+def test_extra_threads_leave_connections_free_if_the_start_finds_them_short(db, start, tmp_path, kind, shared):
+    allowed = shared + SHARED + 50
+    limit_connections(db, allowed)
+    enqueue(db, kind, {"waits": True} if kind == "c.step" else {}, allowed + 10)
+    running = start(more_env={"WITH_AGENT": "1"} if kind == "c.agent" else {}, concurrency=allowed + 10)
+    running.wait_event("connections.short")
+    db.wait_for(f"select ({OPEN}) > {shared}", True, 90)
+    time.sleep(3)  # without a limit, each waiting call would get its thread in this time
+    opened = db.value(OPEN)
+
+    (tmp_path / "release").touch()
+    db.wait_for(FINISHED, allowed + 10, 90)
+
+    assert opened < allowed - 10
+    assert db.statuses() == {"done": allowed + 10}

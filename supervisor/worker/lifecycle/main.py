@@ -237,10 +237,11 @@ class Worker:
                 self._channel.send(self._ready())
                 self._claim_loop.wake()
                 if django_connections() is not None:
-                    from supervisor.worker.lifecycle.django_demand import warn_of_shortage
+                    from supervisor.worker.lifecycle.django_demand import guard_connections
 
-                    advice = warn_of_shortage(link, settings, self._handlers.values(), Path(config.metrics_dir))
-                    background.append(loop.create_task(advice))
+                    shared, has_one_job = Path(config.metrics_dir), config.role is Role.ISOLATED
+                    guard = guard_connections(link, settings, self._handlers.values(), shared, has_one_job=has_one_job)
+                    background.append(loop.create_task(guard))
                 await self._until_draining()
             exit_code = await self._shut_down(claim_loop, link, pools)
             return exit_codes.SOFTWARE if drain_reason == "start_hook" else exit_code

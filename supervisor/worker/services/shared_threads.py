@@ -11,10 +11,11 @@ Elsewhere: when a call has waited too long (runtime/blocking_calls.py).
 
 import asyncio
 import contextvars
+import os
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import Any, NamedTuple, ParamSpec, TypeVar
+from typing import Any, Final, NamedTuple, ParamSpec, TypeVar
 
 from supervisor.runtime.blocking_calls import CHECK_EVERY_S, BlockingCall, ThreadWait, runs_with_own_thread
 from supervisor.runtime.log import LogThrottle, get_logger
@@ -26,6 +27,9 @@ from supervisor.worker.leftovers.frameworks import (
 
 P = ParamSpec("P")
 T = TypeVar("T")
+
+SHARED_THREADS: Final = min(32, (getattr(os, "process_cpu_count", os.cpu_count)() or 1) + 4)
+"""The default size of a ThreadPoolExecutor."""
 
 log = get_logger("worker")
 
