@@ -92,7 +92,11 @@ def test_a_decorator_that_takes_only_keywords_gets_them(fail_trip):
     calls = []
     inner = wraps(by_position)(lambda **kwargs: calls.append(kwargs))
 
-    fail_trip(wraps(inner)(lambda *args, **kwargs: inner(*args, **kwargs)))
+    @wraps(inner)
+    def outer(*args, **kwargs):
+        return inner(*args, **kwargs)
+
+    fail_trip(outer)
 
     assert calls == [{"booking": booking, "customer": 7} for booking in BOOKINGS]
 

@@ -196,3 +196,101 @@ def test_a_childs_failure_handler_can_gather_a_job_with_the_workflows_key(db, ke
     drain(conn)
     assert db.value("select count(*) from supervisor.job") == 0
     assert db.rows("select distinct status from supervisor.jobs where kind = 'sweep'") == [("done",)]
+
+
+class Imports:
+    """Workflows with one key. The first one's child fails, and its failure handler goes through *wait*."""
+
+    def __init__(self, db, key, wait, *, own=False):
+        self.conn, self.did, self.error = db.connect(), [], None
+
+        def close() -> None:
+            if self.error:
+                raise self.error
+            self.did.append("reviewed")
+
+        @workflow("review", queue="reviews")
+        def review(job: SyncJob, ended: Ended) -> None:
+            self.review = job.id
+            wait(job)
+            job.step("close", close)
+
+        @handler("load", when_dead=None if own else review)
+        def load(name: str) -> None:
+            if name == "broken":
+                raise Cancel("unreadable")
+            self.did.append(name)
+
+        @workflow("import", when_dead=review if own else None, **{key: "c7"})
+        def run_import(job: SyncJob, name: str) -> None:
+            job.gather("files", [load.new_job(name)])
+
+        self.workflow = run_import
+        self.id = run_import.enqueue(self.conn, "broken").id
+        drain(self.conn, queue="default")
+
+    def work(self, *names, **options):
+        self.did = []
+        for name in names:
+            self.workflow.enqueue(self.conn, name)
+        drain(self.conn, **options)
+        return self.did
+
+
+WAITS = {"signal": lambda job: job.wait_for("go", timeout=3600), "message": lambda job: job.receive("go")}
+each_key = pytest.mark.parametrize("key", ["ordering_key", "unique_key"])
+
+
+@each_key
+@pytest.mark.parametrize("wait", WAITS)
+@pytest.mark.parametrize("arrives", ["before the wait", "during it"])
+def test_a_key_does_not_wait_while_a_childs_failure_handler_waits_for_a_person(db, key, wait, arrives):
+    imports = Imports(db, key, WAITS[wait])
+    if arrives == "before the wait":
+        assert imports.work("second", queue="default") == []
+        assert imports.work() == ["second"]
+    else:
+        assert imports.work() == []
+        assert imports.work("second") == ["second"]
+
+
+@each_key
+def test_a_key_waits_again_once_the_failure_handler_has_its_signal(db, key):
+    imports = Imports(db, key, WAITS["signal"])
+    imports.work()
+    imports.error = Retry(after=600)
+    signal(imports.conn, "go")
+    assert imports.work("second") == []
+    imports.error = None
+    assert imports.work(ahead=600) == ["reviewed", "second"]
+
+
+@each_key
+@pytest.mark.parametrize("handler_of", ["a sleeping child", "the workflow"])
+def test_a_key_keeps_waiting_for_other_failure_handlers(db, key, handler_of):
+    own = handler_of == "the workflow"
+    imports = Imports(db, key, WAITS["signal"] if own else lambda job: job.sleep("cool off", 600), own=own)
+    assert imports.work("second", ahead=30) == []
+    signal(imports.conn, "go")
+    assert imports.work(ahead=600) == ["reviewed", "second"]
+
+
+@each_key
+def test_a_retry_keeps_waiting_for_a_failure_handler_that_waits_for_a_person(db, key):
+    imports = Imports(db, key, WAITS["signal"])
+    imports.work()
+    claims = "select claims from supervisor.jobs where id = %s"
+    before = db.value(claims, [imports.id])
+    retry_jobs(imports.conn, imports.id)
+    imports.work(ahead=30)
+    assert db.value(claims, [imports.id]) == before
+
+
+def test_a_job_whose_link_the_waiting_failure_handler_has_missed_is_checked_again(db):
+    imports = Imports(db, "unique_key", WAITS["signal"])
+    imports.work("second", queue="default")
+    [link] = db.rows("delete from supervisor.job_after where failed = 'run' and child > parent returning parent, child")
+    db.execute("update supervisor.gate_note set at = at + interval '10 seconds'")
+    imports.work(queue="reviews")
+    db.execute("insert into supervisor.job_after (parent, child, failed) values (%s, %s, 'run')", link)
+    assert imports.work(ahead=30) == ["second"]

@@ -38,6 +38,9 @@ begin
     if exists (select from {schema}.job j where j.id = p_child and j.claims = 0 and j.headers ? {follows_header}) then
         perform {schema}.skip_delayed_cleanups(p_child, p_parents);
     end if;
+    perform {schema}.take_lent_key(p_child, {schema}.key_of(j.id, j.unique_key)) from {schema}.job j
+     where j.id = p_child and j.claims = 0
+       and exists (select from {schema}.key_hold h where h.key = {schema}.key_of(j.id, j.unique_key) and not h.ordering offset 0);
     -- One statement reads both tables, because a retry moves a parent from one to the other.
     for r in
         select l.parent, l.failed, d.status

@@ -76,7 +76,7 @@ language plpgsql stable security definer set search_path = pg_catalog, pg_temp {
 declare
     v_job     record;
     v_awaited constant bigint[] := (
-        select case g.gate when {order_gate} then {schema}.key_holders(g.ordering_key, true)
+        select case g.gate when {order_gate} then {schema}.blocking_holders(g.ordering_key, true)
                            when {parents_gate} then array(select l.parent from {schema}.job_after l where l.child = p_id and l.failed <> 'gather') end
           from {schema}.gated g where g.job_id = p_id);
 begin

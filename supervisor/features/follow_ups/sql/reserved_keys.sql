@@ -149,7 +149,7 @@ $fn$;
 -- await_key: block a new job until the cleanup jobs that hold its unique_key finish. Internal; called by add_keyed.
 create or replace function {schema}.await_key(p_id bigint, p_key text) returns boolean
 language sql as $fn$
-    select {schema}.wait_behind(p_id, array_remove({schema}.key_holders(p_key, false), p_id))
+    select {schema}.wait_behind(p_id, array_remove({schema}.blocking_holders(p_key, false), p_id))
 $fn$;
 
 -- yield_orders: take these ordering keys from holders whose own descendants need them. Internal.
@@ -174,7 +174,7 @@ declare
     v_held_keys text[];
 begin
     perform {schema}.yield_orders(p_keys);
-    v_held_keys := array(select k from unnest(p_keys) k where {schema}.key_holders(k, true) <> '{}');
+    v_held_keys := array(select k from unnest(p_keys) k where {schema}.blocking_holders(k, true) <> '{}');
     -- Aligning the time makes all timers for one key coincide, so they do not multiply.
     {core.add_timer_at(date_bin('10 seconds', clock_timestamp(), 'epoch') + interval '10 seconds', {order_gate}, k)}
       from unnest(v_held_keys) k
