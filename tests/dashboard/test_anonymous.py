@@ -36,3 +36,20 @@ async def test_a_warning_says_that_a_visitor_without_a_name_was_let_in(db, monke
 def test_require_user_needs_a_source_of_names(db):
     with pytest.raises(SettingsInvalid, match="pass `user` too"):
         dashboard_app(database_url=db.conninfo, guarded_elsewhere=True, require_user=True)
+
+
+@pytest.mark.parametrize(
+    ("header", "options"),
+    [
+        (None, {"user": lambda _: "ann", "require_user": True}),
+        ("X-User", {"require_user": True}),
+        (None, {}),
+    ],
+    ids=["a function", "a header", "no name required"],
+)
+async def test_one_source_of_names_is_enough(db, header, options):
+    settings = Settings.load(database_url=db.conninfo, dashboard_user_header=header)
+    transport = httpx.ASGITransport(dashboard_app(settings, guarded_elsewhere=True, **options))
+
+    async with httpx.AsyncClient(transport=transport, base_url="http://localhost") as client:
+        assert (await client.get("/jobs/open", headers={"X-User": "ann"})).status_code == 303

@@ -1,5 +1,6 @@
 """A job whose handler has `max_crashes=0` is prefetched, but starts only after the database has recorded its start."""
 
+import time
 from contextlib import asynccontextmanager
 
 import pytest
@@ -152,3 +153,23 @@ async def test_the_outcome_of_a_job_is_stored_before_the_next_one_uses_its_slot(
     async with worker(db.conninfo, concurrency=1, retry_base_s=600):
         await wait_until_async(lambda: len(starts) >= 30)
     assert db.value("select max(recorded) from seen") == 1
+
+
+async def test_jobs_that_finish_together_are_acknowledged_before_the_next_ones_are_recorded(db, prefetching):
+    """A single job is acknowledged in the statement of the record. Several need a statement before it."""
+    ids, held_at_records = add(db, 4, holds=True), []
+
+    def note_records(sql):
+        if "record_starts" in sql:
+            held_at_records.append(sorted(held(db)))
+
+    with Proxy(db.conninfo) as proxy:
+        proxy.lose(note_records)
+        async with worker(proxy.conninfo, concurrency=2):
+            await wait_until_async(lambda: len(starts) == 2)
+            may_end.update(ids[:2])
+            time.sleep(0.05)  # blocks the event loop, so that both handlers wake in its next turn
+            await wait_until_async(lambda: len(starts) == 4)
+            may_end.update(ids)
+            await wait_until_async(lambda: db.statuses() == {"done": 4})
+    assert held_at_records[-1] == ids[2:]

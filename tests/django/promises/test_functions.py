@@ -141,6 +141,19 @@ def test_jobs_are_found_and_erased_by_an_argument(subject):
     assert found() == [other]
 
 
+@ways("task")
+@pytest.mark.parametrize(("name", "value"), [("args", [7]), ("kwargs", {"user": 7}), ("celery", "{}")])
+def test_a_filter_on_the_stored_form_of_a_call_gets_no_notice_about_tasks(subject, name, value):
+    subject.deploy(parameters="**options")
+    subject.enqueue(**{name: value})  # the filter `arguments` would find this job
+
+    said = []
+    with redirected(said.append):
+        assert list(supervisor.list_jobs(subject.conn, payload_contains={name: value})) == []
+
+    assert said == []
+
+
 def test_a_step_that_failed_behind_a_lock_does_not_run_after_its_refund(subject):
     above = """
 from concurrent.futures import ThreadPoolExecutor
