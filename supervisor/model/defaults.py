@@ -20,7 +20,6 @@ from uuid import UUID
 from pydantic_core import to_jsonable_python
 
 from supervisor.errors import InvalidJob
-from supervisor.model.losses import has_iterator
 from supervisor.model.payload import MAX_DEPTH, encode
 
 _PLAIN_CLASSES: Final = (NoneType, str, int, float, bytes, Enum, Decimal, UUID, date, time, timedelta, PurePath)
@@ -33,6 +32,8 @@ def with_default(argument: Mapping[str, Any], value: object) -> Mapping[str, Any
 
 def json_form(value: object) -> list[Any]:
     """Return [the default *value* as plain JSON data], or [] if it has no such form."""
+    from supervisor.model.losses import has_iterator  # a producer without handlers does not load pydantic
+
     with suppress(Exception):  # a proxy raises whatever it likes, and then the job must give a value
         if not has_iterator(value):
             return [to_jsonable_python(value, bytes_mode="base64")]
