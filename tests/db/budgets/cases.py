@@ -229,6 +229,7 @@ CASES = [
     case("select skipped_effects('{$gathering}')", "cancel_without_cleanup", ids="{$gathering}"),
     case("select family_effects('retry', '{$dead}'), family_effects('compensate', '{$dead}')"),
     case("select ahead_on_key($member, 'gathering')"),
+    case("select take_lent_key($queued, 'gathering'), lends_key($follow_up, $gathering)"),
     case("delete_without_cleanup", ids="{$plain}"),
     case("select names_of_steps($gathering), reverses_children($dead)"),
     case("hand_on_messages", ended="$dead", to="$queued"),

@@ -3,7 +3,7 @@
 --
 --   who waits                      for a cleanup that
 --   a retry of the workflow        is queued or running, also in its backoff
---   the next job with its keys     the same, except while it waits for a signal or a message (blocking_holders)
+--   the next job with its keys     the same, except while it waits for a signal or a message (lent_keys.sql)
 --   the workflow's own follow-up   runs or can start, so that one provider's outage delays no other refund
 --
 -- In job_after, `child` waits for `parent`. So in a link of a gather, `child` is the workflow.
@@ -158,52 +158,6 @@ begin
     if found then
         perform {schema}.announce_timer(clock_timestamp());
     end if;
-end
-$fn$;
-
--- lends_key: whether the job p_id, which holds a key for p_ended, lets other jobs use that key for now. Internal.
---
--- The cleanup of a descendant does so while it waits for a signal or a message, which may never come.
-create or replace function {schema}.lends_key(p_id bigint, p_ended bigint) returns boolean
-language plpgsql stable {pinned_scans} as $fn$
-begin
-    if not exists (select from {schema}.job j where j.id = p_id and j.lease is null and {follow_ups.ended_of(j)} <> p_ended) then
-        return false;
-    end if;
-    return exists (select from {schema}.step s
-                    where s.job_id = p_id and s.state || '' = 'waiting' and s.kind in ('signal', 'message')
-                      and coalesce(s.until, 'infinity') > statement_timestamp())
-           and not exists (select from {schema}.waits_over(p_id));
-end
-$fn$;
-
--- blocking_holders: those key_holders for which the next job with the key must wait. Internal.
-create or replace function {schema}.blocking_holders(p_key text, p_ordering boolean) returns bigint[]
-language plpgsql stable {pinned_scans} as $fn$
-begin
-    return array(select h.job_id from {schema}.key_hold h
-                  where h.key = p_key and h.ordering = p_ordering
-                    and case when exists (select from {schema}.job j where j.id = h.job_id offset 0)
-                             then not {schema}.lends_key(h.job_id, h.ended) end);
-end
-$fn$;
-
--- take_lent_key: stop the new job p_id from waiting for the cleanups that lend its unique key. Internal; called by
--- pass_child, which has locked the job.
---
--- Timers   A cleanup that is beginning to wait right now may have missed the link, so the job is checked again.
-create or replace function {schema}.take_lent_key(p_id bigint, p_key text) returns void
-language plpgsql {pinned_joins} as $fn$
-begin
-    delete from {schema}.job_after l
-     where l.child + 0 = p_id and l.failed = 'run'
-       and l.parent = any (array(select h.job_id from {schema}.key_hold h
-                                  where h.key = p_key and not h.ordering and {schema}.lends_key(h.job_id, h.ended)));
-    {core.add_timer_at(date_bin('10 seconds', clock_timestamp(), 'epoch') + interval '10 seconds', {parents_gate}, p_id::text)}
-     where exists (select from {schema}.key_hold h
-                    cross join lateral (select from {schema}.job j where j.id = h.job_id and {follow_ups.ended_of(j)} <> h.ended offset 0) j
-                    cross join lateral (select from {schema}.job_after l where l.parent = h.job_id and l.child = p_id offset 0) l
-                    where h.key = p_key and not h.ordering);
 end
 $fn$;
 
