@@ -5,6 +5,7 @@ The same holds for `queue` and `schedule`. The admin's history of an object list
 
 Always true: nothing here edits a table: each command is a function of the package. Texts of users and handlers are only
 shown as text. No page reads the whole history: counts stop at a limit, and the order is that of the ids.
+Every process of a project imports this module, so a page imports its queries when it is first opened.
 
 Elsewhere: the models (models.py); the service's own pages, with charts (supervisor/dashboard).
 """
@@ -34,27 +35,20 @@ from django.utils.html import format_html
 from django.views.decorators.csrf import csrf_protect
 
 from supervisor import adapters
-from supervisor.control import consequences, filter_choices, missed_tasks, paging
-from supervisor.control.commands import JobCommand
-from supervisor.control.describe import describe
-from supervisor.control.job_commands import COMMANDS, DEPENDENT_WORK_CHOICES, RetryJobs
-from supervisor.control.selection import CONDITIONS, parse_filter_values, select
-from supervisor.control.story import display_status, tell
-from supervisor.db.queries import operator, status
 from supervisor.db.schema import job_columns
 from supervisor.db.statements import queue_schema, render
-from supervisor.django import admin_search
 from supervisor.django.database import queue_alias, queue_connection
 from supervisor.django.models import Job, Queue, Schedule
 from supervisor.errors import InvalidJob, SupervisorError
-from supervisor.features.cron import api as schedule_commands
-from supervisor.features.queue_limits import api as queue_commands
 from supervisor.model.outcome import REJECTED
 from supervisor.runtime.encryption import key_id_of
 from supervisor.runtime.formatting import clean, first_line, format_duration, rate
 from supervisor.runtime.tracebacks import shorten_traceback
 
 if TYPE_CHECKING:
+    from supervisor.control.commands import JobCommand
+    from supervisor.db.queries.status import QueueDepth
+
     Base = admin.ModelAdmin[Any]
 else:
     Base = admin.ModelAdmin
@@ -141,6 +135,8 @@ class JobListFilter(admin.ListFilter):
     template = "admin/supervisor/job/filter.html"
 
     def __init__(self, request: HttpRequest, params: dict[str, Any], model: Any, model_admin: Any) -> None:
+        from supervisor.control.selection import CONDITIONS
+
         super().__init__(request, params, model, model_admin)
         values_by_name = {name: params.pop(name, [""]) for name in CONDITIONS}
         texts = {
@@ -156,10 +152,16 @@ class JobListFilter(admin.ListFilter):
 
     def expected_parameters(self) -> list[str | None]:
         """The names of the conditions."""
+        from supervisor.control.selection import CONDITIONS
+
         return list(CONDITIONS)
 
     def choices(self, changelist: Any) -> Iterator[Any]:
         """The fields. One whose values are all known is a list to choose from."""
+        from supervisor.control import filter_choices
+        from supervisor.control.selection import CONDITIONS
+        from supervisor.db.queries import status
+
         adapter = adapters.of(queue_connection())
         schema = queue_schema(None)
         status.register_lanes(adapter.driver, schema)
@@ -179,6 +181,10 @@ class JobListFilter(admin.ListFilter):
 
     def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
         """The jobs that match. None of them if a condition is invalid."""
+        from supervisor.control import missed_tasks, paging
+        from supervisor.control.selection import parse_filter_values, select
+        from supervisor.django import admin_search
+
         texts = {name: text for name, text in self.texts.items() if text}
         if not texts:
             # An action must reach the selected jobs, however many have been added since.
@@ -228,6 +234,8 @@ class JobAdmin(QueueAdminBase):
     @admin.display(description="status")
     def status_(self, job: Any) -> str:
         """The status as people read it."""
+        from supervisor.control.story import display_status
+
         return display_status(job.status, job.waiting).capitalize()
 
     @admin.display(description="more")
@@ -260,6 +268,9 @@ class JobAdmin(QueueAdminBase):
         self, request: HttpRequest, queryset: QuerySet[Any], term: str
     ) -> tuple[QuerySet[Any], bool]:
         """Search by all that the term can be: a number may be an id, a unique key or a part of a kind."""
+        from supervisor.control.selection import CONDITIONS
+        from supervisor.django import admin_search
+
         term = term.strip()
         if not term:
             return queryset, False
@@ -269,6 +280,8 @@ class JobAdmin(QueueAdminBase):
 
     def commands(self, request: HttpRequest) -> dict[str, type[JobCommand]]:
         """The commands that the user may give, by the names of their actions."""
+        from supervisor.control.job_commands import COMMANDS
+
         user: Any = request.user
         allowed = (
             command_class for command_class in COMMANDS if user.has_perm(f"supervisor.{command_class.permission}_job")
@@ -320,6 +333,9 @@ class JobAdmin(QueueAdminBase):
 
     def question(self, request: HttpRequest, jobs: Iterable[Any], kind: type[JobCommand]) -> HttpResponse | None:
         """The page that asks before a command for *jobs*, or None if the command needs no confirmation."""
+        from supervisor.control import consequences
+        from supervisor.control.job_commands import DEPENDENT_WORK_CHOICES, RetryJobs
+
         ids = list(jobs.values_list("pk", flat=True)) if isinstance(jobs, QuerySet) else [job.pk for job in jobs]
         try:
             preview: Any = adapters.of(queue_connection()).run(
@@ -406,6 +422,8 @@ class JobAdmin(QueueAdminBase):
 
 def _build_command(request: HttpRequest, command_class: type[JobCommand]) -> JobCommand:
     """The command, with the operator's choice about dependent work."""
+    from supervisor.control.job_commands import DEPENDENT_WORK_CHOICES, RetryJobs
+
     choice = request.POST.get("_dependent")
     return (
         RetryJobs(dependent=choice)
@@ -419,6 +437,8 @@ def _label(command_class: type[JobCommand], jobs: str) -> str:
 
 
 def _is_compensation_held(job: Any) -> bool:
+    from supervisor.db.queries import operator
+
     row = operator.show_job(adapters.of(queue_connection()).driver, queue_schema(None), job.pk, max_bytes=0)
     return row is not None and bool(row["compensation_held"])
 
@@ -429,6 +449,10 @@ def _last_error(job: Any) -> dict[str, str]:
 
 
 def _event_history(job: Any) -> list[dict[str, Any]]:
+    from supervisor.control.describe import describe
+    from supervisor.control.story import tell
+    from supervisor.db.queries import operator
+
     conn = adapters.of(queue_connection()).driver
     schema = queue_schema(None)
     description = describe(
@@ -509,6 +533,8 @@ class ScheduleAdmin(QueueAdminBase):
     @admin.action(permissions=["change"], description="Pause selected schedules")
     def pause(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
         """Pause the schedules: they add no jobs until they are resumed."""
+        from supervisor.features.cron import api as schedule_commands
+
         username = _username(request)
         self.command(
             request,
@@ -521,6 +547,8 @@ class ScheduleAdmin(QueueAdminBase):
     @admin.action(permissions=["change"], description="Resume selected schedules")
     def resume(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
         """Resume the schedules."""
+        from supervisor.features.cron import api as schedule_commands
+
         self.command(
             request,
             queryset,
@@ -532,6 +560,8 @@ class ScheduleAdmin(QueueAdminBase):
     @admin.action(permissions=["change"], description="Run selected schedules now")
     def run(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
         """Add a job for each schedule now."""
+        from supervisor.features.cron import api as schedule_commands
+
         username = _username(request)
         self.command(
             request,
@@ -554,6 +584,8 @@ class QueueAdmin(QueueAdminBase):
     @method_decorator(csrf_protect)
     def changelist_view(self, request: HttpRequest, extra_context: dict[str, Any] | None = None) -> HttpResponse:
         """The page; its buttons pause and resume queues."""
+        from supervisor.db.queries import status
+
         if not self.has_view_or_change_permission(request):
             raise PermissionDenied
         if request.method == "POST":
@@ -588,6 +620,8 @@ class QueueAdmin(QueueAdminBase):
         )
 
     def _pause_or_resume(self, request: HttpRequest) -> HttpResponse:
+        from supervisor.features.queue_limits import api as queue_commands
+
         if not self.has_change_permission(request):
             raise PermissionDenied
         for name, action, done_label, skipped_label in (
@@ -607,7 +641,7 @@ class QueueAdmin(QueueAdminBase):
         return HttpResponseRedirect(request.path)
 
 
-def _format_count(depth: status.QueueDepth, name: str) -> str:
+def _format_count(depth: QueueDepth, name: str) -> str:
     count = getattr(depth, name)
     text = "?" if count is None else f"{count}{'+' if name in depth.at_least else ''}"
     if name != "waiting" or text == "0":
@@ -616,7 +650,7 @@ def _format_count(depth: status.QueueDepth, name: str) -> str:
     return format_html('<a href="../job/?{}">{}</a>', query, text)
 
 
-def _format_limits(depth: status.QueueDepth) -> str:
+def _format_limits(depth: QueueDepth) -> str:
     running = f"{depth.max_running} at once" if depth.max_running else None
     return ", ".join(filter(None, (running, rate(depth.rate_limit, depth.rate_period_s))))
 

@@ -33,7 +33,6 @@ from supervisor.db.queries import tasks as tasks_sql
 from supervisor.db.statements import queue_schema
 from supervisor.django import backport
 from supervisor.django.declaration import JOB_OPTIONS, Task, options_of, parameters_of_task
-from supervisor.django.discovery import find_tasks
 from supervisor.django.interface import (
     BaseTaskBackend,
     InvalidTask,
@@ -217,6 +216,8 @@ def _with_marks(headers: Any, marks: dict[str, str]) -> Any:
 
 def _renamed_task(kind: str) -> AnyTask[..., Any] | None:
     """The imported task that has *kind* among its aliases."""
+    from supervisor.django.discovery import find_tasks
+
     return next((task for task in find_tasks() if kind in getattr(task, "options", {}).get("aliases", ())), None)
 
 

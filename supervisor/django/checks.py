@@ -47,7 +47,6 @@ from supervisor.django.database import (
     worker_database,
 )
 from supervisor.errors import HandlersFailed, SchemaMissing, SchemaTooNew, SettingsInvalid, SupervisorError
-from supervisor.model.handler import registry
 
 # By the values of psycopg's IsolationLevel.
 _ISOLATION_LEVELS: Final = {1: "READ UNCOMMITTED", 2: "READ COMMITTED", 3: "REPEATABLE READ", 4: "SERIALIZABLE"}
@@ -145,6 +144,8 @@ def _check_tasks() -> list[CheckMessage]:
 
 
 def _check_zones() -> list[CheckMessage]:
+    from supervisor.model.handler import registry
+
     zone = project.TIME_ZONE
     year = datetime.now(UTC).year
     if not zone or not any(datetime(year, month, 1, tzinfo=ZoneInfo(zone)).utcoffset() for month in (1, 7)):

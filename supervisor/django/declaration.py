@@ -38,7 +38,6 @@ from typing import (
 from supervisor.django import backport, immediate, interface
 from supervisor.django.context import TaskContext
 from supervisor.errors import InvalidJob
-from supervisor.model.handler import registry
 from supervisor.model.options import OPTIONS, DeclaredOptions, OptionScope, merge_options
 from supervisor.model.task_parameters import TaskParameters, own_signature
 
@@ -167,6 +166,8 @@ class Task(DjangoTask[P, R]):
 
     def _as_handler(self) -> Handler[...]:
         """The handler that runs this task. Raises InvalidJob."""
+        from supervisor.model.handler import registry
+
         if self.overridden:
             raise InvalidJob("kind", "has options from using(): give the task itself, and its options as keywords")
         # running.py imports this module.

@@ -9,7 +9,6 @@ from typing import Any, NoReturn
 
 from supervisor.model.job import Job
 from supervisor.model.run_services import LibraryTransactionFactory
-from supervisor.worker.leftovers.frameworks import atomic_blocks
 
 
 def job_of(kind: str, queue: str) -> Job:
@@ -31,6 +30,8 @@ class ImmediateServices:
     will_roll_back = False
 
     def __init__(self, kind: str) -> None:
+        from supervisor.worker.leftovers.frameworks import atomic_blocks  # web processes need no code of workers
+
         self._kind = kind
         self.result: object = None
         self.outer_blocks = atomic_blocks()

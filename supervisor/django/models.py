@@ -15,7 +15,6 @@ from typing import Any
 
 from django.db import models
 
-from supervisor.control.job_commands import COMMANDS
 from supervisor.db.statements import queue_schema
 from supervisor.errors import SupervisorError
 
@@ -99,7 +98,7 @@ class Job(_Row):
         managed = False
         db_table = table("jobs")
         ordering = ("-id",)
-        default_permissions = ("view", *sorted({command.permission for command in COMMANDS}))
+        default_permissions = ("view", "change", "delete")
 
     def __str__(self) -> str:
         return f"{self.kind} {self.pk}"
