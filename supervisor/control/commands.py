@@ -43,6 +43,7 @@ class JobCommandResult:
             jobs.
         cancellations_recorded: How many held workflows have had their cancellation recorded.
         orphans: How many child jobs it has left out, because their workflow has been compensated.
+        orphan_ids: Those of them that were in a batch.
     """
 
     done: int = 0
@@ -53,6 +54,7 @@ class JobCommandResult:
     enqueued_meanwhile: list[int] = field(default_factory=list)
     cancellations_recorded: int = 0
     orphans: int = 0
+    orphan_ids: list[int] = field(default_factory=list)
 
     def add_batch(
         self, batch: list[int], done: Collection[int], left: Collection[int] = (), asked_to_stop: int = 0

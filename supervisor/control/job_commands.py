@@ -96,6 +96,7 @@ class RetryJobs(JobCommand):
         if self.skip_orphans:
             orphans = yield from self.orphans_among(schema, batch)
             answer.orphans += len(orphans)
+            answer.orphan_ids += orphans
             batch = [job_id for job_id in batch if job_id not in orphans]
         if self.all_or_none:
             answer.add_batch(batch, (yield from commands.retry_all_or_none(schema, batch, self.start)))

@@ -10,6 +10,7 @@ Elsewhere: commands for all jobs that match a filter (pages/all_jobs.py); whethe
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextvars import ContextVar
 from dataclasses import astuple, dataclass, replace
 from datetime import UTC, datetime
 from typing import Any, Final
@@ -71,6 +72,11 @@ _EVENTS_TEXTS: Final = {
 }
 _MAX_IDS: Final = 200
 _MAX_DELAY_S: Final = 10 * 366 * 86400.0
+
+change_recorder: Final[ContextVar[Callable[[str, str, Sequence[object]], None] | None]] = ContextVar(
+    "dashboard_change_recorder", default=None
+)
+"""Receives the arguments of `record_change`. Django's view sets it for each request."""
 
 log = get_logger("dashboard")
 
@@ -199,6 +205,12 @@ def log_action(event: str, **fields: object) -> None:
     log.info(event, **fields, **({"user": user} if (user := acting_user.get()) else {}))
 
 
+def record_change(command: str, subject: str, names: Sequence[object]) -> None:
+    """Tell the application that *command* has changed these objects. *subject* is a noun such as "job"."""
+    if (recorder := change_recorder.get()) is not None:
+        recorder(command, subject, names)
+
+
 def job_command(command: str, fields: Mapping[str, str]) -> JobCommand:
     """The command for jobs that a form names, with its options. Raises RequestRefused."""
     if command not in (*JOB_COMMANDS, "force"):
@@ -214,6 +226,7 @@ async def run_job_action(
     answers: SharedAnswers, command: str, ids: list[int], fields: Mapping[str, str]
 ) -> ActionResult:
     """Carry out *command* on the jobs of *ids*. Raises RequestRefused for what cannot be done."""
+    unchanged_ids: set[int] = set()
     if command == "answer":
         result = await _answer_step(answers, ids, fields)
     elif command == "signal":
@@ -233,7 +246,10 @@ async def run_job_action(
             command, answer.done, answer.asked_to_stop, len(answer.skipped), len(answer.missing), waiting
         )
         result = replace(result, recorded=answer.cancellations_recorded, orphans=answer.orphans)
+        unchanged_ids = {*answer.skipped, *answer.missing, *answer.orphan_ids}
     answers.invalidate()
+    if result.done or result.asked:
+        record_change(command, "job", [job_id for job_id in ids if job_id not in unchanged_ids])
     log_action("dashboard.order", order=command, job_ids=list(ids)[:20], done=result.done, asked=result.asked)
     return result
 
@@ -355,6 +371,7 @@ async def run_queue_action(answers: SharedAnswers, fields: Mapping[str, str], au
     except InvalidQueue as error:
         raise RequestRefused(400, f"{error.field}: {error.reason}".capitalize() + ".") from None
     answers.invalidate()
+    record_change(command, "queue", [queue])
     log_action("dashboard.queue_order", order=command, queue=queue)
     return ActionResult(command)
 
@@ -397,6 +414,7 @@ async def run_kind_action(answers: SharedAnswers, fields: Mapping[str, str], aut
     except InvalidJob as error:
         raise RequestRefused(400, f"{error.field}: {error.reason}".capitalize() + ".") from None
     answers.invalidate()
+    record_change(command, "kind", [kind])
     log_action("dashboard.kind_order", order=command, kind=kind)
     return ActionResult(command, missing=int(unknown))
 
@@ -415,6 +433,7 @@ async def run_need_action(answers: SharedAnswers, fields: Mapping[str, str], aut
     except InvalidJob as error:
         raise RequestRefused(400, f"{error.field}: {error.reason}".capitalize() + ".") from None
     answers.invalidate()
+    record_change(command, "dependency", [need])
     log_action("dashboard.need_order", order=command, need=need)
     return ActionResult(command)
 
@@ -440,6 +459,7 @@ async def run_schedule_action(answers: SharedAnswers, fields: Mapping[str, str],
     except InvalidSchedule as error:
         raise RequestRefused(409, f"{error.field}: {error.reason}".capitalize() + ".") from None
     answers.invalidate()
+    record_change(command, "schedule", [name] if added else [])
     log_action("dashboard.schedule_order", order=command, name=name)
     return ActionResult(command, taken=int(not added))
 
@@ -451,6 +471,7 @@ async def run_event_action(answers: SharedAnswers, command: str, ids: Sequence[i
         raise RequestRefused(400, f"The command must be one of {', '.join(EVENT_COMMANDS)}.")
     changed_ids = await answers.pool.run_and_commit(action, ids)
     answers.invalidate()
+    record_change(command, "event", list(changed_ids))
     log_action("dashboard.event_order", order=command, event_ids=list(ids)[:20], done=len(changed_ids))
     return ActionResult(command, done=len(changed_ids), missing=len(ids) - len(changed_ids))
 

@@ -35,6 +35,9 @@ _WORD_STARTS: Final = re.compile(r"(?<=[._/])(?=[^\W_])")
 _SHORT_NAME_CHARS: Final = 16
 DASHBOARD_ROOT_SCOPE_KEY: Final = "supervisor.top"
 """The key of the ASGI scope that `dashboard_root_path` reads."""
+ADMIN_URL_SCOPE_KEY: Final = "supervisor.admin_url"
+"""The key of the ASGI scope under which Django's view puts the URL of its admin site."""
+_MAX_CALL_CHARS: Final = 200
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,6 +99,7 @@ def as_html(request: Request, page: Page, common: Mapping[str, Any], key: bytes)
             {
                 "href": href,
                 "top": dashboard_root_path(request),
+                "admin_url": request.scope.get(ADMIN_URL_SCOPE_KEY),
                 "nav": NAV,
                 "template": page.template,
                 "title": page.title,
@@ -151,6 +155,7 @@ def environment() -> Environment:
         ident=ident,
         dotted=dotted,
         pretty=pretty_json,
+        as_call=as_call,
         stamp=stamp,
         iso=lambda at: at.astimezone(UTC).isoformat(timespec="milliseconds"),
     )
@@ -191,6 +196,21 @@ def pretty_json(value: object) -> str:
         return "".join(json.JSONEncoder(ensure_ascii=False, indent=2, default=_json_default).iterencode(value))
     except RecursionError:
         return "(nested too deeply to show)"
+
+
+def as_call(payload: object, kind: str) -> str | None:
+    """The payload of a task as a call with JSON values: `receipt(122, lang="en")`. None if it is no short call."""
+    if not isinstance(payload, dict) or payload.keys() != {"args", "kwargs"}:
+        return None
+    args, kwargs = payload["args"], payload["kwargs"]
+    if not (isinstance(args, list) and isinstance(kwargs, dict) and all(map(str.isidentifier, kwargs))):
+        return None
+    encode = json.JSONEncoder(ensure_ascii=False, default=_json_default).encode
+    try:
+        arguments = ", ".join([*map(encode, args), *(f"{name}={encode(value)}" for name, value in kwargs.items())])
+    except RecursionError:
+        return None
+    return f"{kind.rpartition('.')[2]}({arguments})" if len(arguments) <= _MAX_CALL_CHARS else None
 
 
 def stamp(at: datetime | None) -> str:

@@ -225,6 +225,15 @@ class JobAdmin(QueueAdminBase):
     sortable_by = ()
     ordering = ("-id",)
 
+    def get_urls(self) -> list[URLPattern]:
+        """Add the style sheet. A CSP may forbid inline styles, and a static file would need `collectstatic`."""
+
+        def style(request: HttpRequest) -> HttpResponse:
+            return TemplateResponse(request, "admin/supervisor/job/style.css", content_type="text/css")
+
+        name = f"{self.opts.app_label}_{self.opts.model_name}_style"
+        return [path("style.css", self.admin_site.admin_view(style), name=name), *super().get_urls()]
+
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
         """The jobs without their JSON: it may be large, and SQL can store what Python cannot read."""
         computed_columns = {name: RawSQL(name, ()) for name in job_columns.ADDED}  # noqa: S611 - names of our columns

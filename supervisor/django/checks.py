@@ -13,6 +13,7 @@
     supervisor.W006   psycopg2 is installed, but Django uses psycopg 3
     supervisor.W007   the same as E006, if the router does not follow worker_database()
     supervisor.W008   a `tasks` module of a project that uses Celery cannot be imported
+    supervisor.W009   the dashboard was given no site, and the project serves several instead of `admin.site`
     supervisor.W001   the schema is older than this release     (checks of the database: check --database default)
 
 Always true: without --database only W004 connects, and only if the two addresses name different hosts or ports.
@@ -56,6 +57,27 @@ def check_queue(app_configs: Any = None, **_: Any) -> list[CheckMessage]:
     """Check the settings and the tasks of the project."""
     messages = [*_check_database(), *_check_settings(), *_check_tasks(), *_check_zones(), *check_address()]
     return [*messages, *_check_isolation_level(_configured_isolation_level()), *_check_driver(), *_check_sharing()]
+
+
+def check_dashboard_site(app_configs: Any = None, **_: Any) -> list[CheckMessage]:
+    """Check that the dashboard can tell which admin site guards it."""
+    if not getattr(project, "ROOT_URLCONF", None) or not apps.is_installed("django.contrib.admin"):
+        return []
+    from django.contrib import admin
+
+    from supervisor.django.admin_sites import has_dashboard_without_site, sites_instead_of
+
+    if not has_dashboard_without_site() or len(sites := sites_instead_of(admin.site)) < 2:
+        return []
+    return [
+        Warning(
+            "The dashboard admits the users of admin.site, which the project does not serve. It may admit users whom "
+            f"the admin sites {', '.join(repr(site.name) for site in sites)} refuse.",
+            hint='Pass one of these sites to the dashboard: path("jobs/", include("supervisor.django.urls"), '
+            '{"site": my_site}).',
+            id="supervisor.W009",
+        )
+    ]
 
 
 def _check_sharing() -> list[CheckMessage]:

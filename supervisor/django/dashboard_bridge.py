@@ -6,7 +6,7 @@ web process starts one in a thread at its first request, under ASGI too.
 Always true: a process has one such thread, and one dashboard for each database. Any process can answer any request, so
 there are no canaries or dry runs, whose state would be in one of them.
 
-Elsewhere: authentication and permissions (dashboard_view.py).
+Elsewhere: authentication and permissions (dashboard_view.py); the admin's history (dashboard_history.py).
 """
 
 import asyncio
@@ -21,9 +21,11 @@ from django.utils.encoding import iri_to_uri
 from starlette.types import Message, Scope
 
 from supervisor.adapters.django import conninfo_of
+from supervisor.dashboard.actions import change_recorder
 from supervisor.dashboard.app import Dashboard
 from supervisor.dashboard.permissions import PERMISSIONS_SCOPE_KEY, Permissions
-from supervisor.dashboard.render import DASHBOARD_ROOT_SCOPE_KEY
+from supervisor.dashboard.render import ADMIN_URL_SCOPE_KEY, DASHBOARD_ROOT_SCOPE_KEY
+from supervisor.django.dashboard_history import History
 from supervisor.errors import SettingsInvalid
 from supervisor.settings import Settings
 
@@ -57,7 +59,9 @@ _by_process: Final[dict[int, _Dashboards]] = {}  # a fork does not inherit the t
 _lock: Final = threading.Lock()
 
 
-def respond(request: HttpRequest, root: str, path: str, alias: str, permissions: Permissions) -> HttpResponse:
+def respond(
+    request: HttpRequest, root: str, path: str, alias: str, permissions: Permissions, admin_url: str | None
+) -> HttpResponse:
     """The response of the dashboard at *root* to a request for its *path*. Raises SettingsInvalid."""
     if alias not in connections or connections[alias].vendor != "postgresql":
         raise SettingsInvalid([f"the dashboard needs a PostgreSQL database in DATABASES[{alias!r}]"])
@@ -68,8 +72,12 @@ def respond(request: HttpRequest, root: str, path: str, alias: str, permissions:
         dashboard = dashboards.of(alias, conninfo)
     # The dashboard refuses a multipart form, and a middleware may have consumed it.
     body = b"" if request.content_type == "multipart/form-data" else request.body
-    call = _call(dashboard, _scope(request, root, path, permissions), body)
-    start, *parts = asyncio.run_coroutine_threadsafe(call, dashboards.loop).result()
+    history = History()
+    call = _call(dashboard, {**_scope(request, root, path, permissions), ADMIN_URL_SCOPE_KEY: admin_url}, body, history)
+    try:
+        start, *parts = asyncio.run_coroutine_threadsafe(call, dashboards.loop).result()
+    finally:
+        history.save(request.user)
     response = HttpResponse(b"".join(part.get("body", b"") for part in parts), status=start["status"])
     del response["content-type"]
     for name, value in start["headers"]:
@@ -98,7 +106,8 @@ def _scope(request: HttpRequest, root: str, path: str, permissions: Permissions)
     }
 
 
-async def _call(dashboard: Dashboard, scope: Scope, body: bytes) -> list[Message]:
+async def _call(dashboard: Dashboard, scope: Scope, body: bytes, history: History) -> list[Message]:
+    change_recorder.set(history.add)  # each request is a task with its own context
     received: asyncio.Queue[Message] = asyncio.Queue()
     received.put_nowait({"type": "http.request", "body": body})
     sent: list[Message] = []

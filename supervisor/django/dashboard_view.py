@@ -2,7 +2,8 @@
 
     request --> the admin's login --> the user's permissions --> dashboard_bridge.py --> the dashboard's own pages
 
-Always true: the admin site checks every request, also those for static files. The dashboard is imported at the first
+Always true: the admin site checks every request, also those for static files. If no site is given, and the project
+serves exactly one other site instead of `admin.site`, that one checks too. The dashboard is imported at the first
 request, because workers and management commands import the project's URLs too.
 
 Elsewhere: which permission a page needs (dashboard/permissions.py); forged forms (dashboard/csrf.py).
@@ -11,29 +12,34 @@ Elsewhere: which permission a page needs (dashboard/permissions.py); forged form
 from __future__ import annotations
 
 import sys
-from typing import Any
+from typing import Any, Final
 
 from django.contrib import admin
 from django.contrib.auth.decorators import login_not_required
 from django.core.exceptions import PermissionDenied
 from django.db import connections, transaction
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
+from django.urls import NoReverseMatch, reverse
 from django.utils.cache import patch_cache_control
 from django.utils.encoding import escape_uri_path
 from django.views.decorators.csrf import csrf_exempt
 
 from supervisor.dashboard import require_packages
+from supervisor.django.admin_sites import sites_instead_of
 from supervisor.django.database import LABEL, queue_alias
 from supervisor.errors import SettingsInvalid
+
+_DEFAULT_SITE: Final = admin.site
 
 
 @csrf_exempt  # the dashboard's forms have their own token
 @login_not_required  # the admin site redirects to its own login page
 def dashboard(
-    request: HttpRequest, page: str = "", *, site: admin.AdminSite = admin.site, database: str | None = None
+    request: HttpRequest, page: str = "", *, site: admin.AdminSite | None = None, database: str | None = None
 ) -> HttpResponse:
     """Serve a page of the dashboard to a user who may enter the admin *site*. *database* is an alias."""
-    response = site.admin_view(_serve, cacheable=True)(request, f"/{page}", database)
+    view = (_DEFAULT_SITE if site is None else site).admin_view(_serve, cacheable=True)
+    response = view(request, f"/{page}", database, site)
     patch_cache_control(response, private=True)
     return response
 
@@ -43,18 +49,54 @@ for _alias in connections:  # the dashboard has its own connections
 
 
 @csrf_exempt
-def _serve(request: HttpRequest, path: str, database: str | None) -> HttpResponse:
+def _serve(request: HttpRequest, path: str, database: str | None, site: admin.AdminSite | None) -> HttpResponse:
     if _is_embedded_in_another_site(request):
         raise PermissionDenied("Another site can link to the dashboard, but cannot load it.")
+    if site is None:
+        others = sites_instead_of(_DEFAULT_SITE, getattr(request, "urlconf", None))
+        site = others[0] if len(others) == 1 else _DEFAULT_SITE
+        if site is not _DEFAULT_SITE and not _admits(site, request):
+            return _refusal(site)
     try:
         require_packages(server=False)
         _require_real_threads()
-        return _serve_with_permissions(request, path, database or queue_alias())
+        return _serve_with_permissions(request, path, database or queue_alias(), site)
     except SettingsInvalid as error:
         return HttpResponse(str(error), status=503, content_type="text/plain; charset=utf-8")
 
 
-def _serve_with_permissions(request: HttpRequest, path: str, alias: str) -> HttpResponse:
+def _admits(site: admin.AdminSite, request: HttpRequest) -> bool:
+    """Whether *site* would run a view for *request*. A site may refuse in `has_permission` or in `admin_view`."""
+    admitted: list[HttpRequest] = []
+
+    @csrf_exempt
+    def view(request: HttpRequest) -> HttpResponse:
+        admitted.append(request)
+        return HttpResponse()
+
+    try:
+        site.admin_view(view, cacheable=True)(request)
+    except PermissionDenied:
+        return False
+    return bool(admitted)
+
+
+def _refusal(site: admin.AdminSite) -> HttpResponse:
+    text = (
+        f"The admin site {site.name!r} does not admit you, so the dashboard does not either. Log in there first. To "
+        'choose the site that guards the dashboard, pass {"site": ...} as the third argument of its path() in urls.py.'
+    )
+    return HttpResponse(text, status=403, content_type="text/plain; charset=utf-8")
+
+
+def _index_url(site: admin.AdminSite) -> str | None:
+    try:
+        return reverse("admin:index", current_app=site.name)
+    except NoReverseMatch:  # the project uses the site only as a guard
+        return None
+
+
+def _serve_with_permissions(request: HttpRequest, path: str, alias: str, site: admin.AdminSite) -> HttpResponse:
     from supervisor.dashboard.navigation import NAV
     from supervisor.dashboard.permissions import NAMES, Permissions
     from supervisor.django.dashboard_bridge import respond
@@ -70,7 +112,7 @@ def _serve_with_permissions(request: HttpRequest, path: str, alias: str) -> Http
     root = escape_uri_path(request.path.removesuffix(path))
     if path == "/" and path not in pages:
         return HttpResponseRedirect(root + pages[0])
-    return respond(request, root, path, alias, permissions)
+    return respond(request, root, path, alias, permissions, _index_url(site))
 
 
 def _is_embedded_in_another_site(request: HttpRequest) -> bool:

@@ -6,7 +6,7 @@ Always true: it is one transaction, which locks the queues in the order of their
 from collections.abc import Mapping
 
 from supervisor.dashboard import parameters
-from supervisor.dashboard.actions import ActionResult, log_action
+from supervisor.dashboard.actions import ActionResult, log_action, record_change
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.pages.queues import filter_queues_by_name, read_queue_overview
 from supervisor.dashboard.render import Page
@@ -43,6 +43,7 @@ async def pause_or_resume(answers: SharedAnswers, params: Mapping[str, str], aut
 
     changed = await answers.pool.run_and_commit(change)
     answers.invalidate()
+    record_change(command, "queue", names)
     for name in names:
         log_action("dashboard.queue_order", order=command, queue=name)
     return ActionResult(f"{command}_all", done=changed)

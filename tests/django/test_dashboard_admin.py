@@ -1,0 +1,204 @@
+"""The dashboard and the project's admin: which site guards it, what the history records, and the links between them."""
+
+import html
+import re
+from types import ModuleType
+from urllib.parse import urlencode
+
+import pytest
+from django.contrib import admin
+from django.contrib.admin.models import LogEntry
+from django.contrib.auth.models import User
+from django.core.checks import run_checks
+from django.core.exceptions import PermissionDenied
+from django.db import connection
+from django.test import Client, override_settings
+from django.urls import include, path
+from structlog.testing import capture_logs
+
+from supervisor import enqueue, schedules
+from supervisor.dashboard.render import as_call
+from supervisor.django.admin import JobAdmin, QueueAdmin, ScheduleAdmin
+from supervisor.django.models import Job, Queue, Schedule
+
+
+class AsksInHasPermission(admin.AdminSite):
+    def has_permission(self, request):
+        return super().has_permission(request) and "x-second-factor" in request.headers
+
+
+class AsksInAdminView(admin.AdminSite):
+    def admin_view(self, view, cacheable=False):
+        inner = super().admin_view(view, cacheable)
+
+        def guarded(request, *args, **kwargs):
+            if "x-second-factor" not in request.headers:
+                raise PermissionDenied
+            return inner(request, *args, **kwargs)
+
+        return guarded
+
+
+SECOND_FACTOR = {"x-second-factor": "1"}
+
+
+def serving(*sites, **arguments):
+    """The settings of a project with the dashboard, and with the first site at /office/0/."""
+    urls = ModuleType("urls")
+    office = [path(f"{number}/", site.urls) for number, site in enumerate(sites)]
+    urls.urlpatterns = [path("jobs/", include("supervisor.django.urls"), arguments), path("office/", include(office))]
+    return override_settings(ROOT_URLCONF=urls)
+
+
+@pytest.fixture
+def ann(site):
+    client = Client()
+    client.force_login(User.objects.create_superuser("ann"))
+    with serving(admin.site):
+        yield client
+
+
+def send(client, page, headers=None, **form):
+    token = re.search(r'name="form_token" value="(\w+)"', client.get("/jobs/jobs", headers=SECOND_FACTOR).text)[1]
+    body = urlencode({**form, "form_token": token}, doseq=True)
+    return client.post(f"/jobs/{page}", body, "application/x-www-form-urlencoded", headers=headers)
+
+
+def warnings_about_sites():
+    return [message.msg for message in run_checks(tags=["urls"]) if message.id == "supervisor.W009"]
+
+
+def history():
+    entries = LogEntry.objects.order_by("pk")
+    return [(entry.user.username, entry.object_repr, entry.get_change_message()) for entry in entries]
+
+
+@pytest.mark.parametrize("name", ["admin", "strict"])
+@pytest.mark.parametrize("site_class", [AsksInHasPermission, AsksInAdminView])
+def test_the_only_site_of_a_project_guards_the_dashboard(ann, db, site_class, name):
+    job = enqueue(connection, "mail").id
+    with serving(site_class(name=name)):
+        for refusal in (ann.get(f"/jobs/jobs/{job}"), send(ann, "jobs/order", order="cancel", id=job)):
+            assert (refusal.status_code, '{"site": ...}' in refusal.text) == (403, True)
+        assert db.statuses() == {"queued": 1}
+        assert Client().get("/jobs/")["location"].startswith("/office/0/login/")
+
+        assert send(ann, "jobs/order", SECOND_FACTOR, order="cancel", id=job).status_code == 303
+        assert db.statuses() == {"cancelled": 1}
+        assert 'href="/office/0/">Back to the admin' in ann.get("/jobs/", headers=SECOND_FACTOR).text
+        assert warnings_about_sites() == []
+
+
+def test_a_more_lenient_site_admits_no_more_users(ann):
+    lenient = type("Lenient", (admin.AdminSite,), {"has_permission": lambda *_: True})()
+    User.objects.update(is_staff=False)
+    with serving(lenient):
+        assert ann.get("/jobs/").status_code == 302
+
+
+def test_other_sites_are_not_asked_if_one_is_given_or_the_default_one_is_served(ann):
+    strict = [AsksInHasPermission(name="one"), AsksInHasPermission(name="two")]
+    for project in (serving(strict[0], admin.site), serving(*strict, admin.site), serving(*strict, site=admin.site)):
+        with project:
+            assert (ann.get("/jobs/").status_code, warnings_about_sites()) == (200, [])
+    with serving():
+        assert "Back to the admin" not in ann.get("/jobs/").text
+
+
+def test_a_system_check_warns_about_several_sites(ann):
+    with serving(AsksInHasPermission(name="one"), AsksInHasPermission(name="two")):
+        [warning] = warnings_about_sites()
+        assert "'one', 'two'" in warning
+        assert ann.get("/jobs/").status_code == 200
+
+
+def test_the_history_has_each_object_that_an_action_has_changed(ann):
+    job, other = (enqueue(connection, "mail").id for _ in range(2))
+    schedules.add_schedule(connection, "nightly", "mail", cron="0 3 * * *")
+
+    send(ann, "jobs/order", order="cancel", id=job)
+    send(ann, "jobs/order", order="retry", id=[job, other, 999])
+    send(ann, "jobs/order", order="retry", id=other)
+    send(ann, "queues/order", order="pause", queue="default")
+    send(ann, "queues/order", order="limit", queue="default", max_running="many")
+    send(ann, "kinds/order", order="pause_kind", kind="mail")
+    send(ann, "schedules/order", order="pause", name="nightly")
+
+    assert history() == [
+        ("ann", f"job {job}", "In the dashboard: cancel."),
+        ("ann", f"job {job}", "In the dashboard: retry."),
+        ("ann", "queue default", "In the dashboard: pause."),
+        ("ann", "kind mail", "In the dashboard: pause kind."),
+        ("ann", "schedule nightly", "In the dashboard: pause schedule."),
+    ]
+    assert "In the dashboard: retry." in ann.get(f"/office/0/supervisor/job/{job}/history/").text
+    assert "kind mail" in ann.get("/office/0/").text
+
+
+def test_a_bulk_action_adds_a_bounded_number_of_entries(ann, db, monkeypatch):
+    monkeypatch.setattr("supervisor.django.dashboard_history.MAX_ENTRIES", 2)
+    ids = [enqueue(connection, "mail").id for _ in range(5)]
+
+    send(ann, ann.get("/jobs/jobs/all.json?order=cancel&kind=mail").json()["next"][1:])
+
+    assert db.statuses() == {"cancelled": 5}
+    assert [title for _, title, _ in history()] == [f"job {ids[0]}", f"job {ids[1]}", "3 more jobs"]
+
+
+def test_an_action_succeeds_and_is_logged_if_the_history_cannot_be_written(ann, db):
+    job = enqueue(connection, "mail").id
+    with connection.cursor() as cursor:
+        cursor.execute("drop table django_admin_log")
+
+    with capture_logs() as lines:
+        assert send(ann, "jobs/order", order="cancel", id=job).status_code == 303
+
+    assert db.statuses() == {"cancelled": 1}
+    assert [(line["event"], line.get("user")) for line in lines] == [
+        ("dashboard.order", "ann"),
+        ("dashboard.not_recorded", None),
+    ]
+
+
+def test_the_page_of_a_task_shows_its_call(ann):
+    job = enqueue(connection, "shop.tasks.receipt", {"args": [122], "kwargs": {"note": "<b>"}}).id
+    page = ann.get(f"/jobs/jobs/{job}").text
+    assert html.unescape(re.search(r'<pre class="json"[^>]*>([^<]*)</pre>', page)[1]) == 'receipt(122, note="<b>")'
+
+
+@pytest.mark.parametrize(
+    "payload",
+    [
+        [1],
+        {"args": [1]},
+        {"args": [], "kwargs": {}, "celery": {}},
+        {"args": "1", "kwargs": {}},
+        {"args": [], "kwargs": {"a=1, b": 2}},
+        {"args": ["x" * 300], "kwargs": {}},
+    ],
+)
+def test_a_payload_that_is_no_short_call_stays_json(payload):
+    assert as_call(payload, "mail") is None
+
+
+def test_the_pages_work_on_another_site_and_have_no_inline_style(ann):
+    job = enqueue(connection, "mail").id
+    other = admin.AdminSite(name="other")
+    for model, model_admin in ((Job, JobAdmin), (Queue, QueueAdmin), (Schedule, ScheduleAdmin)):
+        other.register(model, model_admin)
+    sheet = "/office/1/supervisor/job/style.css"
+
+    with serving(admin.site, other):
+        for page in ("job/", f"job/{job}/change/", "queue/", "schedule/"):
+            response = ann.get(f"/office/1/supervisor/{page}")
+            assert response.status_code == 200
+            assert not re.search(r"<style|\sstyle=|/office/0/", response.text), page
+            assert (sheet in response.text) == page.startswith("job")
+        assert (ann.get(sheet)["content-type"], "#job-filter" in ann.get(sheet).text) == ("text/css", True)
+
+
+def test_a_projects_own_model_admin_keeps_the_styles(ann):
+    other = admin.AdminSite(name="other")
+    other.register(Job)
+    with serving(other):
+        assert "#result_list" in ann.get("/office/0/supervisor/job/").text
