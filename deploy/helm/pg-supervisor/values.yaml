@@ -8,6 +8,7 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 # Replaces the image's entry point in all pods. For Django: [python, manage.py, supervisor] (docs/django.md#deploy).
+# If it ends with `supervisor`, the preStop hook runs it too, with `drain --wait`.
 command: []
 
 # An existing Secret that contains the database URL.
@@ -43,7 +44,8 @@ migration:
   enabled: true
   command: []  # a different command. [python, manage.py] runs all migrations of a Django project.
   args: [migrate]
-  database: {}  # a different secret or key, for example to connect as the schema's owner
+  database: {}  # a different secret or key, for example to connect as the schema's owner. Not for `manage.py migrate`.
+  envFrom: []  # added after `envFrom`, for example the owner's credentials for Django's DATABASES
   resources:
     requests: {cpu: 100m, memory: 128Mi}
     limits: {memory: 256Mi}

@@ -1,5 +1,18 @@
 {{/* What the pods have in common. "own" is the part of the values that belongs to the "component". */}}
 
+{{/* The words, as a JSON list, that start any command in the pods that run jobs: `command` and `args` up to "supervisor". */}}
+{{- define "pg-supervisor.program" -}}
+{{- $program := list "supervisor" -}}
+{{- $words := list -}}
+{{- range ternary (concat (.Values.command | default list) .Values.args) list (not (empty .Values.command)) -}}
+{{- if and (eq . "run") $words (has (last $words | toString | base) (list "supervisor" "pg_supervisor")) -}}
+{{- $program = $words -}}
+{{- end -}}
+{{- $words = append $words . -}}
+{{- end -}}
+{{- toJson $program -}}
+{{- end }}
+
 {{- define "pg-supervisor.podMetadata" -}}
 {{- $values := .root.Values -}}
 {{- $annotations := dict "kubectl.kubernetes.io/default-container" .component -}}
@@ -59,10 +72,12 @@ resources:
   {{- toYaml .own.resources | nindent 2 }}
 securityContext:
   {{- toYaml $values.securityContext | nindent 2 }}
-{{- if or .settings $values.envFrom }}
+{{- $ownEnvFrom := and (eq .component "migrate") .own.envFrom }}
+{{- if or .settings $values.envFrom $ownEnvFrom }}
 envFrom:
   {{- /* The last source wins, and the grace period was checked against the settings. */}}
   {{- with $values.envFrom }}{{ toYaml . | nindent 2 }}{{ end }}
+  {{- with $ownEnvFrom }}{{ toYaml . | nindent 2 }}{{ end }}
   {{- with .settings }}
   - configMapRef:
       name: {{ . }}

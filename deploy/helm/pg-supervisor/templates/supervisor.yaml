@@ -40,6 +40,7 @@ spec:
           lifecycle:
             preStop:
               exec:
-                command: [supervisor, drain, --wait]
+                {{- $program := include "pg-supervisor.program" $ | fromJsonArray }}
+                command: {{ if $.Values.command }}{{ concat $program (list "drain" "--wait") | toJson }}{{ else }}[supervisor, drain, --wait]{{ end }}
       {{- include "pg-supervisor.volumes" $it | nindent 6 }}
 {{- end }}
