@@ -110,6 +110,9 @@ def check(
     a decorator or a receiver of a Celery signal could change them. `schedule` means that a declared schedule does not
     fit its task.
 
+    Nor do the warnings `removed` and `required`, which compare the new code with the running supervisors: a parameter
+    is gone, or is newly required. `shared_in_task` is `shared` for a task, and does not affect the exit code.
+
     For a Celery application, `refused` is a problem that prevents tasks from running. `ignored` is a warning about a
     setting or option that has no effect. `differs` is a note about one that works differently or is no longer needed.
     The warning `repeated` means that each new worker would send `worker_init` again. It does not affect the exit code.

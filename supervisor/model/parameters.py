@@ -2,13 +2,16 @@
 
 Always true: the description accepts every value that the handler's own `enqueue` could have written.
 
-Elsewhere: the check in SQL (check_arguments in functions/083_edit_job.sql).
+Elsewhere: the check in SQL (check_arguments in functions/083_edit_job.sql); comparing two versions of a
+handler (preflight/signatures.py).
 """
 
 from types import NoneType, UnionType
 from typing import Any, Final, Union, get_args, get_origin
 
 from supervisor.model.signature import Signature
+from supervisor.model.task_parameters import TaskParameters
+from supervisor.model.task_signature import TaskSignature
 
 _JSON_TYPES: Final = (
     (str, "string"), (int, "integer"), (float, "number"), (bool, "boolean"), (NoneType, "null"), (list, "array"),
@@ -30,7 +33,21 @@ def parameters_of(signature: Signature) -> dict[str, dict[str, Any]]:
         parameters[name]["plain"] = types is not None and not {"array", "object"} & {*types}
     if document := signature.task_document():
         parameters["args"]["task"] = document
+    if isinstance(signature, TaskSignature):
+        parameters["args"]["call"] = call_of(signature.parameters)
     return parameters
+
+
+def call_of(task: TaskParameters) -> dict[str, Any]:
+    """Return whether each of the `parameters` that callers of *task* pass is required, and if it `takes_any_name`."""
+    passes_arguments_on = task.outermost.takes_any_count or task.outermost.takes_any_name
+    own = task.written if passes_arguments_on else task.outermost
+    names = dict.fromkeys([*own.defaults, *task.outermost.defaults])
+    required = {*own.required, *task.outermost.required}
+    return {
+        "parameters": {name: name in required for name in names if name not in task.provided},
+        "takes_any_name": own.takes_any_name,
+    }
 
 
 def _types(annotation: object) -> list[str] | None:

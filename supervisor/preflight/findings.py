@@ -35,6 +35,11 @@ class Rule(NamedTuple):
     can_fail: bool = True
 
 
+_SHARED_NAME: Final = Rule(
+    "warning",
+    "would fail permanently on reaching two steps that share a name",
+    "do not reuse the current or former name of another step, unless both steps have the same original name",
+)
 RULES: Final = {
     "kind": Rule(
         "problem",
@@ -58,6 +63,20 @@ RULES: Final = {
         "warning",
         "would fail, unless a decorator, the task's class or a signal's receiver changes the arguments",
         "if you have changed the parameters, give new ones a default, and keep the old ones until these jobs are done",
+        can_fail=False,
+    ),
+    "removed": Rule(
+        "warning",
+        "would lack a parameter that it has on running supervisors",
+        "deploy in this order: give the parameter a default on the supervisors, then stop passing it, and remove it "
+        "when no queued job has it",
+        can_fail=False,
+    ),
+    "required": Rule(
+        "warning",
+        "would require a parameter that it does not require on running supervisors",
+        "deploy in this order: add the parameter with a default on the supervisors, then pass it everywhere, and "
+        "remove the default when no queued job needs it",
         can_fail=False,
     ),
     "schedule": Rule(
@@ -93,11 +112,8 @@ RULES: Final = {
         "would wait until a newer version is deployed again",
         "keep the higher `version` and its steps, and revert only the faulty change",
     ),
-    "shared": Rule(
-        "warning",
-        "would fail permanently on reaching two steps that share a name",
-        "do not reuse the current or former name of another step, unless both steps have the same original name",
-    ),
+    "shared": _SHARED_NAME,
+    "shared_in_task": _SHARED_NAME._replace(can_fail=False),
     "child_result": Rule(
         "warning",
         "would fail permanently when the remaining child jobs have finished",

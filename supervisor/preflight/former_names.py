@@ -12,14 +12,25 @@ import ast
 from collections import defaultdict
 from collections.abc import Callable
 from functools import cache
+from types import FunctionType
 from typing import Any, Final
 
+from supervisor.model.handler import Handler
 from supervisor.model.sources import sources_of
 from supervisor.preflight.findings import Incompatibility
 
 _NAMED_STEP_METHODS: Final = frozenset(
     ("step", "step_transaction", "sleep", "sleep_until", "gather", "wait_for", "receive")
 )
+
+
+def step_name_conflict_of(handler: Handler[...]) -> Incompatibility | None:
+    """The finding for *handler*, or for the function of the task that it runs."""
+    conflict = find_step_name_conflict(handler.fn)
+    if conflict is None and handler.written is not handler.fn and type(handler.written) is FunctionType:
+        in_task = find_step_name_conflict(handler.written)
+        return in_task and in_task._replace(rule="shared_in_task")
+    return conflict
 
 
 @cache

@@ -37,8 +37,9 @@ from supervisor.model.replay import use as use_replay
 from supervisor.model.return_values import Unstorable
 from supervisor.preflight.disconnecting import disconnect, kill_subprocesses
 from supervisor.preflight.findings import Findings, Incompatibility
-from supervisor.preflight.former_names import find_step_name_conflict
+from supervisor.preflight.former_names import step_name_conflict_of
 from supervisor.preflight.replay import MAX_REPLAY_S, Replay
+from supervisor.preflight.signatures import check_signatures
 from supervisor.preflight.strictness import why_not_strict
 from supervisor.rehearsal.file_changes import refuse_file_changes
 from supervisor.rehearsal.outside_calls import CannotRefuse, refuse_outside_calls
@@ -113,6 +114,7 @@ def _check(request: dict[str, Any], output: IO[str]) -> None:
         if share.number == 0:
             _write_message(output, _check_handlers(fork_obstacles).document())
             _write_message(output, _check_schedules(preflight_sql.added_schedules(conn, schema, share)).document())
+            _write_message(output, check_signatures(preflight_sql.declared_parameters(conn, schema), share).document())
         # Django gives each thread a connection of its own, so its handlers run one at a time, in this thread.
         with loops.runner() if job_conn is conn else nullcontext() as runner:
             if runner is not None:
@@ -188,7 +190,7 @@ def _check_jobs(page: Sequence[StoredJob], runner: asyncio.Runner | None) -> Fin
         if misfit is not None and misfit.rule == "call":  # the job may run, so its steps are checked too
             findings.add("jobs", job.kind, misfit, [job.id])
             misfit = None
-        if misfit is None and (handler := registry().get(job.kind)) and (shared := find_step_name_conflict(handler.fn)):
+        if misfit is None and (handler := registry().get(job.kind)) and (shared := step_name_conflict_of(handler)):
             findings.add("jobs", job.kind, shared, [job.id])
         if misfit is None and steps:
             try:

@@ -63,6 +63,12 @@ _SCHEDULES: Final = f"""
 select x.name, x.kind, x.payload::text from {{schema}}.schedule x
  where x.added_at is not null and x.retired_at is null and {_JOB_FILTER} order by x.name
 """
+_MAY_READ_DECLARATIONS: Final = "select has_table_privilege(to_regclass('{schema}.handler_version'), 'select')"
+_DECLARATIONS: Final = """
+select distinct k.key, k.value -> 'parameters'
+  from {schema}.handler_version v cross join lateral jsonb_each(v.kinds) k
+ where v.expires_at > now() and k.value ? 'parameters'
+"""
 
 
 class JobSelection(NamedTuple):
@@ -134,6 +140,11 @@ def results_of_open_gathers(conn: Connection, schema: str, page: Sequence[Stored
     if _rows(conn, schema, _MAY_READ_RESULTS)[0][0]:
         text = _CHILD_RESULTS.replace("$exact", "r.exact" if "exact" in columns else "null")
         yield from conn.cursor().stream(render(text, schema).encode(), {"ids": ids})
+
+
+def declared_parameters(conn: Connection, schema: str) -> list[tuple[str, dict[str, Any]]]:
+    """Each kind of the running supervisors, with its parameters. A kind has one row for each of its versions."""
+    return _rows(conn, schema, _DECLARATIONS) if _rows(conn, schema, _MAY_READ_DECLARATIONS)[0][0] else []
 
 
 def added_schedules(conn: Connection, schema: str, share: Share) -> list[tuple[str, str, str]]:
