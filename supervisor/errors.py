@@ -182,15 +182,16 @@ class UnknownKind(SupervisorError):
         kind: The job's kind.
     """
 
+    _advice = "If no worker does, add the handler's module to SUPERVISOR_HANDLERS. If the handler was renamed"
+
     def __init__(self, kind: str) -> None:
         super().__init__(kind)
         self.kind = kind
 
     def __str__(self) -> str:
         return (
-            f"this worker has no handler for kind {self.kind!r}: the job is put back for workers that have one. If no "
-            "worker does, add the handler's module to SUPERVISOR_HANDLERS. If the handler was renamed, give it "
-            "aliases=(old name,)"
+            f"this worker has no handler for kind {self.kind!r}: the job is put back for workers that have one. "
+            f"{self._advice}, give it aliases=(old name,)"
         )
 
 
@@ -244,6 +245,16 @@ class UnknownArguments(PayloadInvalid):
             f"this version of the handler of kind {self.kind!r} does not accept these arguments: {self.reason}. The "
             "job is put back for workers of a newer version. If there are none, enqueue it again without these "
             "arguments"
+        )
+
+    def _for_job(self) -> str:
+        """The text for the job that is put back. That of `str` may be recorded in workflows, so it cannot change."""
+        if self._of_task:
+            return str(self)
+        return (
+            f"this version of the handler of kind {self.kind!r} does not accept these arguments: {self.reason}. The "
+            "job is put back for workers that do. If you added a parameter, deploy the workers. If you removed one, "
+            "restore it until its jobs have run. Otherwise enqueue the job again without these arguments"
         )
 
 

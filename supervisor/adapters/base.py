@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
 from psycopg.pq import TransactionStatus
 
 from supervisor.adapters.operation import RunAtomically, RunShielded, Statement, drive, drive_async
-from supervisor.errors import InvalidJob
+from supervisor.errors import InvalidJob, SchemaMissing
 from supervisor.model.steps import inside_own_statement
 
 if TYPE_CHECKING:
@@ -179,8 +179,14 @@ class OrmAdapter(SyncAdapter):
         reset_token = inside_own_statement.set(True)
         try:
             return drive(operation, self._execute)
+        except SchemaMissing as error:
+            self._add_advice(error)
+            raise
         finally:
             inside_own_statement.reset(reset_token)
+
+    def _add_advice(self, error: SchemaMissing) -> None:
+        """Add a note to *error* if the library has its own way to migrate."""
 
 
 class AsyncAdapter(Adapter):

@@ -14,11 +14,14 @@ from __future__ import annotations
 
 import os
 import threading
+import warnings
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import django
+from django.apps import apps
+from django.conf import settings as project
 from django.core.exceptions import AppRegistryNotReady
 from django.db import DatabaseError, connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
@@ -32,7 +35,7 @@ from supervisor.adapters.base import OrmAdapter, inline_job_db_alias
 from supervisor.adapters.exactly_once import allows_settings_mismatch
 from supervisor.adapters.operation import Statement, sqlstate
 from supervisor.adapters.transaction_state import in_transaction
-from supervisor.errors import InvalidJob, NotExactlyOnce
+from supervisor.errors import InvalidJob, NotExactlyOnce, SchemaMissing
 from supervisor.patches.django_internals import allow_durable_in, never_closed, other_connections
 
 if TYPE_CHECKING:
@@ -146,6 +149,9 @@ def connection_to_same_database(conn: Any) -> Any:
 
     The project's apps are loaded only if its backend needs them, as that of django-tenants does.
     """
+    if not apps.ready and any(str(app).startswith("django.contrib.postgres") for app in project.INSTALLED_APPS):
+        # That app queries each connection that is open when the apps are loaded, and Django would blame the project.
+        warnings.filterwarnings("ignore", "Accessing the database during app initialization", RuntimeWarning)
     try:
         return _find_connection_to_same_database(conn)
     except AppRegistryNotReady:
@@ -288,6 +294,13 @@ class DjangoAdapter(OrmAdapter):
     @property
     def listener(self) -> psycopg.PsycopgAdapter | psycopg.PsycopgAsyncAdapter | None:
         return psycopg.adapt(self.driver)
+
+    def _add_advice(self, error: SchemaMissing) -> None:
+        if apps.apps_ready and apps.is_installed("supervisor.django"):
+            error.add_note(
+                "In a Django project, run `manage.py migrate` instead. If one of your migrations enqueues jobs, add "
+                '("supervisor", "0001_initial") to its dependencies.'
+            )
 
     def pop_needs_rollback(self) -> bool:
         needs_rollback, self._wrapper.needs_rollback = self._wrapper.needs_rollback, False

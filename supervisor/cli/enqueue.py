@@ -152,7 +152,7 @@ def enqueue(
 def _enqueue_one(db: DatabaseOptions, job: "NewJob", on_conflict: OnConflict, *, as_json: bool) -> Collection[str]:
     """Enqueue *job*, and print the result. Return the kinds of the running supervisors."""
     from supervisor.cli import output
-    from supervisor.cli.task_payloads import as_task_job, needs_conversion
+    from supervisor.cli.task_payloads import as_task_job, needs_conversion, warn_of_unknown_arguments
     from supervisor.client.enqueueing import enqueue_many
     from supervisor.db.queries.kinds import options_and_served_kinds
     from supervisor.errors import InvalidJob
@@ -167,6 +167,7 @@ def _enqueue_one(db: DatabaseOptions, job: "NewJob", on_conflict: OnConflict, *,
             raise InvalidJob(error.field.removeprefix("jobs[0]."), error.reason) from None
         # After the enqueue, so that a role without privileges is told about `enqueue`.
         handler_options, served_kinds = options_and_served_kinds(conn, db.schema, job.kind)
+        warn_of_unknown_arguments(conn, db.schema, job.kind, [job.payload_json])
     if as_json:
         queue = job.decided.get("queue") or handler_options.get("queue", job.queue)
         output.print_json({"id": enqueued.id, "created": enqueued.created, "kind": job.kind, "queue": queue})

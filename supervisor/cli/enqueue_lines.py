@@ -24,7 +24,13 @@ from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.cli import output
 from supervisor.cli.error_report import CommandFailed, exit_code, format_error_line, print_notice
 from supervisor.cli.payload_file import PayloadFile, bad_line, read_payloads
-from supervisor.cli.task_payloads import as_call, as_task_job, named_arguments, needs_conversion
+from supervisor.cli.task_payloads import (
+    as_call,
+    as_task_job,
+    named_arguments,
+    needs_conversion,
+    warn_of_unknown_arguments,
+)
 from supervisor.client import bulk_parts
 from supervisor.client.enqueueing import enqueue_part_operation
 from supervisor.db.queries import enqueue as enqueue_sql
@@ -61,6 +67,8 @@ def enqueue_file(
             is_task = needs_conversion(conn, db.schema, prototype.kind, texts)
             jobs = _Jobs(prototype, payloads, options, on_conflict, is_task=is_task)
             jobs.fill_keys(stage("checking keys", len(payloads)))
+            texts = (payloads[position] for position in range(len(payloads)))
+            warn_of_unknown_arguments(conn, db.schema, prototype.kind, texts, by_name=is_task)
             with conn.transaction():
                 jobs.send(conn, db.schema, stage("enqueueing", len(payloads)))
                 outcome = "Either all jobs were enqueued or none: check before you repeat the command"

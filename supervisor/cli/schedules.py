@@ -124,7 +124,7 @@ def add(
 
     Use this for schedules that are not declared in code, such as one for each customer.
     """
-    from supervisor.cli.task_payloads import as_call, needs_conversion
+    from supervisor.cli.task_payloads import as_call, needs_conversion, warn_of_unknown_arguments
     from supervisor.features.cron.api import add_schedule, next_ticks, read_missed
     from supervisor.model.payload import check_json, check_name
 
@@ -141,10 +141,12 @@ def add(
         text = (
             as_call(arguments) if needs_conversion(conn, schema, check_name("kind", kind), [arguments]) else arguments
         )
-        return add_schedule(
+        is_new = add_schedule(
             conn, name, kind, json.loads(text), cron=cron, every=every_s, tz=tz, missed=policy, queue=queue,
             jitter=jitter_s, schema=schema,
         )  # fmt: skip
+        warn_of_unknown_arguments(conn, schema, kind, [text])
+        return is_new
 
     _run_and_report(db, name, dry_run, as_json, store, "added", "changed", ticks)
 

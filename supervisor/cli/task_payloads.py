@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
+from supervisor.cli.error_report import print_notice
 from supervisor.db.queries import kinds as kinds_sql
 from supervisor.errors import InvalidJob
 from supervisor.model.keys import Arguments
@@ -23,9 +25,13 @@ if TYPE_CHECKING:
     from supervisor.model.new_job import NewJob
 
 _ENVELOPE: Final = frozenset({"args", "kwargs", "celery"})
+_MAX_CHECKED_PAYLOADS: Final = 1000
+_MAX_NAMES_SHOWN: Final = 10
 
 task_tests: Final[set[Callable[[str], bool]]] = set()
 """Each function tells whether a kind is a task of this project. The database knows only what supervisors declare."""
+task_calls: Final[set[Callable[[str], dict[str, Any] | None]]] = set()
+"""Each function describes the parameters of a task of this project, as `call_of` in model/parameters.py does."""
 
 
 def payload_for(handler: Handler[...], payload: JsonText) -> JsonText:
@@ -40,6 +46,34 @@ def needs_conversion(conn: SyncConn, schema: str, kind: str, payloads: Iterable[
     return any(map(named_arguments, payloads)) and (
         kinds_sql.is_task(conn, schema, kind) or any(test(kind) for test in task_tests)
     )
+
+
+def warn_of_unknown_arguments(
+    conn: SyncConn, schema: str, kind: str, payloads: Iterable[str], *, by_name: bool = False
+) -> None:
+    """Print a warning if the task *kind* has no parameter for a keyword in one of its first *payloads*.
+
+    With *by_name*, the payloads may still have arguments outside of `kwargs`.
+    """
+    names: set[str] = set()
+    for text in islice(payloads, _MAX_CHECKED_PAYLOADS):
+        payload = json.loads(text, parse_int=str)
+        names.update(payload.keys() - _ENVELOPE if by_name else ())
+        names.update(payload["kwargs"] if isinstance(payload.get("kwargs"), dict) else ())
+    if not names:
+        return
+    call = kinds_sql.declared_call(conn, schema, kind)
+    if call is None or _unknown(names, call):  # the project's code may be newer than that of the supervisors
+        call = next(filter(None, (describe(kind) for describe in task_calls)), call)
+    if call is not None and (unknown := _unknown(names, call)):
+        print_notice(
+            f"warning: the task {kind} has no parameter {', '.join(map(repr, unknown[:_MAX_NAMES_SHOWN]))}, so its "
+            f"jobs may never run. Its parameters are: {', '.join(sorted(call['parameters'])) or 'none'}"
+        )
+
+
+def _unknown(names: set[str], call: dict[str, Any]) -> list[str]:
+    return [] if call["takes_any_name"] else sorted(names.difference(call["parameters"]))
 
 
 def named_arguments(payload: str) -> Arguments:

@@ -34,6 +34,7 @@ from supervisor.django.tasks_release import why_no_tasks
 from supervisor.errors import HandlersFailed, SupervisorError
 from supervisor.model.finders import finders, settings_checks
 from supervisor.model.hooks import hooks
+from supervisor.model.parameters import call_of
 from supervisor.runtime.log import get_logger
 from supervisor.worker.starting.handler_import import failed_imports, import_handlers
 
@@ -66,7 +67,7 @@ def import_tasks() -> list[HandlersFailed]:
         if app.module is None or not module_has_submodule(app.module, "tasks"):
             continue
         for error in failed_imports(f"{app.name}.tasks"):
-            if _is_in_site_packages(app) and isinstance(error.__cause__, ImportError):
+            if is_in_site_packages(app) and isinstance(error.__cause__, ImportError):
                 log_skipped(error)
             elif loses_handlers(app, error):
                 raise error
@@ -159,6 +160,16 @@ def is_task(kind: str) -> bool:
         return False
 
 
+def call_of_task(kind: str) -> dict[str, Any] | None:
+    """The parameters of the task with the path *kind*, as `call_of` describes them. None if there is no such task."""
+    if not is_task(kind):
+        return None
+    from supervisor.django.declaration import parameters_of_task
+
+    task = _import_task(kind)
+    return call_of(parameters_of_task(task.func, task.takes_context))
+
+
 def _import_task(kind: str) -> Any:
     """The task with the path *kind*, or None. Raises whatever the import of its module raises."""
     from supervisor.django.interface import Task
@@ -208,6 +219,7 @@ def _may_define(module: str, name: str) -> bool:
     return "task" in source and re.search(rf"^\s*(async )?def {re.escape(name)}\b", source, re.MULTILINE) is not None
 
 
-def _is_in_site_packages(app: AppConfig) -> bool:
+def is_in_site_packages(app: AppConfig) -> bool:
+    """Whether *app* is an installed package, and not a part of the project."""
     site_dirs = {sysconfig.get_path("purelib"), sysconfig.get_path("platlib")}
     return any(Path(app.path).is_relative_to(site_dir) for site_dir in site_dirs)

@@ -19,14 +19,14 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final, cast
 
 from supervisor.client.inheriting import hidden_from_hooks, parent_headers
-from supervisor.errors import InvalidHandler, UnknownKind, WorkflowWarning
+from supervisor.errors import InvalidHandler, WorkflowWarning
 from supervisor.inline import own_loop
 from supervisor.inline.hooks import hooks_needed_for, start_value_overrides
 from supervisor.inline.job_services import ConnectionStore
 from supervisor.inline.mistakes import mistakes_in, warnings_in
 from supervisor.inline.session_check import SessionCheck, warn_of_session_state
 from supervisor.model.batch import split_batch_result
-from supervisor.model.finders import find_handler
+from supervisor.model.finders import find_handler, unknown_kind
 from supervisor.model.handler import Handler, registry
 from supervisor.model.inherited import shared_batch_headers
 from supervisor.model.job_timeout import effective_timeout
@@ -165,7 +165,7 @@ class InlineRun:
         handler = registry().get(job.kind) or find_handler(job.kind)
         run.started = time.monotonic()
         if handler is None:
-            error = UnknownKind(job.kind)
+            error = unknown_kind(job.kind, job.payload)
             self._record_outcome(outcome_of_error(run, error), error)
             return None
         if not self._shared.rehearsal and (mistakes := mistakes_in(handler)):

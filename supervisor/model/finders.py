@@ -7,10 +7,15 @@ Elsewhere: the finder of Django's tasks (django/discovery.py).
 
 from __future__ import annotations
 
+import os
+import sys
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from supervisor.errors import UnknownKind
 from supervisor.model.handler import Handler, registry
+
+DJANGO_HANDLERS: Final = "supervisor.django.handlers"
 
 finders: Final[set[Callable[[str], None]]] = set()
 """Each finder is called with a kind, and declares its handler if it can. A finder must not raise."""
@@ -26,3 +31,14 @@ def find_handler(kind: str) -> Handler[...] | None:
     for declare in finders:
         declare(kind)
     return registry().get(kind)
+
+
+def unknown_kind(kind: str, payload: str) -> UnknownKind:
+    """The error for a job without a handler. A job that has the payload of a Django task gets the advice for tasks."""
+    error = UnknownKind(kind)
+    if payload.startswith('{"args": [') and '"celery": ' not in payload:
+        if DJANGO_HANDLERS in sys.modules:
+            error._advice = "If the task is newer than this worker, deploy the workers. If it was renamed or moved"
+        elif "DJANGO_SETTINGS_MODULE" in os.environ and "celery" not in sys.modules:
+            error._advice = f"If no worker does, add {DJANGO_HANDLERS} to SUPERVISOR_HANDLERS. If the task was renamed"
+    return error

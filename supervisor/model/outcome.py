@@ -411,7 +411,7 @@ class Outcome:
             if isinstance(exc, Cancel):
                 return cls(JobEvent.DEAD, _headline(exc), None, REJECTED if isinstance(exc, Reject) else "cancel")
             if isinstance(exc, UnknownArguments):
-                return cls(JobEvent.UNKNOWN, _headline(exc), None, "unknown_arguments")
+                return cls(JobEvent.UNKNOWN, _headline(exc, exc._for_job()), None, "unknown_arguments")
             if isinstance(exc, CannotDecrypt) and not exc.damaged:
                 return cls(JobEvent.UNKNOWN, _headline(exc), None, "no_key")
             if isinstance(exc, PayloadInvalid | CannotDecrypt):
@@ -555,10 +555,10 @@ def _with_one_remedy(error: JobsFailed) -> str:
     return _storable_text(text)
 
 
-def _headline(exc: BaseException) -> str:
+def _headline(exc: BaseException, message: str = "") -> str:
     """Return ``TypeName: message``, cut to a bounded length."""
     try:
-        message = _NO_TERMINAL if is_debugger_quit(exc) else str(exc)
+        message = message or (_NO_TERMINAL if is_debugger_quit(exc) else str(exc))
     except BaseException:
         message = UNPRINTABLE
     message = _without_passwords(message)

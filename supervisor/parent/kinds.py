@@ -17,7 +17,7 @@ claims (worker/claiming/claim_order.py).
 
 import asyncio
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from supervisor.db.connections.shared_links import AnyLink
@@ -32,6 +32,9 @@ from supervisor.settings import Settings
 _ANNOUNCEMENT_DELAY_S: Final = 0.2
 _RETRY_S: Final = 1.0
 
+kinds_checks: Final[set[Callable[[Sequence[str], Mapping[str, str]], None]]] = set()
+"""Each check is called with the modules that the workers import, and the declaration of each kind that they serve."""
+
 log = get_logger("parent")
 
 
@@ -41,6 +44,7 @@ class Kinds:
     def __init__(self, link: AnyLink, settings: Settings, *, periodic: Periodic) -> None:
         self._link = link
         self._schema = settings.schema_
+        self._modules = settings.modules
         self._renew_s = settings.renew_every_s
         # A supervisor that has not reported for this long counts as gone.
         self._ttl_s = settings.heard_for_s
@@ -83,6 +87,8 @@ class Kinds:
                     reason="the imported modules have no handler and no task, so this supervisor runs no job",
                     remedy="set SUPERVISOR_HANDLERS, or SUPERVISOR_CELERY for a Celery application",
                 )
+            for check in kinds_checks:
+                check(self._modules, kinds)
             self._kinds = dict(kinds)
             self._wakeup.set()
 

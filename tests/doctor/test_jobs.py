@@ -129,6 +129,17 @@ def test_kinds_without_a_handler(patient: Patient, service: Start) -> None:
     assert matching(patient.ask(kinds=known), "kinds", OK)
 
 
+def test_jobs_with_an_argument_that_their_handler_does_not_accept(patient: Patient, service: Start) -> None:
+    db, known = patient.db, frozenset({"t.sleep"})
+    enqueue(db.connect(), kind="t.sleep", payload='{"seconds": 0, "removed": 1}')
+    one = service(processes=1)
+    db.wait_for("select count(*)::int from supervisor.job where unknown_since is not null", 1)
+    one.stop()
+    finding = patient.finds("kinds", Level.NOTE, "jobs of kind t.sleep were returned to the queue", kinds=known)
+    assert "if you removed one, restore it" in finding.remedy
+    patient.sees_nothing("kinds", WARNING, kinds=known)
+
+
 def test_a_job_that_is_interrupted_again_and_again(patient: Patient, service: Start) -> None:
     [job_id] = enqueue(patient.db.connect(), kind="t.sleep", payload='{"seconds": 3600}')
     for starts in (1, 2, 3):

@@ -343,14 +343,15 @@ class DoctorQueries:
         """The schedules that running handlers declare in the AWS cron format, each with an explanation."""
         return dict(await self._rows("doctor_schedules"))
 
-    async def kinds(self, *, limit: int) -> list[tuple[str, int, int, list[str]]]:
+    async def kinds(self, *, limit: int) -> list[tuple[str, int, int, list[str], int]]:
         """Kinds in a sample of the waiting jobs.
 
         Returns:
-            The kind, its jobs, how many of these were put back as unknown, and the ids of keys that workers lacked.
+            The kind, its jobs, how many of these were put back as unknown, the ids of keys that workers lacked,
+            and how many jobs were put back because of their arguments.
         """
         rows = await self._rows("doctor_kinds", pin_plans=True, limit=await self._per_lane(limit))
-        return [(row[0], row[1], row[2], row[3]) for row in rows]
+        return [(row[0], row[1], row[2], row[3], row[4]) for row in rows]
 
     async def queues(self) -> list[QueueFacts]:
         """Queues that are paused, or whose running jobs are not counted yet."""

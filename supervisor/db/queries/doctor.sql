@@ -145,14 +145,17 @@ select h.job_id, h.ordering_key,
 --
 -- Params   limit: the most rows read per lane.
 -- Returns  kind, how many jobs of the sample have it, how many of these a worker has put back because it has no
---          handler, and the ids of the missing encryption keys that made workers put jobs back.
+--          handler, the ids of the missing encryption keys that made workers put jobs back, and how many of the jobs
+--          that were put back have an argument that their handler does not accept.
 -- Locks    none.
 -- Index    job_lane, from the lane's published low-water mark.
 select x.kind, count(*), count(x.unknown_since) filter (where x.key_id is null),
-       coalesce(pg_catalog.array_agg(distinct x.key_id) filter (where x.key_id is not null), '{}')
+       coalesce(pg_catalog.array_agg(distinct x.key_id) filter (where x.key_id is not null), '{}'),
+       count(*) filter (where x.has_unknown_arguments)
   from {schema}.lane l
  cross join lateral (
        select j.kind, j.unknown_since,
+              j.unknown_since is not null and pg_catalog.starts_with(j.last_error, 'UnknownArguments: ') as has_unknown_arguments,
               case when j.unknown_since is not null
                    then substring(j.last_error from '^CannotDecrypt: .* encrypted with key ([0-9a-f]{8})') end as key_id
          from {schema}.job j

@@ -53,6 +53,13 @@ def options_and_served_kinds(conn: Connection, schema: str, kind: str) -> tuple[
     return options or {}, running
 
 
+def declared_call(conn: Connection, schema: str, kind: str) -> dict[str, Any] | None:
+    """The parameters that a supervisor has declared for the task *kind*. None also if this role may not read them."""
+    [(may_read,)] = rows_sync(conn, schema, "may_read_parameters", name=schema)
+    found = rows_sync(conn, schema, "declared_call", kind=kind) if may_read else []
+    return found[0][0] if found else None
+
+
 def is_task(conn: Connection, schema: str, kind: str) -> bool:
     """Whether a supervisor has declared *kind* as a Django or Celery task."""
     [(may_call,)] = rows_sync(conn, schema, "may_call_is_task", name=schema)

@@ -29,3 +29,14 @@ select has_function_privilege(to_regprocedure(format('%%I.is_task(text)', %(name
 
 -- kind_is_task: whether a kind is a Django or Celery task. See functions/025_kinds.sql.
 select {schema}.is_task(%(kind)s::text)
+
+
+-- may_read_parameters: whether handler_parameters exists and this role may read it.
+select has_table_privilege(to_regclass(format('%%I.handler_parameters', %(name)s::text)), 'select')
+
+
+-- declared_call: the parameters of a task, as `call_of` in model/parameters.py describes them.
+--
+-- Returns  no row or null if the kind is not known as a task.
+-- Index    handler_parameters_pkey.
+select p.parameters #> '{args, call}' from {schema}.handler_parameters p where p.kind = %(kind)s::text

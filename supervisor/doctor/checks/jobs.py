@@ -106,14 +106,14 @@ async def kinds(context: Context) -> Iterable[Verdict]:
     """Finds waiting jobs whose kind seems to have no handler, and those that no worker could decrypt."""
     sample = await context.db.kinds(limit=context.limits.max_rows_per_lane)
     known_kinds = context.kinds or frozenset()
-    returned_kinds = [kind for kind, _, unknown, _ in sample if unknown and kind not in known_kinds]
+    returned_kinds = [kind for kind, _, unknown, *_ in sample if unknown and kind not in known_kinds]
     unhandled_kinds = (
-        [kind for kind, _, unknown, keys in sample if not unknown and not keys and kind not in known_kinds]
+        [kind for kind, _, unknown, keys, _ in sample if not unknown and not keys and kind not in known_kinds]
         if context.kinds is not None
         else []
     )
     verdicts = []
-    if missing_keys := sorted({key for *_, keys in sample for key in keys}):
+    if missing_keys := sorted({key for *_, keys, _ in sample for key in keys}):
         verdicts.append(
             problem(
                 "jobs were returned to the queue because a worker lacks the key that decrypts them: "
@@ -134,6 +134,15 @@ async def kinds(context: Context) -> Iterable[Verdict]:
                 "handler for them",
                 f"deploy the handlers, or add their module to {module_setting}; the jobs are marked dead after "
                 f"{format_duration(context.settings.unknown_kind_limit_s)}",
+            )
+        )
+    if unfit_kinds := [kind for kind, *_, unfit in sample if unfit]:
+        verdicts.append(
+            note(
+                f"jobs of kind {_format_names(unfit_kinds)} were returned to the queue, because they have an argument "
+                "that the workers' code does not accept",
+                "if you added a parameter, deploy the workers; if you removed one, restore it until these jobs have "
+                f"run. They are marked dead after {format_duration(context.settings.unknown_kind_limit_s)}",
             )
         )
     # This command has not imported their application.

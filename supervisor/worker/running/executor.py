@@ -32,10 +32,9 @@ from itertools import islice
 from typing import Protocol
 
 from supervisor.db.connections.handler_pools import HandlerPools
-from supervisor.errors import UnknownKind
 from supervisor.metrics import metrics
 from supervisor.model.claims import ClaimedJob
-from supervisor.model.finders import find_handler
+from supervisor.model.finders import find_handler, unknown_kind
 from supervisor.model.handler import Handler
 from supervisor.model.job_timeout import effective_timeout
 from supervisor.model.outcome import Outcome
@@ -80,12 +79,12 @@ class Sink(Protocol):
         """Called when a claim that had to wait may have become possible."""
 
 
-def _find_handler(kind: str) -> Handler[...]:
+def _find_handler(kind: str, payload: str) -> Handler[...]:
     """The handler of a *kind* that is not registered yet. Raises UnknownKind."""
     handler = find_handler(kind)
     if handler is None:
         metrics().unknown_kinds.inc()
-        raise UnknownKind(kind)
+        raise unknown_kind(kind, payload)
     return handler
 
 
@@ -398,7 +397,7 @@ class Executor:
             if job.kind in self._handlers:
                 handler = self._handlers[job.kind]
             else:
-                handler = _find_handler(job.kind)  # this may take long, because it imports modules
+                handler = _find_handler(job.kind, job.payload)  # this may take long, because it imports modules
                 now = time.monotonic()
             if (job.timeout_s == 0 or self._needs.recently_unavailable) and self._is_prevented(run, handler):
                 return True

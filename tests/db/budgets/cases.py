@@ -271,6 +271,8 @@ CASES = [
         " from reserve_ids(1, true) r", grows=DAYS),
     case("kind_is_task"),
     case("may_call_is_task", name="supervisor"),
+    case("may_read_parameters", name="supervisor"),
+    case("declared_call"),
     case("""select has_arguments('k', jsonb_build_object('args', array[7]),
         jsonb_build_object('json', jsonb_build_object('a', 7)))"""),
     case("select ended_jobs($gathering), was_served(), unless_kept('too long')"),

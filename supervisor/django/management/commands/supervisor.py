@@ -27,7 +27,7 @@ from supervisor.cli import env_files
 from supervisor.cli.app import main, run
 from supervisor.cli.common import before_exit
 from supervisor.cli.error_report import print_notice, report_error
-from supervisor.cli.task_payloads import task_tests
+from supervisor.cli.task_payloads import task_calls, task_tests
 from supervisor.django import launcher
 from supervisor.django.aliases import SHARING_REMEDY, find_sharing_problem, queues
 from supervisor.django.checks import check_address
@@ -39,7 +39,7 @@ from supervisor.django.database import (
     queue_alias,
     worker_database,
 )
-from supervisor.django.discovery import is_task
+from supervisor.django.discovery import call_of_task, is_task
 from supervisor.django.embedded import SERVER
 from supervisor.django.settings import exported_variables, has_own_database_url
 from supervisor.errors import HandlersFailed, SettingsInvalid
@@ -208,6 +208,7 @@ def prepare() -> None:
         note_copied_from(_URL_SOURCE)
     os.environ.setdefault("SUPERVISOR_HANDLERS", "supervisor.django.handlers")
     task_tests.add(is_task)
+    task_calls.add(call_of_task)
     # Commands that start others import the project. Under `python -m django`, the script's folder is Django's own.
     project_dir, script = os.path.split(os.path.abspath(sys.argv[0]))
     if script == "__main__.py":
@@ -220,6 +221,11 @@ def prepare() -> None:
 def prepare_options(cli_args: list[str]) -> None:
     """Give the options in *cli_args* what they need to know about the project."""
     options = {arg.partition("=")[0] for arg in cli_args}
+    if "run" in cli_args:
+        from supervisor.django.unserved import warn_if_unserved
+        from supervisor.parent.kinds import kinds_checks
+
+        kinds_checks.add(warn_if_unserved)
     if "--reload" in options:
         from supervisor.cli import reload
         from supervisor.django.template_folders import template_folders
