@@ -20,7 +20,6 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import lru_cache
-from importlib import import_module
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -38,6 +37,7 @@ from typing import (
 from supervisor.django import backport, immediate, interface
 from supervisor.django.context import TaskContext
 from supervisor.errors import InvalidJob
+from supervisor.model.job import Job
 from supervisor.model.options import OPTIONS, DeclaredOptions, OptionScope, merge_options
 from supervisor.model.task_parameters import TaskParameters, own_signature
 
@@ -170,8 +170,7 @@ class Task(DjangoTask[P, R]):
 
         if self.overridden:
             raise InvalidJob("kind", "has options from using(): give the task itself, and its options as keywords")
-        # running.py imports this module.
-        return registry().get(self.module_path) or import_module("supervisor.django.running").declare(self)
+        return registry().get(self.module_path) or declare(self)
 
     def get_result(self, result_id: str) -> interface.TaskResult[P, R]:
         """Read a result of this task. Raises TaskResultDoesNotExist, TaskResultMismatch."""
@@ -261,7 +260,7 @@ def task(function: Callable[..., Any] | None = None, /, **options: Any) -> Any:
         )
     arguments: dict[str, Any] = {**_DJANGO_DEFAULTS, **options, "run_after": None}
 
-    def declare(func: Callable[..., Any]) -> Any:
+    def decorate(func: Callable[..., Any]) -> Any:
         task_class: Any = interface.task_backends[arguments["backend"]].task_class
         if task_class.__module__ in _DJANGO_MODULES:
             return Task(func=func, **arguments)
@@ -272,7 +271,29 @@ def task(function: Callable[..., Any] | None = None, /, **options: Any) -> Any:
             func=func, **{name: value for name, value in arguments.items() if name not in ignored_options}
         )
 
-    return declare if function is None else declare(function)
+    return decorate if function is None else decorate(function)
+
+
+def declare(task: interface.Task[..., Any]) -> Handler[Any]:
+    """Make a handler of *task*. Raises InvalidHandler."""
+    from supervisor.django.running import handler_function  # a process that only enqueues needs no worker's code
+    from supervisor.model.handler import handler
+    from supervisor.model.task_signature import DjangoTaskSignature
+
+    options = {name: value for name, value in options_of(task).items() if name in HANDLER_OPTIONS}
+    run = handler_function(task)
+    parameters = parameters_of_task(task.func, task.takes_context)
+    DjangoTaskSignature.of(task.module_path, _envelope, parameters).assign_to(run)
+    task_handler: Handler[Any] = handler(task.module_path, queue=task.queue_name, priority=-task.priority, **options)(
+        run
+    )
+    task_handler.written = task.func
+    if task_handler.steps is None:  # `run` takes the Job, but gives it only to a task that asks for it
+        task_handler.expects_steps = task.takes_context
+    return task_handler
+
+
+def _envelope(job: Job, args: list[Any] = [], kwargs: dict[str, Any] = {}) -> None: ...  # noqa: B006 - never changed
 
 
 def check_names(options: Mapping[str, Any], known_names: frozenset[str], caller: str) -> None:

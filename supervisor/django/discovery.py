@@ -122,7 +122,7 @@ def find_tasks() -> Iterator[Any]:
 def declare_tasks() -> None:
     """Make a handler of each task. Raises InvalidHandler."""
     if why_no_tasks() is None:
-        from supervisor.django.running import declare
+        from supervisor.django.declaration import declare
 
         for task in find_tasks():
             declare(task)
@@ -184,7 +184,7 @@ def _import_task(kind: str) -> Any:
 @lru_cache(maxsize=1000)  # each job of a kind that is no task would search again
 def _declare_late(kind: str) -> None:
     """Make a handler of the task with the path *kind*, if there is one."""
-    from supervisor.django.running import declare
+    from supervisor.django.declaration import declare
 
     module = kind.rpartition(".")[0]
     known_hooks = list(hooks().life)

@@ -5,7 +5,8 @@
 Always true: Django's signals task_started and task_finished are sent in the worker. task_finished comes once, with the
 final attempt, unless the worker dies or is killed.
 
-Elsewhere: finding the tasks (discovery.py); reading the result (results.py).
+Elsewhere: finding the tasks (discovery.py); their handlers' options (declaration.py);
+reading the result (results.py).
 """
 
 from __future__ import annotations
@@ -22,15 +23,13 @@ from django.utils import timezone
 from supervisor.django import backport, interface
 from supervisor.django.context import TaskContext
 from supervisor.django.database import queue_alias, worker_database
-from supervisor.django.declaration import HANDLER_OPTIONS, options_of, parameters_of_task
 from supervisor.django.interface import Task, TaskError, TaskResult, TaskResultStatus
 from supervisor.django.rejections import quiet_if_rejected
 from supervisor.django.results import new_result
 from supervisor.errors import InvalidResult
-from supervisor.model.handler import Handler, Job, handler, registry
+from supervisor.model.handler import Job, registry
 from supervisor.model.outcome import Outcome, errors_in
 from supervisor.model.retry_on import apply_retry_rules
-from supervisor.model.task_signature import DjangoTaskSignature
 from supervisor.model.transitions import JobEvent
 from supervisor.patches import django_internals
 from supervisor.worker.state.run import Run
@@ -39,24 +38,12 @@ _NO_HOOK_VALUES: Final[dict[str, Any]] = {}
 _senders: Final[dict[str, type]] = {}
 
 
-def declare(task: Task[..., Any]) -> Handler[Any]:
-    """Make a handler of *task*. Raises InvalidHandler."""
+def handler_function(task: Task[..., Any]) -> Callable[..., Any]:
+    """The function of the handler that runs *task*."""
     django_internals.patch.apply()
-    options = {name: value for name, value in options_of(task).items() if name in HANDLER_OPTIONS}
     run = _async_function(task) if iscoroutinefunction(task.func) else _function(task)
     run.__module__, run.__name__, run.__qualname__ = task.func.__module__, task.name, task.func.__qualname__
-    parameters = parameters_of_task(task.func, task.takes_context)
-    DjangoTaskSignature.of(task.module_path, _envelope, parameters).assign_to(run)
-    task_handler: Handler[Any] = handler(task.module_path, queue=task.queue_name, priority=-task.priority, **options)(
-        run
-    )
-    task_handler.written = task.func
-    if task_handler.steps is None:  # `run` takes the Job, but gives it only to a task that asks for it
-        task_handler.expects_steps = task.takes_context
-    return task_handler
-
-
-def _envelope(job: Job, args: list[Any] = [], kwargs: dict[str, Any] = {}) -> None: ...  # noqa: B006 - never changed
+    return run
 
 
 def _function(task: Task[..., Any]) -> Callable[..., Any]:

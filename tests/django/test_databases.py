@@ -21,8 +21,8 @@ import supervisor.django.handlers  # noqa: F401 - it declares the tasks
 from supervisor import Ended, Job, enqueue, handler, on_enqueue
 from supervisor.adapters.django import connection_to_same_database
 from supervisor.django import checks, database, job_atomic, task, worker_database
+from supervisor.django.declaration import declare
 from supervisor.django.interface import InvalidTask, TaskResultDoesNotExist
-from supervisor.django.running import declare
 from supervisor.django.schema import install
 from supervisor.model.hooks import hooks
 from supervisor.runtime.address_setting import url_setting_name

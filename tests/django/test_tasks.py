@@ -18,7 +18,7 @@ from psycopg.conninfo import conninfo_to_dict
 import supervisor.django.handlers  # noqa: F401  # as a worker does
 from supervisor.django import interface
 from supervisor.django.backend import Backend
-from supervisor.django.running import declare
+from supervisor.django.declaration import declare
 from supervisor.runtime import encryption
 from supervisor.testing import drain
 from tests.support.database import Database

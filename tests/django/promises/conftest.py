@@ -6,7 +6,7 @@ from types import ModuleType
 import pytest
 from django.db import transaction
 
-from supervisor.django.running import declare
+from supervisor.django.declaration import declare
 from supervisor.model.handler import _registry
 from supervisor.model.hooks import hooks
 from supervisor.testing import drain
