@@ -7,9 +7,9 @@
         send_receipt.enqueue(order.pk)                                   # exists only if the order does
         send_receipt.using(ordering_key=f"order:{order.pk}").enqueue(order.pk)
 
-Always true: what cannot be stored is refused before a statement is sent, and the transaction can go on. The result that
-`enqueue` returns is what `get_result` returns. The exception is a role that may not read jobs: its result has the time
-of the caller's clock.
+Always true: what cannot be stored is refused before a statement is sent, and the transaction can go on. The result of a
+new job is READY, however soon a worker runs it, and is what `get_result` returns while the job is queued. For a role
+that may not read jobs, it has the time of the caller's clock.
 
 Elsewhere: options (declaration.py); results (results.py); what workers do (running.py); the database (database.py).
 """
@@ -102,13 +102,15 @@ class Backend(BaseTaskBackend):
             job = enqueue(connections[database], task.module_path, payload, **options)
         except InvalidJob as error:
             raise backport.error(InvalidTask, f"{task.module_path}: {error.field}: {error.reason}") from None
-        if job.created and not _may_read(database, connections[database].settings_dict["USER"]):
-            result = new_result(task, database, job.id, payload["args"], payload["kwargs"])
-        else:
-            result = self._fetch_result(database, job.id)
-        if job.created:
-            result = replace(result, task=task)
-            backport.send("task_enqueued", type(self), result)
+        if not job.created:
+            return self._fetch_result(database, job.id)
+        stored = json.loads(encode(payload))  # as `get_result` reads it
+        result = new_result(
+            task, database, job.id, stored["args"], stored["kwargs"], enqueued_at=_created_at(database, job.id)
+        )
+        if result.backend != self.alias:
+            result = replace(result, backend=self.alias)
+        backport.send("task_enqueued", type(self), result)
         return result
 
     def job_for(self, task: AnyTask[..., Any], args: Any, kwargs: Any) -> NewJob:
@@ -232,7 +234,14 @@ def _check_parents(task: AnyTask[..., Any], database: str) -> None:
             raise InvalidJob("after", f"refers to the task {parent.id}, which is not in the database {database!r}")
 
 
+def _created_at(alias: str, job_id: int) -> Any:
+    """When the job was enqueued in the database *alias*, or None if that cannot be read."""
+    connection = connections[alias]
+    rights = _read_rights(alias, connection.settings_dict["NAME"], connection.settings_dict["USER"])
+    return adapters.of(connection).run(tasks_sql.created_at(queue_schema(None), job_id, rights))
+
+
 @cache
-def _may_read(alias: str, user: str) -> bool:
-    """Whether *user* may read jobs in the database *alias*."""
-    return bool(adapters.of(connections[alias]).run(tasks_sql.may_read(queue_schema(None))))
+def _read_rights(alias: str, name: str, user: str) -> Any:
+    """The `ReadRights` of *user* in the database *alias*, which has this *name*."""
+    return adapters.of(connections[alias]).run(tasks_sql.read_rights(queue_schema(None)))

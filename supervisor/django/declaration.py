@@ -288,6 +288,8 @@ def declare(task: interface.Task[..., Any]) -> Handler[Any]:
         run
     )
     task_handler.written = task.func
+    if task_handler.returns is not None:
+        task_handler.returns.none_expires = False  # only the loss of another value is worth a warning
     if task_handler.steps is None:  # `run` takes the Job, but gives it only to a task that asks for it
         task_handler.expects_steps = task.takes_context
     return task_handler

@@ -29,6 +29,7 @@ from django.utils.module_loading import import_string
 
 import supervisor
 from supervisor import errors
+from supervisor.django import result_class
 from supervisor.django.database import allows_queue, has_queue, needs_alias_in_ids, queue_alias
 from supervisor.django.interface import Task, TaskError, TaskResult, TaskResultStatus
 from supervisor.model.outcome import CLASS_PREFIX, TIMEOUT_PREFIX, TRACEBACK_HEADER
@@ -36,6 +37,8 @@ from supervisor.model.steps import WAIT_STEP_KINDS
 from supervisor.patches.django_internals import set_return_value
 from supervisor.runtime.tracebacks import KEPT_START_CHARS
 
+RECEIVER_FAILED_NOTE: Final = "The task itself had succeeded. This error came from a receiver of task_finished."
+"""It is read back from stored errors, so it must never be reworded."""
 _STATUS: Final = {
     "queued": TaskResultStatus.READY,
     "running": TaskResultStatus.RUNNING,
@@ -94,7 +97,7 @@ def read(job: Mapping[str, Any], task: Task[..., Any], backend: str, database: s
     workers = attempt_names(job["id"], job["attempts"])
     if job["locked_by"] and workers:
         workers[-1] = job["locked_by"]
-    result: TaskResult[..., Any] = TaskResult(
+    result = result_class.TaskResult(
         task=stored_task,
         id=result_id(database, job["id"]),
         status=_STATUS["running" if in_step else job["status"]],
@@ -109,6 +112,8 @@ def read(job: Mapping[str, Any], task: Task[..., Any], backend: str, database: s
         worker_ids=workers,
     )
     set_return_value(result, job["value"])
+    if job["has_expired"] and job["value"] is None:
+        result.mark_expired()
     return result
 
 
@@ -133,7 +138,7 @@ def new_result(
     """The result of *task* without a query. The task is queued, or its latest attempt begins now."""
     now = timezone.now()
     started_at = now if attempts else None
-    return TaskResult(
+    return result_class.TaskResult(
         task=task,
         id=result_id(database, job_id),
         status=TaskResultStatus.RUNNING if attempts else TaskResultStatus.READY,
@@ -190,6 +195,8 @@ def as_error(text: str) -> TaskError:
     path = _class_path(name[0] if name else "", head)
     if path.partition(".")[0] != "builtins" and name:
         message = path + message[name.end() :]
+    if RECEIVER_FAILED_NOTE in head:
+        message += f"\n{RECEIVER_FAILED_NOTE}"
     return TaskError(
         exception_class_path=path, traceback=f"{TRACEBACK_HEADER}\n{frames}\n{message}\n" if frames else f"{message}\n"
     )

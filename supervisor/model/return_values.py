@@ -148,7 +148,10 @@ class ResultEncoder:
     Attributes:
         retention_s: How long each result is kept, in seconds.
         max_bytes: The most bytes that a result may have as JSON text.
+        none_expires: Whether the history records an expiry also if the result is None.
     """
+
+    none_expires = True
 
     def __init__(
         self, kind: str, fn: Callable[..., object], *, retention_s: float, max_bytes: int, per_batch_item: bool = False

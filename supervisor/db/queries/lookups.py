@@ -33,8 +33,11 @@ _CALL: Final = re.compile(rf'"\w+"\.({"|".join(_PLAIN_QUERIES)})\((.+?)\)(?= \w)
 def adapt_to_privileges(schema: str, text: str) -> Operation[str]:
     """Return the statement *text* in a form that the caller may run. A denial would abort its transaction."""
     [(may_call,)] = yield from send(schema, _MAY_CALL, is_frequent=True)
-    if may_call:
-        return text
+    return text if may_call else without_lookups(schema, text)
+
+
+def without_lookups(schema: str, text: str) -> str:
+    """Return the statement *text* with plain queries in the place of the lookups."""
     return render(_CALL.sub(lambda call: f"({_PLAIN_QUERIES[call[1]].replace('ARGUMENTS', call[2])})", text), schema)
 
 

@@ -6,15 +6,24 @@ Always true: payloads and results are decrypted here (runtime/encryption.py).
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-from supervisor.db.queries.lookups import look_up
-from supervisor.db.sending import send
+from supervisor.db.queries.lookups import look_up, without_lookups
+from supervisor.db.sending import parse_timestamp, positional_statement, send
 from supervisor.db.statements import DEFAULT_SCHEMA
 from supervisor.runtime.encryption import key_id_of, unseal
 
 if TYPE_CHECKING:
+    from datetime import datetime
+
     from supervisor.adapters.operation import Operation
+
+
+class ReadRights(NamedTuple):
+    """What a role may do: read jobs, which a role that only enqueues may not, and call the lookups (lookups.py)."""
+
+    may_read: bool
+    may_look_up: bool
 
 
 def job(schema: str, job_id: int) -> Operation[dict[str, Any] | None]:
@@ -32,10 +41,23 @@ def job(schema: str, job_id: int) -> Operation[dict[str, Any] | None]:
     return columns
 
 
-def may_read(schema: str) -> Operation[bool]:
-    """Whether the caller's role has the right to read jobs. A role that may only enqueue does not."""
-    [row] = yield from send(schema, "select has_table_privilege({schema_literal} || '.jobs', 'select')")
-    return bool(row[0])
+def read_rights(schema: str) -> Operation[ReadRights]:
+    """The rights of the caller's role."""
+    [row] = yield from send(
+        schema,
+        "select has_table_privilege({schema_literal} || '.jobs', 'select'), "
+        "has_function_privilege('{schema}.done_at(bigint[])', 'execute')",
+    )
+    return ReadRights(*map(bool, row))
+
+
+def created_at(schema: str, job_id: int, rights: ReadRights) -> Operation[datetime | None]:
+    """When a job was enqueued, in at most one statement. None if it is gone, or the role may not read it."""
+    if not rights.may_read:
+        return None
+    text, _ = positional_statement("task_created_at", schema)
+    rows = yield from send(schema, text if rights.may_look_up else without_lookups(schema, text), job_id)
+    return parse_timestamp(rows[0][0]) if rows else None
 
 
 def is_read_only() -> Operation[bool]:

@@ -66,7 +66,8 @@ PLAIN = """
     doctor_published_partitions doctor_read_only_source needs_of_jobs
 """
 OF_ONE_JOB = """
-    show_job job_names task_job forecast_job stack_of payload_starts gathered_kinds await_results try_send
+    show_job job_names task_job task_created_at forecast_job stack_of payload_starts gathered_kinds await_results
+    try_send
 """
 OPTIONS = [
     "delay => '1 hour'", "after => '{$running}'", "start_within => '1 day'", "finish_within => '1 day'",

@@ -41,6 +41,11 @@ def wait_for_approval(context: TaskContext) -> None:
 
 
 @task
+def nothing():
+    pass
+
+
+@task
 def no_json() -> Any:
     return lambda: None
 

@@ -1,0 +1,124 @@
+"""A task's result tells the truth: right after the enqueue, after its value has expired, and if a receiver fails."""
+
+import asyncio
+import copy
+import pickle
+from datetime import timedelta
+
+import django
+import pytest
+from django.db import transaction
+from django.utils import timezone
+from psycopg.conninfo import conninfo_to_dict
+
+import supervisor.django.handlers  # noqa: F401  # as a worker does
+from supervisor import result_of
+from supervisor.django import interface
+from supervisor.runtime import encryption
+from supervisor.testing import drain
+from tests.django.test_tasks import KEY
+from tests.support.libraries import DJANGO_NAMES
+from tests.support.project.tasks import add, fail, nothing, report
+
+Status = interface.TaskResultStatus
+EXPIRE = "update supervisor.history set result_until = result_until - interval '2 days'; delete from supervisor.result"
+FINISH = """
+with gone as (delete from supervisor.job returning *)
+insert into supervisor.history (id, queue, kind, priority, run_at, created_at, finished_at, attempts, max_attempts,
+                                crashes, max_crashes, claims)
+select id, queue, kind, priority, run_at, created_at, now(), 1, 1, 0, 3, 1 from gone
+"""
+
+
+@pytest.mark.parametrize("worker", [FINISH, "delete from supervisor.job"], ids=["history", "no history"])
+def test_a_new_job_is_ready_and_has_its_arguments_however_soon_it_ends(django_conn, shop, worker):
+    def finish_at_once(execute, *statement):
+        answer = execute(*statement)
+        shop.execute(worker)
+        return answer
+
+    with django_conn.execute_wrapper(finish_at_once):
+        result = add.enqueue(40, b=2)
+
+    assert (result.status, result.args, result.kwargs, result.attempts) == (Status.READY, [40], {"b": 2}, 0)
+    assert shop.rows("select created_at from supervisor.history") in ([], [(result.enqueued_at,)])
+
+
+def test_two_statements_give_what_get_result_gives(django_conn, shop):
+    add.enqueue(0)  # a process asks once for its rights
+    later = add.using(priority=3, queue_name="sums", run_after=timezone.now() + timedelta(hours=1))
+    for task, value in [(add, (1, {"b": b"x", "a": None})), (add, 1e30), (later, 0.1)]:
+        statements = []
+        with django_conn.execute_wrapper(lambda execute, *given, seen=statements: seen.append(1) or execute(*given)):
+            result = task.enqueue(value, b=value)
+        assert (len(statements), result) == (2, add.get_result(result.id))
+
+
+def test_a_role_that_may_read_but_not_call_the_lookups_gets_the_same_result(django_conn, shop, roles):
+    login = conninfo_to_dict(roles.login("producer"))
+    shop.execute(f'grant select on all tables in schema supervisor to "{login["user"]}"')
+    django_conn.settings_dict.update({name: login[theirs] for name, theirs in DJANGO_NAMES.items()})
+
+    result = add.enqueue(1)
+
+    assert result == add.get_result(result.id)
+
+
+@pytest.mark.parametrize("is_encrypted", [False, True])
+def test_reading_an_expired_value_warns_unless_it_was_none(django_conn, shop, caplog, monkeypatch, is_encrypted):
+    if is_encrypted:
+        monkeypatch.setattr(encryption, "_keyring", encryption.Keyring(KEY))
+        monkeypatch.setattr(encryption, "_is_read", True)
+
+    def warnings_of(result):
+        caplog.clear()
+        return result.return_value, [record.getMessage() for record in caplog.records]
+
+    zero, none = add.enqueue(0), nothing.enqueue()
+    drain(django_conn)
+    assert warnings_of(add.get_result(zero.id)) == (0, [])
+    assert shop.value("select count(*) from supervisor.result where expires_at > now() + interval '23 hours'") == 2
+    assert result_of(shop.connect(), int(none.id)) is None
+
+    shop.execute(EXPIRE)
+    refreshed_async = add.get_result(zero.id)
+    zero.refresh()
+    asyncio.run(refreshed_async.arefresh())
+    assert not caplog.records, "only reading the value warns"
+
+    for result in (zero, refreshed_async, add.get_result(zero.id)):
+        value, [warning] = warnings_of(result)
+        assert value is None
+        assert f"{add.module_path} (id {zero.id}) has expired" in warning
+    assert warnings_of(nothing.get_result(none.id)) == (None, [])
+
+
+def test_a_result_is_copied_and_pickled_as_djangos_own(django_conn, shop):
+    result = add.enqueue(1)
+
+    plain = copy.copy(result)
+
+    assert type(plain) is interface.TaskResult
+    assert (plain, result, repr(plain)) == (result, plain, repr(result))
+    assert result != add.enqueue(1)
+    if django.VERSION >= (6, 1):  # earlier tasks cannot be pickled
+        assert pickle.loads(pickle.dumps(result)) == result
+
+
+def test_the_error_of_a_receiver_says_that_the_task_had_succeeded(site):
+    def receiver(**_):
+        raise KeyError("metrics")
+
+    interface.task_finished.connect(receiver)
+    try:
+        results = [add.enqueue(1), report.enqueue("async"), fail.using(max_attempts=1).enqueue("no route")]
+        with transaction.atomic():
+            runs = drain(site)
+    finally:
+        interface.task_finished.disconnect(receiver)
+
+    for result, ran, has_succeeded in zip(results, runs, (True, True, False), strict=True):
+        result.refresh()
+        assert (result.status, result.errors[0].exception_class) == (Status.FAILED, KeyError)
+        assert ("task itself had succeeded" in result.errors[0].traceback) == has_succeeded
+        assert ran.status == "dead"
