@@ -67,6 +67,28 @@ def conninfo_of(wrapper: Any) -> str:
     return make_conninfo(**params)
 
 
+def may_sign_tokens(wrapper: Any) -> bool:
+    """Whether *wrapper* may give each connection another password. With a plain one, Django's own backend does not."""
+    method = wrapper.get_connection_params
+    is_djangos = method.__module__ == "django.db.backends.postgresql.base" and not hasattr(method, "__wrapped__")
+    passwords = (wrapper.settings_dict["PASSWORD"], wrapper.settings_dict["OPTIONS"].get("password"))
+    return not is_djangos or any(password is not None and type(password) is not str for password in passwords)
+
+
+def without_password(conninfo: str) -> str:
+    """Return the connection string *conninfo* without its password."""
+    others = {name: value for name, value in conninfo_to_dict(conninfo).items() if name != "password"}
+    return make_conninfo("", **others)
+
+
+def with_password_of(wrapper: Any, conninfo: str) -> str:
+    """Return *conninfo* with the password that *wrapper* would use now. Raises ValueError if that is for another."""
+    old, new = conninfo_to_dict(conninfo), conninfo_to_dict(conninfo_of(wrapper))
+    if others := [name for name in ("host", "port", "dbname", "user") if old.get(name) != new.get(name)]:
+        raise ValueError(f"the backend now names another {' and '.join(others)}: restart this process to follow it")
+    return make_conninfo(conninfo, password=new.get("password"))
+
+
 class DatabaseDifference(NamedTuple):
     """A description of how two databases differ. `certain` is false if one of the servers was unreachable."""
 

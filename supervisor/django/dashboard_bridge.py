@@ -20,13 +20,14 @@ from django.utils.crypto import salted_hmac
 from django.utils.encoding import iri_to_uri
 from starlette.types import Message, Scope
 
-from supervisor.adapters.django import conninfo_of
+from supervisor.adapters.django import conninfo_of, may_sign_tokens, without_password
 from supervisor.dashboard.actions import change_recorder
 from supervisor.dashboard.app import Dashboard
 from supervisor.dashboard.permissions import PERMISSIONS_SCOPE_KEY, Permissions
 from supervisor.dashboard.render import ADMIN_URL_SCOPE_KEY, DASHBOARD_ROOT_SCOPE_KEY
 from supervisor.django.dashboard_history import History
 from supervisor.errors import SettingsInvalid
+from supervisor.runtime.tokens import TokenSource, follow_backend
 from supervisor.settings import Settings
 
 _USERNAME_SCOPE_KEY: Final = "supervisor.username"
@@ -38,11 +39,19 @@ class _Dashboards:
     def __init__(self) -> None:
         self.loop = asyncio.SelectorEventLoop()
         self._by_alias: dict[str, tuple[str, Dashboard]] = {}
+        self._tokens: dict[str, TokenSource] = {}
         threading.Thread(target=self.loop.run_forever, name="supervisor-dashboard", daemon=True).start()
 
     def of(self, alias: str, conninfo: str) -> Dashboard:
-        """The dashboard of a database. After a change of its password, the old dashboard's connections expire."""
-        if alias not in self._by_alias or self._by_alias[alias][0] != conninfo:
+        """The dashboard of a database. After a change of its password, the old dashboard's connections expire.
+
+        A new token is no such change: the dashboard keeps its connections, and fetches a token for each new one.
+        """
+        has_tokens = may_sign_tokens(connections[alias])
+        identity = without_password(conninfo) if has_tokens else conninfo
+        if alias not in self._by_alias or self._by_alias[alias][0] != identity:
+            if has_tokens:
+                self._tokens[alias] = follow_backend(alias, conninfo)
             dashboard = Dashboard(
                 Settings.load(database_url=conninfo),
                 conninfo,
@@ -51,7 +60,9 @@ class _Dashboards:
                 has_trials=False,
             )
             dashboard.guard.key = salted_hmac(__name__, "forms", algorithm="sha256").digest()
-            self._by_alias[alias] = conninfo, dashboard
+            self._by_alias[alias] = identity, dashboard
+        elif has_tokens and alias in self._tokens:
+            self._tokens[alias].adopt(conninfo)
         return self._by_alias[alias][1]
 
 

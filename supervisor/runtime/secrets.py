@@ -236,11 +236,22 @@ def file_text(path: str) -> str:
 
 def remember(address: CheckedAddress) -> None:
     """Make `mask` hide the secrets of this address from now on, wherever they appear."""
+    _known.update(_maskable_forms(address))
+
+
+def forget(address: CheckedAddress, *, keep: CheckedAddress) -> None:
+    """Undo `remember` for an old token, except for the secrets that *keep* has too."""
+    _known.difference_update(_maskable_forms(address) - _maskable_forms(keep))
+
+
+def _maskable_forms(address: CheckedAddress) -> set[str]:
+    forms: set[str] = set()
     for secret in address.secrets:
         # A password that is also a common word protects nothing, and hiding it would blank half of every line.
         if len(secret) >= 6 and secret not in {address.user, address.dbname, "postgres", "password", "supervisor"}:
             quoted = secret.replace("\\", "\\\\").replace("'", "\\'")
-            _known.update({secret, quote(secret, safe=""), quoted, repr(secret)[1:-1], repr(quoted)[1:-1]})
+            forms.update({secret, quote(secret, safe=""), quoted, repr(secret)[1:-1], repr(quoted)[1:-1]})
+    return forms
 
 
 class Source:
@@ -266,13 +277,24 @@ class Source:
         remember(self._last_valid)
         return self._last_valid
 
+    def renew(self) -> None:
+        """Do what is too slow for `read`, before a connection. A file needs nothing."""
+
+    async def renew_async(self) -> None:
+        """Do what `renew` does, on an event loop."""
+
 
 _sources: dict[tuple[str, str], Source] = {}
 
 
 def add_source_file(path: str, first: str, read_text: Callable[[str], str]) -> None:
     """Add the file *path* to `sources`. *first* is the address in it now; *read_text* reads the file."""
-    _sources.setdefault((path, first), Source(path, first, read_text))
+    add_source(Source(path, first, read_text))
+
+
+def add_source(source: Source) -> Source:
+    """Add *source* to `sources`, unless one like it is there. Return the one that is there now."""
+    return _sources.setdefault((source.path, source.initial_url), source)
 
 
 def sources() -> tuple[Source, ...]:

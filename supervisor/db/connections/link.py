@@ -204,7 +204,7 @@ def describe_connect_error(error: Exception) -> str:
     files = ", ".join(source.path for source in secrets.sources())
     if files:
         return (
-            f"{LOGIN_REFUSED} ({reason}); the URL was read from {files} for this connection: check that the file has "
+            f"{LOGIN_REFUSED} ({reason}); the URL was read from {files} for this connection: check that it has "
             "the current password"
         )
     return (

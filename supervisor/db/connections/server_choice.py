@@ -8,7 +8,7 @@ therefore queries each server instead.
 
 Always true: each attempt gets the whole `connect_timeout`, so an unresponsive host takes no time from the next one. A
 server that was unreachable or read-only is tried last for a minute. A connection string from a file is read again for
-each connection, because passwords and tokens may be rotated.
+each connection, because passwords and tokens may be rotated. One from a Django backend gets a new token.
 
 Elsewhere: the settings of a session (link.py); where a connection string comes from (settings/, runtime/secrets.py).
 """
@@ -64,6 +64,8 @@ class ServerConnection(Connection[tuple[Any, ...]]):
     @classmethod
     def connect(cls, conninfo: str = "", **options: Any) -> Self:
         """Connect like psycopg. If *conninfo* requires a writable server, query each candidate to find it."""
+        if (source := _source_of(conninfo)) is not None:
+            source.renew()
         target, options = _target(conninfo, options)
         errors: list[psycopg.Error] = []
         for attempt in _failed_last(conninfo_attempts(target.parameters)):
@@ -92,6 +94,8 @@ class AsyncServerConnection(AsyncConnection[tuple[Any, ...]]):
     @classmethod
     async def connect(cls, conninfo: str = "", **options: Any) -> Self:
         """Do what `ServerConnection.connect` does."""
+        if (source := _source_of(conninfo)) is not None:
+            await source.renew_async()
         target, options = _target(conninfo, options)
         errors: list[psycopg.Error] = []
         for attempt in _failed_last(await conninfo_attempts_async(target.parameters)):
@@ -134,7 +138,7 @@ def _target(conninfo: str, options: Mapping[str, Any]) -> tuple[_Target, dict[st
     """Return the parameters of the connection, and those *options* that are meant for the driver."""
     keywords = _keywords()
     parameters = {
-        **_reload_from_file(conninfo_to_dict(conninfo)),
+        **_current_parameters(conninfo),
         **{key: value for key, value in options.items() if key in keywords and value is not None},
     }
     if "service" in parameters or "PGSERVICE" in os.environ:
@@ -156,16 +160,26 @@ def _keywords() -> frozenset[str]:
     return frozenset(option.keyword.decode() for option in pq.Conninfo.get_defaults())
 
 
-def _reload_from_file(parameters: dict[str, Any]) -> dict[str, Any]:
-    """If the connection string came from a file, replace its original values in *parameters* with the current ones."""
+def _current_parameters(conninfo: str) -> dict[str, Any]:
+    """The parameters of *conninfo*. If it came from a source, the current values replace the original ones."""
+    parameters = conninfo_to_dict(conninfo)
+    if (source := _source_of(conninfo)) is None:
+        return parameters
+    original = _original_parameters(source)
+    added = {key: value for key, value in parameters.items() if key not in original}
+    return {**conninfo_to_dict(source.read().text), **added}
+
+
+def _source_of(conninfo: str) -> secrets.Source | None:
+    """The file or the Django backend from which the connection string came."""
     for source in secrets.sources():
-        original = {
-            key: value for key, value in conninfo_to_dict(source.initial_url).items() if key != "client_encoding"
-        }
-        if original.items() <= parameters.items():
-            added = {key: value for key, value in parameters.items() if key not in original}
-            return {**conninfo_to_dict(source.read().text), **added}
-    return parameters
+        if _original_parameters(source).items() <= conninfo_to_dict(conninfo).items():
+            return source
+    return None
+
+
+def _original_parameters(source: secrets.Source) -> dict[str, Any]:
+    return {key: value for key, value in conninfo_to_dict(source.initial_url).items() if key != "client_encoding"}
 
 
 def _service_file_parameters(parameters: Mapping[str, Any]) -> dict[str, str]:

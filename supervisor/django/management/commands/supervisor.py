@@ -22,7 +22,6 @@ from typing import Any
 from django.core.management.base import BaseCommand, CommandError
 from django.db import DEFAULT_DB_ALIAS, connections
 
-from supervisor.adapters.django import conninfo_of
 from supervisor.cli import env_files
 from supervisor.cli.app import main, run
 from supervisor.cli.common import before_exit
@@ -42,9 +41,10 @@ from supervisor.django.database import (
 from supervisor.django.discovery import call_of_task, is_task
 from supervisor.django.embedded import SERVER
 from supervisor.django.settings import exported_variables, has_own_database_url
+from supervisor.django.tokens import copy_address
 from supervisor.errors import HandlersFailed, SettingsInvalid
 from supervisor.runtime import exit_codes
-from supervisor.runtime.address_setting import note_copied_from
+from supervisor.runtime.address_setting import SIGNERS_VARIABLE, note_copied_from
 from supervisor.runtime.suggestions import PROGRAM_VARIABLE
 from supervisor.worker.starting.handler_import import import_handlers
 from supervisor.worker.starting.preload_names import DJANGO_VARIABLE
@@ -60,6 +60,7 @@ _CHANGED_VARIABLES = (
     PROGRAM_VARIABLE,
     DJANGO_VARIABLE,
     NAME_VARIABLE,
+    SIGNERS_VARIABLE,
     "SUPERVISOR_DATABASE_URL",
     "SUPERVISOR_DATABASES",
     _LISTEN_VARIABLE,
@@ -187,9 +188,7 @@ def choose_all_databases(cli_args: list[str]) -> None:
                 f"this command skips the queues in {', '.join(other_aliases)}: choose one with --database ALIAS"
             )
         return
-    os.environ["SUPERVISOR_DATABASES"] = json.dumps(
-        {database_name(alias): conninfo_of(connections[alias]) for alias in aliases}
-    )
+    os.environ["SUPERVISOR_DATABASES"] = json.dumps({database_name(alias): copy_address(alias) for alias in aliases})
     note_copied_from(_URL_SOURCE)
     if listen_url := os.environ.pop(_LISTEN_VARIABLE, None):
         os.environ["SUPERVISOR_LISTEN_DATABASES"] = json.dumps({database_name(usual_alias): listen_url})
@@ -204,7 +203,7 @@ def prepare() -> None:
                 f"the database {connection.alias!r} is {connection.vendor}, and the job queue needs PostgreSQL: change "
                 "DATABASES, or let a router send the app 'supervisor' to a PostgreSQL database"
             )
-        os.environ["SUPERVISOR_DATABASE_URL"] = conninfo_of(connection)
+        os.environ["SUPERVISOR_DATABASE_URL"] = copy_address(connection.alias)
         note_copied_from(_URL_SOURCE)
     os.environ.setdefault("SUPERVISOR_HANDLERS", "supervisor.django.handlers")
     task_tests.add(is_task)

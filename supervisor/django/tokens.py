@@ -1,0 +1,45 @@
+"""Asks a Django backend for a new password. Some sign a token for each connection, as django-iam-dbauth does.
+
+Always true: this opens no connection, and only the password of an address changes. Django's own backend is never asked
+again, because its password is fixed.
+
+Elsewhere: when a token is fetched (runtime/tokens.py).
+"""
+
+from __future__ import annotations
+
+import os
+
+import django
+from django.conf import settings
+from django.core.exceptions import AppRegistryNotReady
+from django.db import connections
+
+from supervisor.adapters.django import conninfo_of, may_sign_tokens, with_password_of
+from supervisor.django import launcher
+from supervisor.runtime.address_setting import note_signed_by
+from supervisor.worker.starting.preload_names import DJANGO_VARIABLE
+
+
+def copy_address(alias: str) -> str:
+    """The address of the database *alias*, for this command and the processes that it starts."""
+    address = conninfo_of(connections[alias])
+    if may_sign_tokens(connections[alias]):
+        note_signed_by(alias, address)
+    return address
+
+
+def with_new_token(alias: str, address: str) -> str:
+    """The *address* with the password that the backend of *alias* gives now. Call it in a thread that then ends."""
+    if not settings.configured and (launched := os.environ.get(DJANGO_VARIABLE)):  # this process has no handlers
+        launcher.adopt()
+        os.environ[DJANGO_VARIABLE] = launched  # the dashboard starts dry runs, which need it too
+    try:
+        wrapper = connections[alias]
+    except AppRegistryNotReady:  # the backend imports models
+        django.setup()
+        wrapper = connections[alias]
+    try:
+        return with_password_of(wrapper, address)
+    finally:
+        connections.close_all()  # the backend may have read its credentials from another database
