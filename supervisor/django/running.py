@@ -20,12 +20,12 @@ from typing import Any, Final
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.utils import timezone
 
-from supervisor.django import backport, interface
+from supervisor.django import backport, interface, task_signals
 from supervisor.django.context import TaskContext
 from supervisor.django.database import queue_alias, worker_database
 from supervisor.django.interface import Task, TaskError, TaskResult, TaskResultStatus
 from supervisor.django.rejections import quiet_if_rejected
-from supervisor.django.results import new_result
+from supervisor.django.results import RECEIVER_FAILED_NOTE, new_result
 from supervisor.errors import InvalidResult
 from supervisor.model.handler import Job, registry
 from supervisor.model.outcome import Outcome, errors_in
@@ -59,7 +59,11 @@ def _function(task: Task[..., Any]) -> Callable[..., Any]:
                 with quiet_if_rejected(failure):
                     backport.send("task_finished", sender, _mark_failed(result, failure))
             raise
-        backport.send("task_finished", sender, _mark_successful(result, value))
+        try:
+            backport.send("task_finished", sender, _mark_successful(result, value))
+        except Exception as error:
+            _note_success(error)
+            raise
         return value
 
     return run
@@ -69,19 +73,34 @@ def _async_function(task: Task[..., Any]) -> Callable[..., Any]:
     async def run(job: Job, args: list[Any], kwargs: dict[str, Any], provided: dict[str, Any] = _NO_HOOK_VALUES) -> Any:
         result = _running_result(task, job, args, kwargs)
         sender = _sender(task)
-        await backport.asend("task_started", sender, result)
+        if (worker_run := _run_of(job)) is not None:
+            worker_run.is_before_function = True
+        await task_signals.asend("task_started", sender, result)
+        if worker_run is not None:
+            worker_run.is_before_function = False
         context = (TaskContext(task_result=result, job=job),) if task.takes_context else ()
         try:
             value = _checked_result(job, await task.func(*context, *args, **kwargs, **provided))
         except BaseException as error:
             if (failure := _final_failure(job, error)) is not None:
                 with quiet_if_rejected(failure):
-                    await backport.asend("task_finished", sender, _mark_failed(result, failure))
+                    await task_signals.asend("task_finished", sender, _mark_failed(result, failure))
             raise
-        await backport.asend("task_finished", sender, _mark_successful(result, value))
+        try:
+            await task_signals.asend("task_finished", sender, _mark_successful(result, value))
+        except Exception as error:
+            _note_success(error)
+            raise
         return value
 
     return run
+
+
+def _note_success(error: Exception) -> None:
+    """Tell the reader of a receiver's *error* that a retry would repeat the task's effects."""
+    notes = getattr(error, "__notes__", [])
+    if isinstance(notes, list) and RECEIVER_FAILED_NOTE not in notes:
+        object.__setattr__(error, "__notes__", [*notes, RECEIVER_FAILED_NOTE])  # its class may be frozen
 
 
 def _sender(task: Task[..., Any]) -> type:

@@ -135,7 +135,7 @@ def _root_terminals() -> list[logging.Handler]:
     return [
         original
         for handler in logging.root.handlers
-        if isinstance(handler, _BridgeHandler)
+        if isinstance(handler, BridgeHandler)
         for original in handler.terminals
     ]
 
@@ -145,16 +145,16 @@ def adopt_logger(logger: logging.Logger) -> None:
     _extra_loggers.append(logger)
 
 
-def _take_terminals(logger: logging.Logger, write: Write) -> "_BridgeHandler":
-    existing = next((handler for handler in logger.handlers if isinstance(handler, _BridgeHandler)), None)
-    bridge = existing or _BridgeHandler(write)
+def _take_terminals(logger: logging.Logger, write: Write) -> "BridgeHandler":
+    existing = next((handler for handler in logger.handlers if isinstance(handler, BridgeHandler)), None)
+    bridge = existing or BridgeHandler(write)
     for handler in [handler for handler in logger.handlers if _is_terminal(getattr(handler, "stream", None))]:
         logger.removeHandler(handler)
         bridge.terminals.append(handler)
     return bridge
 
 
-def _install(logger: logging.Logger, bridge: "_BridgeHandler", min_level: int) -> None:
+def _install(logger: logging.Logger, bridge: "BridgeHandler", min_level: int) -> None:
     bridge.setLevel(min_level)
     other_handlers = [handler for handler in logger.handlers if handler is not bridge]
     # A filter may change the record, so it has to come first.
@@ -167,13 +167,13 @@ def leave_root_logger() -> None:
     root.handlers[:] = [
         original
         for handler in root.handlers
-        for original in (handler.terminals if isinstance(handler, _BridgeHandler) else [handler])
+        for original in (handler.terminals if isinstance(handler, BridgeHandler) else [handler])
     ]
     if root.level == logging.WARNING and not root.handlers:
         root.setLevel(_UNSET_LEVEL)
 
 
-class _BridgeHandler(logging.Handler):
+class BridgeHandler(logging.Handler):
     """Our handler on the root logger. It replaces `terminals`, the application's handlers for stdout and stderr."""
 
     def __init__(self, write: Write) -> None:
@@ -265,7 +265,7 @@ def _other_handlers(record: logging.LogRecord) -> list[logging.Handler]:
     logger: logging.Logger | None = _logger_named(record.name)
     while logger is not None:
         for handler in logger.handlers:
-            if type(handler) is not _BridgeHandler:
+            if type(handler) is not BridgeHandler:
                 handlers.append(handler)  # noqa: PERF401 - a comprehension would cost a call for each logger
         logger = logger.parent
     return handlers
@@ -280,7 +280,7 @@ def _has_output(handler: logging.Handler) -> bool:
     if isinstance(handler, logging.FileHandler):
         return handler.baseFilename != os.devnull
     in_memory = isinstance(getattr(handler, "stream", None), io.StringIO)
-    return not in_memory and not isinstance(handler, logging.NullHandler | _BridgeHandler)
+    return not in_memory and not isinstance(handler, logging.NullHandler | BridgeHandler)
 
 
 def _is_application_wrapper(stream: object) -> bool:

@@ -12,6 +12,8 @@ Flask keeps `db.session` and `g` in an application context. A context that is op
 shared by all its threads, so each run gets its own instead.
 
 Always true: without Django, this costs one dictionary lookup. Connections inside a transaction are not touched.
+
+Elsewhere: a transaction or an autocommit mode that a run leaves behind (autocommit.py).
 """
 
 import select
@@ -186,29 +188,33 @@ def django_connections() -> Any:
     return None if django is None or conf is None or not conf.settings.configured else django.connections
 
 
+def open_connections() -> list[Any]:
+    """The Django connections of this thread that are open."""
+    connections = django_connections()
+    try:
+        wrappers = () if connections is None else connections.all(initialized_only=True)
+    except Exception as error:  # the settings have no usable databases: a run that needs one gets this error
+        warn_not_closed(error)
+        return []
+    return [wrapper for wrapper in wrappers if wrapper.connection is not None]
+
+
 def _for_each_open(action: Callable[[Any], None]) -> None:
     """Call *action* with each open connection of this thread that is not in a transaction."""
-    connections = django_connections()
-    if connections is None:
-        return
-    try:
-        wrappers = connections.all(initialized_only=True)
-    except Exception as error:  # the settings have no usable databases: a run that needs one gets this error
-        _warn_not_closed(error)
-        return
-    for wrapper in wrappers:
-        if wrapper.connection is not None and not wrapper.in_atomic_block:
+    for wrapper in open_connections():
+        if not wrapper.in_atomic_block:
             try:
                 action(wrapper)
             except Exception as error:  # a driver or a Django backend failed: the run will get its own error
-                _warn_not_closed(error)
+                warn_not_closed(error)
 
 
 def _is_pooled(wrapper: Any) -> bool:
     return getattr(wrapper, "pool", None) is not None
 
 
-def _warn_not_closed(error: Exception) -> None:
+def warn_not_closed(error: Exception) -> None:
+    """Log that a connection could not be checked or closed."""
     _log_throttle.emit(log.warning, "connection.not_closed", reason=repr(error), framework="django")
 
 

@@ -46,14 +46,18 @@ from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.hooks.running_hooks import HandlerThread, run_without_loop
 from supervisor.worker.hooks.tracing import NO_SPAN, RunSpan
 from supervisor.worker.isolation.fitness import ProcessReuseCheck
-from supervisor.worker.leftovers import forks, subprocesses
+from supervisor.worker.leftovers import autocommit, forks, subprocesses
 from supervisor.worker.leftovers.frameworks import AsyncConnections, close_stale_connections, release_pooled_connections
+from supervisor.worker.running.django_thread import DjangoThread
 from supervisor.worker.services import workflow_engine
 from supervisor.worker.services.features import reclassify
 from supervisor.worker.services.shared_services import SharedServices
 from supervisor.worker.state.run import Run
 
 _ENQUEUE_HOOKS: Final = hooks().enqueues
+_NO_THREAD_ERROR: Final = (
+    "interrupted: its function had not begun, because another job occupied Django's thread for async code"
+)
 
 
 def job_of(job: ClaimedJob, deadline: float | None, services: RunServices) -> Job:
@@ -78,8 +82,9 @@ def job_of(job: ClaimedJob, deadline: float | None, services: RunServices) -> Jo
 class Invoker:
     """Calls the handlers of one worker."""
 
-    def __init__(self, board: Scoreboard, shared: SharedServices) -> None:
+    def __init__(self, board: Scoreboard, shared: SharedServices, django_thread: DjangoThread) -> None:
         self._board = board
+        self._django_thread = django_thread
         self._shared = shared
         self._traces = shared.traces
         self.hooks = shared.hooks
@@ -98,6 +103,8 @@ class Invoker:
 
     def tick(self, running: int) -> None:
         """Do periodic housekeeping. *running* is the number of running jobs."""
+        if self._django_thread.changes:  # a run may have ended just as the change was noticed
+            self._django_thread.review_soon()
         self._django.tick(running)
 
     def job_of(self, run: Run) -> Job:
@@ -119,6 +126,7 @@ class Invoker:
             if "django.db" in sys.modules:
                 self._django.check()
             if self.hooks.middleware and run.context is not None:
+                run.is_before_function = True
                 value = await self.hooks.call_with_middleware(run.context, partial(run.call, handler, arguments))
             else:
                 value = await (handler.fn(**arguments) if run.root is None else run.call(handler, arguments))
@@ -161,7 +169,9 @@ class Invoker:
             span.end(outcome)
         if run.root is not None and run.root.let_go():
             run.context = run.root = None
-        release_pooled_connections()
+        if "django.db" in sys.modules:
+            autocommit.reset_after(run)
+            release_pooled_connections()
 
     async def _call_as_coroutine(self, run: Run, handler: Handler[...], arguments: dict[str, Any]) -> Any:
         return self.call_in_current_thread(run, handler, arguments)
@@ -179,7 +189,11 @@ class Invoker:
         result: Future[Any] = Future()
 
         async def await_value() -> Any:
-            return await value
+            try:
+                return await value
+            except BaseException:
+                await self._django_thread.wait_if_timed_out(run)
+                raise
 
         def begin() -> None:
             run.awaited_task = task = self._loop.create_task(await_value())
@@ -241,6 +255,8 @@ class Invoker:
             self.reuse_check.note_error(error)
         if thread is None:
             self._django.note_error(error)
+            if run.stop_reason is not None:
+                await self._django_thread.wait_if_timed_out(run)
         outcome = outcome_of_error(run, error)
         if outcome.event in (JobEvent.FAILED, JobEvent.DEAD) and await _lost_program(run, error, thread):
             outcome = outcome_of_error(run, error)
@@ -261,6 +277,10 @@ class Invoker:
         run.outcome = outcome
         reason = outcome.sql_reason if outcome.diverged else outcome.reason  # the test saves a call
         self._board.note_returned(run.entry, outcome.event, outcome.error, outcome.delay, reason)
+        if self._django_thread.changes:
+            self._django_thread.review_soon()
+        if autocommit.left_in_executor:
+            autocommit.report_left_in_executor(run)
 
 
 async def _lost_program(run: Run, error: BaseException, thread: HandlerThread | None) -> bool:
@@ -310,6 +330,8 @@ def outcome_of_error(run: Run, error: BaseException) -> Outcome:
         return Outcome.failed(error).with_stack(run.stack)
     if run.stop_reason == "frozen":
         return Outcome(JobEvent.SUSPECT, WORKER_FROZEN_ERROR, reason="killed")
+    if run.stop_reason == "no_thread":
+        return Outcome(JobEvent.INTERRUPTED, _NO_THREAD_ERROR, reason="interrupted")
     if run.stop_reason == "recycle":
         return Outcome(JobEvent.INTERRUPTED, RECYCLED, reason="interrupted")
     if run.stop_reason == "drain":

@@ -12,13 +12,16 @@ Elsewhere: when a call has waited too long (runtime/blocking_calls.py).
 import asyncio
 import contextvars
 import os
+import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
 from typing import Any, Final, NamedTuple, ParamSpec, TypeVar
 
 from supervisor.runtime.blocking_calls import CHECK_EVERY_S, BlockingCall, ThreadWait, runs_with_own_thread
-from supervisor.runtime.log import LogThrottle, get_logger
+from supervisor.runtime.log import LogThrottle, get_logger, owner
+from supervisor.worker.leftovers.autocommit import call_in_executor
 from supervisor.worker.leftovers.frameworks import (
     close_all_connections,
     close_stale_connections,
@@ -39,6 +42,22 @@ class _Queued(NamedTuple):
     wait: ThreadWait
 
 
+class _DjangoCall(partial[Any]):
+    """A call that may use Django's connections. It is a partial, because patches/stacks.py looks for its context."""
+
+    _run: object = None
+
+    @classmethod
+    def of(cls, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> "_DjangoCall":
+        """The call of *function* by the current run."""
+        call = cls(function, *args, **kwargs)
+        call._run = owner()
+        return call
+
+    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
+        return call_in_executor(self._run, super().__call__)
+
+
 class SharedThreads(ThreadPoolExecutor):
     """A pool of Python's default size, whose slow calls cannot keep another job from running its step."""
 
@@ -52,6 +71,8 @@ class SharedThreads(ThreadPoolExecutor):
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         """Queue a call. Submit a `BlockingCall` only on the event loop."""
         if not isinstance(fn, BlockingCall):
+            if "django.db" in sys.modules:
+                return super().submit(_DjangoCall.of(fn, *args, **kwargs))
             return super().submit(fn, *args, **kwargs)
         result: Future[T] = Future()
         self._queued[fn] = _Queued(result, ThreadWait(self._finished))
@@ -104,7 +125,7 @@ class SharedThreads(ThreadPoolExecutor):
         try:
             close_stale_connections()
             try:
-                value = call()
+                value = call_in_executor(call.run, call)
             finally:
                 release_connections()
         except BaseException as error:

@@ -95,6 +95,7 @@ class Run:
         "has_step_timed_out",
         "interpreter_time_s",
         "is_admitted_by_pacing",
+        "is_before_function",
         "is_result_in_doubt",
         "is_result_too_late",
         "is_timeout_paused",
@@ -193,8 +194,13 @@ class Run:
         The code that runs steps creates it at the first step, and sets `replayed` if the job has recorded steps. It
         records each call of a step's function, of its `find`, and of a transaction block.
         """
+        self.is_before_function = False
+        """Whether an async run is still in its middleware or in the receivers of `task_started`."""
         self.stop_reason: str | None = None
-        """Why it was asked to stop: timeout, drain, recycle, cancel or lease; None if it was not."""
+        """Why it was asked to stop: timeout, drain, recycle, cancel or lease; None if it was not.
+
+        A timeout that is not its fault is `frozen` (isolation/freezes.py) or `no_thread` (running/django_thread.py).
+        """
         self.has_step_timed_out = False
         """Whether one of its steps has outlasted its own timeout."""
         self.stack = ""
@@ -350,12 +356,15 @@ class Run:
 
         If the handler's own transaction finishes a gathered job before the result is known, this returns "" and sets
         `must_store_result`. A later call returns the result, or "" again if there will be none.
+
+        The retention is negated if the history is to record no expiry (`finish_with_results`).
         """
         returns = self.returns
         if returns is None or self.handler is None:
             return None, 0.0
+        sign = 1 if returns.none_expires or self.result not in (None, "null") else -1
         if not self._is_gathered:
-            return seal(self.result or "null"), returns.retention_s
+            return seal(self.result or "null"), sign * returns.retention_s
         is_unknown = self.result is None and not _returns_nothing(self.handler)
         if self.finishing:
             self.must_store_result = is_unknown
@@ -367,7 +376,7 @@ class Run:
         if is_unknown:
             return ("", kept_s) if self.must_store_result else (None, 0.0)
         exact = "" if self.exact_result is None else EXACT_RESULT_SEPARATOR + seal(self.exact_result)
-        return seal(self.result or "null") + exact, kept_s
+        return seal(self.result or "null") + exact, sign * kept_s
 
     @property
     def revoked_success(self) -> Outcome | None:
@@ -450,6 +459,7 @@ class Run:
 
     def call(self, handler: Handler[...], arguments: dict[str, Any]) -> Any:
         """Call *handler* and return its value, which is an awaitable for an async handler."""
+        self.is_before_function = False
         if self.root is None or self.batch_runs is not None:
             return handler.fn(**arguments)
         if handler.is_async:

@@ -1,0 +1,90 @@
+"""Jobs that occupy Django's thread for async code until the file RELEASE exists, and jobs that need it or do not."""
+
+import asyncio
+import logging
+import os
+import threading
+from contextlib import suppress
+from typing import Any
+
+import django
+from asgiref.sync import sync_to_async
+
+from supervisor import Batch, Job, handler, middleware
+
+django.setup()
+
+from supervisor.django import interface, task  # noqa: E402
+from supervisor.django.declaration import declare  # noqa: E402
+from tests.django.connection_handlers import write, write_and_wait  # noqa: E402
+
+EXTRA = os.environ["EXTRA"]
+
+
+@handler("d.hang", max_attempts=1)
+async def hang(job: Job) -> None:
+    await sync_to_async(write_and_wait)(job.id)
+
+
+@handler("d.hang_batch", max_attempts=1, batch=2)
+async def hang_in_batch(items: Batch[dict[str, str]]) -> None:
+    await sync_to_async(write_and_wait)(0)
+
+
+@handler("d.hang_wrapped", max_attempts=1)
+def hang_behind_a_decorator(job: Job) -> Any:
+    return sync_to_async(write_and_wait)(job.id)
+
+
+@handler("d.abandon", max_attempts=1)
+async def abandon(job: Job) -> None:
+    with suppress(TimeoutError):
+        await asyncio.wait_for(sync_to_async(write_and_wait)(job.id), 0.5)
+
+
+@handler("d.query", max_attempts=1)
+async def query(job: Job) -> None:
+    await sync_to_async(write)(job.id, "query")
+
+
+@task
+async def double(number: int = 1) -> float:
+    return 2 / number
+
+
+@task(max_crashes=0)
+async def at_most_once() -> None: ...
+
+
+declare(double)
+declare(at_most_once)
+
+
+def note_thread(**_: Any) -> None:
+    write(0, "loop" if threading.current_thread() is threading.main_thread() else "receiver")
+
+
+async def print_signal(signal: object, **_: Any) -> None:
+    print("async receiver", signal is interface.task_started)
+
+
+class TableHandler(logging.Handler):
+    def emit(self, record: logging.LogRecord) -> None:
+        write(0, "logged")
+
+
+async def query_first(job: Job) -> Any:
+    if job.kind == "d.query":
+        await sync_to_async(write)(job.id, "middleware")
+    yield
+
+
+interface.task_started.connect(print_signal)
+if EXTRA == "receiver":
+    interface.task_started.connect(note_thread)
+elif EXTRA == "middleware":
+    middleware(query_first)
+for name in ("django.tasks", "django_tasks"):
+    logging.getLogger(name).setLevel(logging.INFO)
+    if EXTRA == "log":
+        logging.getLogger(name).addHandler(TableHandler())
