@@ -197,7 +197,7 @@ class WorkerLoop(uvloop.Loop):
 
     django_thread: DjangoThread | None = None
 
-    def run_in_executor(self, executor: Any, func: Any, *args: Any) -> Any:
+    def run_in_executor(self, executor: Any, func: Any, *args: Any) -> Any:  # type: ignore[override]
         """Call *func* in a thread of *executor*, as every loop does."""
         if executor is not None and self.django_thread is not None and _is_djangos(executor):
             return self.django_thread.submit(executor, partial(func, *args), self)
