@@ -1,12 +1,12 @@
 """A task's result tells the truth: right after the enqueue, after its value has expired, and if a receiver fails."""
 
-import asyncio
 import copy
 import pickle
 from datetime import timedelta
 
 import django
 import pytest
+from asgiref.sync import async_to_sync
 from django.db import transaction
 from django.utils import timezone
 from psycopg.conninfo import conninfo_to_dict
@@ -83,7 +83,7 @@ def test_reading_an_expired_value_warns_unless_it_was_none(django_conn, shop, ca
     shop.execute(EXPIRE)
     refreshed_async = add.get_result(zero.id)
     zero.refresh()
-    asyncio.run(refreshed_async.arefresh())
+    async_to_sync(refreshed_async.arefresh)()
     assert not caplog.records, "only reading the value warns"
 
     for result in (zero, refreshed_async, add.get_result(zero.id)):

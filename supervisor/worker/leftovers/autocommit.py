@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from supervisor.patches.django_internals import is_test_block
 from supervisor.runtime.log import get_logger
-from supervisor.worker.leftovers.frameworks import open_connections, warn_not_closed
+from supervisor.worker.leftovers.frameworks import open_connections, release_pooled_connections, warn_not_closed
 
 T = TypeVar("T")
 
@@ -82,10 +82,14 @@ def warn_left(run: Any, alias: str, when: str) -> None:
 
 
 def reset_after(run: Any) -> None:
-    """Reset what the synchronous *run* has left in this thread."""
-    for wrapper in changed_connections():
-        warn_left(run, wrapper.alias, "now")
-        reset(wrapper)
+    """Reset what the synchronous *run* has left in this thread, and return pooled connections to their pool."""
+    wrappers = open_connections()  # only once: Django needs many calls to list them
+    for wrapper in wrappers:
+        if _is_changed(wrapper):
+            warn_left(run, wrapper.alias, "now")
+            reset(wrapper)
+    if wrappers:
+        release_pooled_connections(wrappers)
 
 
 def call_in_executor(run: Any, call: Callable[[], T]) -> T:

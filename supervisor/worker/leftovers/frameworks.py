@@ -128,10 +128,13 @@ def _close_if_broken(after_error: bool, wrapper: Any) -> None:
         wrapper.health_check_done = False  # with CONN_HEALTH_CHECKS, the next query tests the connection first
 
 
-def release_pooled_connections() -> None:
-    """Return this thread's pooled connections to Django's pool, where other threads may be waiting for them."""
+def release_pooled_connections(wrappers: list[Any] | None = None) -> None:
+    """Return this thread's pooled connections to Django's pool, where other threads may be waiting for them.
+
+    A caller that has the `open_connections` already can pass them as *wrappers*.
+    """
     if "django.db" in sys.modules:
-        _for_each_open(lambda wrapper: wrapper.close() if _is_pooled(wrapper) else None)
+        _for_each_open(lambda wrapper: wrapper.close() if _is_pooled(wrapper) else None, wrappers)
 
 
 def release_connections() -> None:
@@ -199,10 +202,10 @@ def open_connections() -> list[Any]:
     return [wrapper for wrapper in wrappers if wrapper.connection is not None]
 
 
-def _for_each_open(action: Callable[[Any], None]) -> None:
+def _for_each_open(action: Callable[[Any], None], wrappers: list[Any] | None = None) -> None:
     """Call *action* with each open connection of this thread that is not in a transaction."""
-    for wrapper in open_connections():
-        if not wrapper.in_atomic_block:
+    for wrapper in open_connections() if wrappers is None else wrappers:
+        if wrapper.connection is not None and not wrapper.in_atomic_block:
             try:
                 action(wrapper)
             except Exception as error:  # a driver or a Django backend failed: the run will get its own error

@@ -24,7 +24,7 @@ from supervisor.worker.hooks.running_hooks import HandlerThread, run_without_loo
 from supervisor.worker.isolation.freezes import FreezeWatch
 from supervisor.worker.leftovers import autocommit, context
 from supervisor.worker.leftovers.directory import WorkingDirectoryRestorer
-from supervisor.worker.leftovers.frameworks import IDLE_S, release_connections, release_pooled_connections
+from supervisor.worker.leftovers.frameworks import IDLE_S, release_connections
 from supervisor.worker.pacing.meter import this_thread
 from supervisor.worker.results.run_metrics import RunMetrics
 from supervisor.worker.running.batch_call import call_batch
@@ -179,7 +179,6 @@ class HandlerCalls:
             call_batch(self.invoker, run.batch_runs or [run], handler, HandlerThread(self._loop, run.set_awaited_task))
         )
         autocommit.reset_after(run)
-        release_pooled_connections()
 
     def leave_slot(self, run: Run) -> None:
         """Undo `begin`, as far as it got."""

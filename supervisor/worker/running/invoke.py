@@ -47,7 +47,7 @@ from supervisor.worker.hooks.running_hooks import HandlerThread, run_without_loo
 from supervisor.worker.hooks.tracing import NO_SPAN, RunSpan
 from supervisor.worker.isolation.fitness import ProcessReuseCheck
 from supervisor.worker.leftovers import autocommit, forks, subprocesses
-from supervisor.worker.leftovers.frameworks import AsyncConnections, close_stale_connections, release_pooled_connections
+from supervisor.worker.leftovers.frameworks import AsyncConnections, close_stale_connections
 from supervisor.worker.running.django_thread import DjangoThread
 from supervisor.worker.services import workflow_engine
 from supervisor.worker.services.features import reclassify
@@ -171,7 +171,6 @@ class Invoker:
             run.context = run.root = None
         if "django.db" in sys.modules:
             autocommit.reset_after(run)
-            release_pooled_connections()
 
     async def _call_as_coroutine(self, run: Run, handler: Handler[...], arguments: dict[str, Any]) -> Any:
         return self.call_in_current_thread(run, handler, arguments)
