@@ -5,8 +5,7 @@ import itertools
 import pytest
 
 from tests.neighbours.comparison import ORDERS, compare
-from tests.support import once
-from tests.support.packages import CONSTRAINTS, TOOLS, python_of, run, wheel
+from tests.support import once, packages
 from tests.support.sizes import FULL
 
 NEIGHBOURS = ("sentry", "opentelemetry", "ddtrace", "gevent", "coverage", "anyio", "loguru", "structlog", "eager")
@@ -14,6 +13,8 @@ LIBRARIES = (
     *("anyio", "coverage", "ddtrace==4.16.1", "gevent", "loguru", "sentry-sdk", "opentelemetry-sdk"),
     *("opentelemetry-instrumentation-asyncio", "opentelemetry-instrumentation-threading"),
 )
+UNPINNED = ("opentelemetry-api", "opentelemetry-sdk", "opentelemetry-semantic-conventions")
+"""Each release of the instrumentations requires one exact release of these, which may be older than constraints.txt."""
 FILES = ("source", "pyc")
 CASES = [
     (version, neighbour, order, files)
@@ -26,8 +27,7 @@ CASES = [
 
 def installed(version):
     def install(place):
-        run(TOOLS / "uv", "venv", "--no-project", "--python", python_of(version), place)
-        run(TOOLS / "uv", "pip", "install", "--python", place, "--constraint", CONSTRAINTS, wheel(), *LIBRARIES)
+        packages.installed(place, *LIBRARIES, python=packages.python_of(version), unpinned=UNPINNED)
 
     return str(once.made(f"neighbours-{version}", install) / "bin/python")
 
