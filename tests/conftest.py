@@ -10,7 +10,8 @@ history, this tree creates it.
 
 `server` is PostgreSQL 18, or what TEST_PG says. A test marked `@pytest.mark.pg("15", "16", "18")`,
 or one that asks for `each_server`, runs once on each. On 16, between the oldest and the newest, only with TEST_FULL=1,
-unless it is marked `differs=True`: what it tests is not the same there.
+unless it is marked `differs=True`: what it tests is not the same there. A test that runs on several versions also runs
+on 19, if that is installed.
 
 An `async def` test runs on a fresh uvloop, as the service does.
 """
@@ -34,7 +35,7 @@ from supervisor.runtime.application_log import leave_root_logger
 from tests.support import once, order, proc, selection
 from tests.support.database import Database
 from tests.support.roles import Roles
-from tests.support.servers import VERSIONS, Server, Servers, place
+from tests.support.servers import NEWEST, VERSIONS, Server, Servers, installed, place
 from tests.support.service import Service
 from tests.support.sizes import FULL
 from tests.upgrade import releases
@@ -71,6 +72,8 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         versions = VERSIONS if FULL else _ends(VERSIONS)
     else:
         versions = (VERSION,)
+    if len(versions) > 1 and installed(NEWEST):
+        versions = (*versions, NEWEST)
     metafunc.parametrize("pg_version", versions, ids=[f"pg{version}" for version in versions])
 
 

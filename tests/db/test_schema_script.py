@@ -34,7 +34,9 @@ PROGRAMS = find_programs(18, server_account())
 
 def dump(db: Database) -> str:
     """Everything in the schema, with its rights, and what is noted of the migrations."""
-    words = [PROGRAMS / "pg_dump", "--schema-only", "--schema=supervisor", db.conninfo]
+    # pg_dump refuses a server that is newer than itself.
+    program = db.server.program("pg_dump") if int(db.server.version) > 18 else PROGRAMS / "pg_dump"
+    words = [program, "--schema-only", "--schema=supervisor", db.conninfo]
     text = subprocess.run(words, capture_output=True, text=True, check=True).stdout
     noted = db.rows("select version, name, functions, functions_by, roles from supervisor.migration order by version")
     return re.sub(r"\\(un)?restrict \w+", "", text) + repr(noted)

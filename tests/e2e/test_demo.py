@@ -21,6 +21,7 @@ from supervisor.runtime import exit_codes
 from tests.support import proc, warm, without_linux
 from tests.support.database import Database
 from tests.support.packages import installed
+from tests.support.servers import NEWEST
 from tests.support.service import ROOT
 from tests.support.sizes import within
 from tests.support.waiting import wait_until
@@ -102,6 +103,18 @@ def test_every_figure_is_as_the_article_says(db: Database, demo: Start, tmp_path
     assert measured["abandoned_kept_s"] >= 0.4
     assert {figure["step"] for figure in document["figures"]} == {1, 2, 3, 4, 5}
     assert "518" in err  # people who ask for JSON see the table all the same, on the other stream
+    nothing_left(db)
+
+
+@pytest.mark.other_versions
+@pytest.mark.pg(NEWEST)
+def test_the_demo_passes_on_the_newest_postgresql(db: Database, demo: Start) -> None:
+    """Other tests run on this version only if it is installed. This one is skipped otherwise, so the summary says so."""
+    process = demo("--json")
+    [pid] = wait_until(lambda: services_of(db), DEADLINE_S, "the service runs")
+    with proc.preferred(pid), proc.preferred(db.server.pid):
+        out, err = process.communicate(timeout=DEADLINE_S)
+    assert (process.returncode, json.loads(out)["ok"]) == (exit_codes.OK, True), err
     nothing_left(db)
 
 

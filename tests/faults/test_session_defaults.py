@@ -44,7 +44,7 @@ def default_to(db: Database, values: dict[str, str]) -> None:
 @pytest.mark.pg("15", "18")
 def test_the_service_needs_no_default_of_its_role(db: Database, service: Start) -> None:
     """For example, idle_session_timeout must not end LISTEN, and schedules must fire under any DateStyle."""
-    limits = {**LIMITS, "transaction_timeout": "'1s'"} if db.server.version == "18" else LIMITS
+    limits = {**LIMITS, "transaction_timeout": "'1s'"} if int(db.server.version) >= 17 else LIMITS
     direct = make_conninfo(db.conninfo, options="-cstatement_timeout=0 -clock_timeout=0 -cidle_session_timeout=0")
     db.grant_roles(db.schema)  # this may take longer than the limits allow
     default_to(db, {**FORMS, **limits})

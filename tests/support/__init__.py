@@ -1,6 +1,6 @@
 """What the tests share.
 
-servers.py    real PostgreSQL servers (15, 16, 18), started by the tests themselves
+servers.py    real PostgreSQL servers (15, 16, 18, 19), started by the tests themselves
 database.py   a database of its own for each test
 service.py    the supervisor as a real process tree, with its log read as events
 jobs.py       enqueue jobs, ask what became of them

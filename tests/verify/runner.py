@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shlex
 import subprocess
 import sys
@@ -31,7 +32,11 @@ class Runner:
     def __init__(self, root: Path, parts: Sequence[Part]) -> None:
         self._root = root
         self._parts = parts
-        self._env = {name: value for name, value in os.environ.items() if not name.startswith(_NOT_INHERITED)}
+        self._env = {
+            name: value
+            for name, value in os.environ.items()
+            if not name.startswith(_NOT_INHERITED) or re.fullmatch(r"TEST_PG\d+_BIN", name)
+        }
         self.record = Record(root)
 
     def run(self, only: Collection[str] = (), *, skipped_too: bool = False) -> bool:

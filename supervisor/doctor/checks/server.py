@@ -9,7 +9,7 @@ from supervisor.doctor.report import Level, Verdict, note, ok, problem, warning
 from supervisor.runtime.address_setting import url_setting_name
 from supervisor.runtime.formatting import count, format_duration
 
-MIN_VERSION, MAX_VERSION = 15, 18
+MIN_VERSION, MAX_VERSION = 15, 19
 
 
 async def version(context: Context) -> Iterable[Verdict]:
@@ -27,7 +27,7 @@ async def version(context: Context) -> Iterable[Verdict]:
         )
     elif major > MAX_VERSION:
         verdicts.append(
-            warning(
+            note(
                 f"{version_name} is newer than the versions that this release was tested with ({MIN_VERSION} to "
                 f"{MAX_VERSION})",
                 "upgrade pg-supervisor to a release that supports it, or test it before you rely on it",
