@@ -93,7 +93,7 @@ verify:
 
 .PHONY: newest-python
 newest-python:
-	@sh scripts/on-python.sh 3.15 demo test
+	@sh scripts/on-python.sh 3.15 $(if $(TEST_VOIDED),,demo) test
 
 test-all:
 	@sh scripts/venv.sh dev
@@ -118,10 +118,16 @@ time-limits:
 test-tools:
 	@sh scripts/test-tools.sh
 
-check:
+check: lint types
+
+.PHONY: lint types
+lint:
 	@sh scripts/venv.sh dev
 	.venv/bin/ruff check .
 	.venv/bin/ruff format --check .
+
+types:
+	@sh scripts/venv.sh dev
 	.venv/bin/mypy
 	.venv/bin/pyright
 	.venv/bin/lint-imports

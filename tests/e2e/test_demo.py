@@ -109,7 +109,7 @@ def test_every_figure_is_as_the_article_says(db: Database, demo: Start, tmp_path
 @pytest.mark.other_versions
 @pytest.mark.pg(NEWEST)
 def test_the_demo_passes_on_the_newest_postgresql(db: Database, demo: Start) -> None:
-    """Other tests run on this version only if it is installed. This one is skipped otherwise, so the summary says so."""
+    """Other tests run on this version only if it is installed. Otherwise the summary names this one as skipped."""
     process = demo("--json")
     [pid] = wait_until(lambda: services_of(db), DEADLINE_S, "the service runs")
     with proc.preferred(pid), proc.preferred(db.server.pid):

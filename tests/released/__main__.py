@@ -21,6 +21,8 @@ from tests.released.plugin import PLAN, function_of
 from tests.released.results import Results
 from tests.released.selection import RELEASES, Selection, of_this_tree, select
 from tests.upgrade.releases import COMMITS
+from tests.verify import voided
+from tests.verify.readers import Readers
 
 _COMPLETE = (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED, pytest.ExitCode.NO_TESTS_COLLECTED)
 _TABLE = "tests/contract/"
@@ -40,12 +42,15 @@ def main() -> int:
     words.add_argument("--jobs", type=int, default=1, help="how many tests run side by side")
     asked, rest = words.parse_known_args()
     gc.disable()  # collections among a million syntax nodes would take half of the time
+    os.environ.pop(voided.VARIABLE, None)  # it names today's tests
     summary, failed, later = [], False, of_this_tree()
     for release in asked.release or RELEASES:
         selection = select(release, COMMITS[release])
         wanted = changed(selection.fingerprints, later)
         if release == RELEASES[0] and not (asked.changed or asked.quick):
             wanted |= selection.examples
+        if voided.GIVEN:  # only pages have changed since the last pass, and the release has its own, except for these
+            wanted &= Readers(selection.sources).of({*voided.GIVEN.changed} & {*tree.OF_TODAY})
         later += [selection.fingerprints[test] for test in selection.to_run]
         run = Run(selection, wanted, asked, [*rest, "-m", "quick"] if asked.quick else rest)
         if asked.list:

@@ -22,13 +22,15 @@ def main() -> None:
         )
     runner = Runner(Path(__file__).parents[2], PARTS)
     try:
-        if not options.summary:
-            with runner.record.directory.with_name("lock").open("w") as lock:
-                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                if not runner.run(options.only, skipped_too=options.skipped):
-                    sys.exit(f"Some parts have failed. The logs of failed tests are in {runner.record.directory}.")
+        with runner.record.directory.with_name("lock").open("w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            if options.summary:
+                runner.keep_earlier_results()
+            elif not runner.run(options.only, skipped_too=options.skipped):
+                sys.exit(f"Some parts have failed. The logs of failed tests are in {runner.record.directory}.")
     except BlockingIOError:
-        sys.exit("make verify is already running in this clone.")
+        if not options.summary:
+            sys.exit("make verify is already running in this clone.")
     except SourceChanged as error:
         sys.exit(f"{error} See `git status`, and run make verify again.")
     except KeyboardInterrupt:

@@ -1,19 +1,27 @@
 """What has passed and failed for one state of the source. The files are in build/verify.
 
     TREE/PART.jsonl   a line for each result of the part or of one of its tests; a later line replaces an earlier one
+    TREE/PART.voided  if it exists, the part has passed except for these tests (voided.py)
+    TREE/environment  the Python and the packages with which the results were obtained
     TREE/complete     the summary, once every part has passed or was skipped; scripts/release.py requires this file
     failures.json     what has failed and not passed since, on any tree
 
 TREE is git's hash of the working tree, so committing the files does not change it.
 """
 
+import importlib.metadata
 import json
 import os
 import subprocess
+import sys
 import tempfile
+from collections.abc import Iterable
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import Final, Literal, NamedTuple
+
+from tests.verify.voided import Voided
 
 WHOLE_PART: Final = ""
 Outcome = Literal["passed", "failed", "skipped", "unfinished"]
@@ -37,11 +45,27 @@ def tree_hash(root: Path) -> str:
         return subprocess.check_output(["git", "write-tree"], cwd=root, env=env, text=True).strip()
 
 
+@cache
+def _environment() -> str:
+    packages = sorted({f"{one.name}=={one.version}" for one in importlib.metadata.distributions()})
+    return "\n".join([sys.version, *packages])
+
+
 class PartRecord:
     """The results of one part."""
 
     def __init__(self, file: Path) -> None:
         self.file = file
+        self.voided_file = file.with_suffix(".voided")
+
+    def begin_with(self, results: Iterable[Result]) -> None:
+        """Write all of *results* or none, so that a kill cannot leave a pass without the failure that followed it."""
+        new = self.file.with_suffix(".new")
+        new.write_text("\n".join(map(json.dumps, results)))
+        new.replace(self.file)
+
+    def voided(self) -> Voided | None:
+        return Voided.read(self.voided_file) if self.voided_file.exists() else None
 
     def add(self, result: Result) -> None:
         with self.file.open("a") as lines:
@@ -81,6 +105,18 @@ class Record:
 
     def of(self, part: str) -> PartRecord:
         return PartRecord(self.directory / f"{part}.jsonl")
+
+    def note_environment(self) -> None:
+        """If the results of this tree come from several environments, no other tree gets them."""
+        file = self.directory / "environment"
+        file.write_text(_environment() if not file.exists() or file.read_text() == _environment() else "several")
+
+    def earlier(self, part: str) -> list[tuple[str, PartRecord]]:
+        """The other trees that have results of *part* from this environment, the most recent first."""
+        here = _environment()
+        trees = (file.parent for file in self.directory.parent.glob("*/environment") if file.read_text() == here)
+        files = (file for tree in trees if tree != self.directory and (file := tree / f"{part}.jsonl").exists())
+        return [(file.parent.name, PartRecord(file)) for file in sorted(files, key=os.path.getmtime, reverse=True)]
 
     def last_failures(self, part: str) -> set[str]:
         record = self.of(part)

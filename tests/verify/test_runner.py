@@ -1,4 +1,4 @@
-"""`make verify` resumes, begins with the last failures, and counts a result only for the files that it ran on."""
+"""`make verify` resumes, begins with the last failures, and counts a result only while its inputs are unchanged."""
 
 import re
 import shutil
@@ -9,7 +9,9 @@ import pytest
 
 from tests.support.service import ROOT
 from tests.support.tools import require
+from tests.verify.changes import small_changes
 from tests.verify.parts import LONG_RUNS, PARTS, Command, Suite, suite_of
+from tests.verify.record import tree_hash
 
 TESTS = """
 import os, pathlib, signal, pytest
@@ -42,12 +44,50 @@ print(runner.summary())
 sys.exit(not passed)
 """
 EVERYTHING = "checks a b c last"
+READING = """
+import os, pathlib, subprocess
+
+def ran(name):
+    with open("build/ran", "a") as file:
+        print(os.environ.get("PREFIX", "") + name, file=file)
+    assert not pathlib.Path(f"build/fail-{name}").exists()
+
+def test_one():
+    ran("one")
+    assert "wrong" not in (pathlib.Path(__file__).parents[1] / "docs/one.md").read_text()
+
+def test_two():
+    ran("two")
+    subprocess.run(["cat", "docs/two.md"], check=True)
+"""
+NESTING = """
+import os, pathlib, subprocess, sys, pytest
+from tests.verify import voided
+
+def test_outer():
+    if pathlib.Path("build/skip-outer").exists():
+        pytest.skip("another Python is missing")
+    env = os.environ | {"PREFIX": "inner-"} | voided.for_inner_run()
+    subprocess.run([sys.executable, "-m", "pytest", "tests/test_pages.py"], env=env, check=True)
+"""
+WITH_PAGES = re.sub(
+    r"(?s)parts = \[.*?\n]",
+    """parts = [
+    Command("checks", "sh -c 'echo checks >> build/ran'"),
+    Suite("tests", 1, ("tests/test_it.py", "tests/test_pages.py", "tests/test_nested.py")),
+    Command("demo", "sh -c 'echo demo >> build/ran'", reads=()),
+    Command("lowest", "sh lowest.sh", reads=(), lists=("lowest.sh",)),
+]""",
+    VERIFY,
+)
+ALL_WITH_PAGES = "checks a b c one two inner-one inner-two demo lowest old-one old-two"
 
 
 class Project:
     def __init__(self, root):
-        self.root = root
-        shutil.copytree(ROOT / "tests/verify", root / "tests/verify", ignore=shutil.ignore_patterns("__pycache__"))
+        self.root, self.script = root, VERIFY
+        ignored = shutil.ignore_patterns("__pycache__", "test_*")
+        shutil.copytree(ROOT / "tests/verify", root / "tests/verify", ignore=ignored)
         (root / "build").mkdir()
         (root / "tests/__init__.py").touch()
         (root / "tests/test_it.py").write_text(TESTS)
@@ -68,12 +108,17 @@ class Project:
         files = [self.root / "build" / name for name in ("ran", *switches)]
         for file in files:
             file.touch()
-        command = [sys.executable, "-c", VERIFY, *switches]
+        command = [sys.executable, "-c", self.script, *switches]
         done = subprocess.run(command, cwd=self.root, capture_output=True, text=True, start_new_session=True)
         self.output, ran = done.stdout + done.stderr, " ".join(files[0].read_text().split())
         for file in files:
             file.unlink()
         return done.returncode, ran
+
+    def edit(self, name, text="\n"):
+        (self.root / name).parent.mkdir(parents=True, exist_ok=True)
+        with (self.root / name).open("a") as file:
+            file.write(text)
 
     def is_complete(self):
         return (self.root / "build/verify" / self.git("rev-parse", "HEAD^{tree}") / "complete").exists()
@@ -123,6 +168,76 @@ def test_a_part_during_which_a_file_changes_does_not_count(project):
 
     (project.root / "source.py").unlink()
     assert project.verify() == (0, "a b c last")
+
+
+@pytest.fixture
+def with_pages(project):
+    """A project whose tests read pages: in a suite, inside another test, and in a command."""
+    project.script = WITH_PAGES
+    project.edit("tests/conftest.py", 'pytest_plugins = ["tests.verify.voided"]')
+    project.edit("tests/test_pages.py", READING)
+    project.edit("tests/test_nested.py", NESTING)
+    project.edit("lowest.sh", f"echo lowest >> build/ran; PREFIX=old- {sys.executable} -m pytest tests/test_pages.py")
+    project.edit("docs/roles-reference.md", "# Roles\n\n## Commands\n")
+    for name in ("docs/one.md", "docs/two.md", "docs/unread.md"):
+        project.edit(name)
+    return project
+
+
+def test_a_page_or_a_test_file_voids_only_what_reads_it_and_the_product_voids_all(with_pages):
+    project = with_pages
+    assert project.verify() == (0, ALL_WITH_PAGES)
+
+    project.edit("docs/unread.md")
+    assert project.verify() == (0, "checks")
+    project.edit("docs/two.md")
+    assert project.verify() == (0, "checks two inner-two lowest old-two")
+    project.edit("tests/test_it.py")
+    assert project.verify() == (0, "checks a b c")
+    project.commit()
+    assert project.is_complete()
+    assert "6 tests passed" in project.output
+
+    project.edit("docs/two.md")
+    project.edit("source.py")
+    assert project.verify() == (0, ALL_WITH_PAGES)
+
+
+def test_a_voided_test_that_has_failed_or_has_not_run_stays_due_after_further_changes(with_pages):
+    project = with_pages
+    assert project.verify("skip-outer")[0] == 0
+
+    project.edit("docs/one.md")
+    assert project.verify("fail-one") == (1, "checks one inner-one inner-two lowest old-one")
+    project.edit("docs/unread.md")
+    code, ran = project.verify()
+    assert (code, sorted(ran.split())) == (0, ["checks", "inner-one", "inner-two", "lowest", "old-one", "one"])
+    assert "passed only when repeated: tests/test_pages.py::test_one" in project.output
+
+
+@pytest.mark.parametrize(
+    ("file", "is_small"),
+    [
+        *((file, True) for file in ("README.md", "docs/new.md", "tests/db/test_new.py", "bench/drain.py")),
+        *((file, False) for file in ("supervisor/a.py", "supervisor/README.md", "constraints.txt", "Makefile")),
+        *((file, False) for file in ("tests/db/conftest.py", "tests/db/shared.py", "tests/support/test_a.py")),
+        *((file, False) for file in ("bench/tools/ports.py", "docs/examples/a.py", "docs/roles-reference.md")),
+    ],
+)
+def test_only_pages_test_files_and_benchmarks_make_a_small_change(with_pages, file, is_small):
+    before = tree_hash(with_pages.root)
+    with_pages.edit(file, "| a row |\n")
+    assert small_changes(with_pages.root, before, tree_hash(with_pages.root)) == ((file,) if is_small else None)
+
+
+def test_no_result_is_kept_from_other_packages_or_from_a_tree_that_git_has_lost(project):
+    assert project.verify() == (0, EVERYTHING)
+    [noted] = project.root.glob("build/verify/*/environment")
+    noted.write_text(noted.read_text().replace("pytest==", "pytest==0."))
+    project.edit("README.md")
+    assert project.verify() == (0, EVERYTHING)
+
+    assert small_changes(project.root, "1" * 40, tree_hash(project.root)) is None
 
 
 @pytest.mark.timeout(400)
