@@ -427,7 +427,7 @@ def test_an_owner_without_the_right_to_create_schemas_can_migrate_one_made_for_i
         canary.server.execute("drop role plain_owner")
 
 
-@pytest.mark.slow
+@pytest.mark.completeness
 def test_the_texts_hold_no_placeholder_that_is_not_known() -> None:
     for folder in ("schema/migrations", "schema/functions", "queries"):
         for name, text in statements.scripts(folder):

@@ -80,6 +80,7 @@ def cases(db: Database) -> list[tuple[str, str, int]]:
     return [*found, ("older_than", "3h", old), *((name, text, failed) for name, text in of_failed.items())]
 
 
+@pytest.mark.completeness
 def test_all_five_front_ends_have_the_same_filters_and_commands(
     browser: Any,  # noqa: F811
     db: Database,

@@ -35,6 +35,7 @@ def found(document: dict[str, Any], check: str, level: str) -> list[str]:
     ]
 
 
+@pytest.mark.completeness
 def test_the_page_names_every_check() -> None:
     page = (ROOT / "docs" / "doctor.md").read_text()
     named = re.findall(r"^\| `([\w-]+)` \| ", page.partition("| Check |")[2], re.MULTILINE)

@@ -30,6 +30,7 @@ def test_behaviour_of_an_earlier_release_is_listed_until_one_command_ends_it(pat
     assert "unset SUPERVISOR_AS_RELEASE" in patient.finds("release", NOTE, "lossy_value", as_release="0.2.0").remedy
 
 
+@pytest.mark.completeness
 def test_the_schema_parsed_from_the_migrations_matches_the_database(db: Database) -> None:
     """Every table's storage parameters and every index, and nothing else."""
     there = db.rows(

@@ -223,6 +223,7 @@ def test_the_second_name_has_the_same_modules_fixtures_and_types(db: Database, t
         )
 
 
+@pytest.mark.completeness
 def test_type_checkers_find_each_module_of_the_manual_under_the_second_name() -> None:
     manual = "".join(page.read_text() for page in (ROOT / "docs").rglob("*") if page.suffix in (".md", ".py"))
     imported = set(re.findall(r"^ *from supervisor\.(\w+) import", manual, re.M))

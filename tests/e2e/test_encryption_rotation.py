@@ -41,6 +41,7 @@ def tables_with(db: Database, key_id: str) -> set[str]:
     return {table for table in tables if db.value(found.format(table), [f"key_id\\W+{key_id}"])}
 
 
+@pytest.mark.completeness
 def test_after_reencrypt_no_store_needs_the_old_key(db: Database, cli: Cli, service: Callable[..., Service]) -> None:
     db.execute("create table stock (job_id bigint)")
     one = service(handlers=HANDLERS, payload_keys=OLD, processes=1, keep_payload=True)

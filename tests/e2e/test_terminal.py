@@ -159,6 +159,7 @@ def test_a_missing_file_stops_the_command(tmp_path: Path, capsys: pytest.Capture
     assert ".env.txt: rename it" in capsys.readouterr().err
 
 
+@pytest.mark.completeness
 def test_the_help_groups_the_commands(tmp_path: Path) -> None:
     with Terminal(["--help"], tmp_path, {}) as terminal:
         assert terminal.ends() == exit_codes.OK

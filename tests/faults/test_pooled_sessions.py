@@ -207,6 +207,7 @@ def test_the_demo_refuses_a_pooler(pooled):
     assert left_behind(pooled) == []
 
 
+@pytest.mark.completeness
 def test_only_modules_that_look_for_a_pooler_change_a_session():
     files = [path for pattern in ("*.py", "*.sql") for path in (ROOT / "supervisor").rglob(pattern)]
     assert {path.name for path in files if FOR_A_SESSION.search(path.read_text())} == {

@@ -70,7 +70,7 @@ def test_each_link_and_picture_of_the_site_leads_to_a_file_in_it(site: Path) -> 
         assert [path for path in {*loaded, *linked} if not (site / path).exists()] == [], page.name
 
 
-@pytest.mark.slow
+@pytest.mark.completeness
 def test_the_files_for_models_have_every_page_and_its_whole_text(site: Path) -> None:
     listed = re.findall(r"(?m)^- \[.*?\]\((.*?)\)", (site / "llms.txt").read_text(encoding="utf-8"))
     assert {f"{name}.md" for name in PAGES} - set(listed) == {"pages.md"}

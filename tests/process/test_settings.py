@@ -124,6 +124,12 @@ def culprits(db: Database, given: dict[str, object]) -> dict[str, str]:
     return found or {str(given): seen[:4000]}
 
 
+@pytest.mark.completeness
+def test_each_setting_has_a_range_or_values_to_try() -> None:
+    assert VALUES.keys() - Settings.model_fields.keys() == set()
+    assert [name for name in Settings.model_fields if len(ends(name)) != 2] == []
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("end", [0, 1], ids=["least", "greatest"])

@@ -19,7 +19,7 @@ from typing import NamedTuple
 from tests.released.usage import Suite, nodes_of
 from tests.support.selection import NEEDS
 
-_MARKERS = {"release", *NEEDS}
+_MARKERS = {"release", "completeness", *NEEDS}
 _MARKER_IN_DUMP = re.compile(rf"(attr='mark', ctx=Load\(\)\), attr=)'(?:{'|'.join(_MARKERS)})'")
 _DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 

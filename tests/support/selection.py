@@ -3,6 +3,8 @@
 quick            the tests of quick.txt, on the default PostgreSQL
 other_versions   the runs on other versions of PostgreSQL, except those of quick.txt
 release          the tests with one of the markers in NEEDS; CI runs all others
+
+A test with the marker `completeness` does not count as `slow`, even if its file has that marker.
 """
 
 from collections.abc import Collection
@@ -22,6 +24,7 @@ def entries(name: str) -> list[str]:
 
 def added_markers(test_id: str, on_default_version: bool, quick: set[str], own: Collection[str]) -> set[str]:
     """The markers that a test gets in addition to its *own*."""
+    own = {*own} - {"slow"} if "completeness" in own else own
     file, function = test_id.partition("::")[0], test_id.partition("[")[0]
     if quick & {file.rpartition("/")[0], file, function}:
         added = {"quick"} if on_default_version else set()

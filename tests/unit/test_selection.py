@@ -48,6 +48,7 @@ def test_a_test_says_what_it_needs_instead_of_using_the_derived_marker(sources):
         ("tests/new/test_a.py::test_new[pg18]", "timeout", ""),
         ("tests/new/test_a.py::test_new[pg15]", "", "other_versions release"),
         *(("tests/new/test_a.py::test_new[pg18]", need, "release") for need in NEEDS),
+        ("tests/new/test_a.py::test_new[pg18]", "slow completeness", ""),
         ("tests/new/test_a.py::test_quick[pg18]", "", "quick"),
         ("tests/new/test_a.py::test_quick_not[pg18]", "", ""),
         ("tests/fast/test_a.py::test_any[pg18]", "", "quick"),
