@@ -17,7 +17,10 @@ EVERYTHING: Final = "*"
 TOPS: Final = ("bench", "docs", "manual", "scripts", "tests")
 _READ_ALL: Final = re.compile(r"^(make|grep|ls-files|--collect-only)$|\bgit (ls-files|grep)\b|^make [a-z-]+$")
 _PATH: Final = re.compile(rf"(?<![\w.-])(?:{'|'.join(TOPS)})/[\w./*-]*")
-_MODULE: Final = re.compile(rf"(?<![\w./-])(?:{'|'.join(TOPS)})\.[\w.]*|(?<=-m )(?:{'|'.join(TOPS)})\b(?!\.)")
+_MODULE: Final = re.compile(
+    rf"(?<![\w./-])(?:{'|'.join(TOPS)})\.[\w.]*|(?:(?<=-m )|(?<=from )|(?<=import ))(?:{'|'.join(TOPS)})\b(?!\.)"
+)
+_FROM_IMPORT: Final = re.compile(r"\bfrom ([\w.]+) import (\w+)$", re.MULTILINE)
 _FILE: Final = re.compile(r"[\w*-]*\.md\b|\btest_[\w*]*\.py\b")
 _PLACES_TO_RUN: Final = ("cwd", "root", "tree", "PYTHONPATH", "Release", "Terminal")
 """The keywords, keys and classes that take the place from which a program is started or imported. If that is the root,
@@ -146,6 +149,7 @@ def _named_in(text: str) -> Iterator[str]:
     if text in TOPS and text != "scripts":  # a common word, and only single scripts are run
         yield text
     yield from (path.rstrip("/.") for path in _PATH.findall(text))
-    yield from (module.rstrip(".").replace(".", "/") for module in _MODULE.findall(text))
+    modules = _MODULE.findall(_FROM_IMPORT.sub(r"\1.\2", text))
+    yield from (module.rstrip(".").replace(".", "/") for module in modules)
     for name in _FILE.findall(text):
         yield from (f"*{name}",) if name.startswith((".", "*")) else (name, f"*/{name}")

@@ -66,9 +66,11 @@ ONLY_NAMING: Final = frozenset((
     "tests/support/warm/forks.py::_STARTS_OTHERS",
     "tests/upgrade/releases.py::_copy",  # these two link tests/ into another tree
     "tests/upgrade/releases.py::_unpack",
-    "tests/verify/voided.py",
+    "tests/verify/test_runner.py::Project",  # these two fill a project of their own
+    "tests/verify/test_runner.py::with_pages",
+    *(f"tests/verify/{name}.py" for name in ("__main__", "changes", "parts", "paths", "readers", "voided")),
 ))  # fmt: skip
-"""Shared definitions and files that do not read the paths in their source."""
+"""Definitions and files that do not read the paths in their source."""
 
 _FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef)
 _PLAIN: Final = re.compile(r"fixture|cache|contextmanager|dataclass")
@@ -91,7 +93,9 @@ def sources_of(root: Path) -> dict[str, str]:
 def matches(file: str, pattern: str) -> bool:
     """Whether *pattern* names *file*, a directory above it, its module, or something in that module."""
     is_module = file.endswith(".py") and f"{pattern}/".startswith(f"{file.removesuffix('.py')}/")
-    return is_module or fnmatchcase(file, pattern) or fnmatchcase(file, f"{pattern}/*")
+    if "*" not in pattern and "?" not in pattern and "[" not in pattern:
+        return is_module or f"{file}/".startswith(f"{pattern}/")
+    return fnmatchcase(file, pattern) or fnmatchcase(file, f"{pattern}/*")
 
 
 class Readers:

@@ -139,7 +139,7 @@ class Runner:
         plan, record = self.record.directory / "plan.json", self.record.of(suite.name).file
         plan.write_text(json.dumps({"suite": suite.name, "record": str(record), "only": [*only], "done": [*done]}))
         command = [sys.executable, "-m", "pytest", "-q", f"--verify-plan={plan}"]
-        command += ["-p", "tests.verify.plugin", "-p", "tests.verify.voided"]
+        command += ["-p", "tests.verify.voided", "-p", "tests.verify.plugin"]
         if processes > 1:
             command.append(f"-n{processes}")
             command += ["--maxschedchunk=1"] if suite.split_files else ["--dist=loadfile", "--no-loadscope-reorder"]

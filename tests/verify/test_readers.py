@@ -7,12 +7,12 @@ import pytest
 from tests.support.service import ROOT
 from tests.verify.readers import NOT_THE_WHOLE_TREE, ONLY_NAMING, Readers, sources_of
 
-PAGE, OTHER_TEST, BENCH = "docs/one.md", "tests/b/test_other.py", "bench/drain.py"
+PAGE, OTHER_TEST, BENCH = "docs/page_one.md", "tests/b/test_other.py", "bench/drain.py"
 SHARED = {
     "tests/support/places.py": "ROOT = Path(__file__).resolve().parents[2]\nDOCS = ROOT / 'docs'",
-    "tests/support/reading.py": "from tests.support.places import DOCS\ndef page(): (DOCS / 'one.md').read_text()",
+    "tests/support/reading.py": "from tests.support.places import DOCS\ndef page(): (DOCS / 'page_one.md').read_text()",
     "tests/a/conftest.py": "from tests.support import reading\n@pytest.fixture\ndef text(): reading.page()",
-    OTHER_TEST: "LIMIT = 3\ndef test_other(): open('docs/one.md')",
+    OTHER_TEST: "LIMIT = 3\ndef test_other(): open('docs/page_one.md')",
     BENCH: "def main(): pass",
 }
 
@@ -25,12 +25,12 @@ def readers_of(file, source):
 @pytest.mark.parametrize(
     ("file", "source"),
     [
-        (PAGE, "def test_it(): (ROOT / 'docs' / 'one.md').read_text()"),
+        (PAGE, "def test_it(): (ROOT / 'docs' / 'page_one.md').read_text()"),
         (PAGE, "def test_it(name): assert (DOCS / name).read_text() == ''"),
         (PAGE, "def test_it(name): assert (ROOT / name).read_text() == ''"),
         (PAGE, "def test_it(name): open(f'{ROOT}/{name}')"),
         (PAGE, "def test_it(name): examples(f'{name}.md')"),
-        (PAGE, "@pytest.mark.parametrize('name', ['one.md'])\ndef test_it(name): examples(name)"),
+        (PAGE, "@pytest.mark.parametrize('name', ['page_one.md'])\ndef test_it(name): examples(name)"),
         (PAGE, "def test_it(): list(ROOT.rglob('*.md'))"),
         (PAGE, "def test_it(): list(ROOT.glob('**/*'))"),
         (PAGE, "def test_it(): os.walk(ROOT)"),
@@ -46,15 +46,17 @@ def readers_of(file, source):
         (PAGE, "def test_it(text): pass"),
         (PAGE, "pytestmark = pytest.mark.usefixtures('text')\ndef test_it(): pass"),
         (PAGE, "@pytest.fixture(autouse=True)\ndef always(text): pass\ndef test_it(): pass"),
-        (PAGE, "@handler('a')\ndef work(): open('docs/one.md')\ndef test_it(service): service(handlers=__name__)"),
+        (PAGE, "@handler('a')\ndef work(): open('docs/page_one.md')\ndef test_it(service): service(handlers=__name__)"),
         (PAGE, "import tests.support.reading\ndef test_it(): tests.support.reading.page()"),
         (PAGE, "def test_it():\n    from ..support.reading import page as read\n    read()"),
         (PAGE, "from tests.b.test_other import test_other as test_it"),
-        (PAGE, "if FULL:\n    def test_it(): open('docs/one.md')"),
+        (PAGE, "if FULL:\n    def test_it(): open('docs/page_one.md')"),
         (OTHER_TEST, "from tests.b.test_other import LIMIT\ndef test_it(): pass"),
         (OTHER_TEST, "def test_it(service): service(handlers='tests.b.test_other')"),
         (OTHER_TEST, "def test_it(): list(Path(__file__).parents[1].rglob('test_*.py'))"),
         ("tests/b/test_gone.py", "from tests.b import test_gone\ndef test_it(): pass"),
+        (BENCH, "def test_it(): run([python, '-c', 'from bench import drain'])"),
+        (BENCH, "def test_it(): run([python, '-c', 'from bench import idle, drain'])"),
         (BENCH, "from bench import drain\ndef test_it(): pass"),
         (BENCH, "def test_it(): run([python, '-m', 'bench', 'drain'])"),
         (BENCH, "def test_it(name): import_module(f'bench.{name}')"),
@@ -67,8 +69,8 @@ def test_each_way_to_a_file_makes_a_reader(file, source):
 @pytest.mark.parametrize(
     "source",
     [
-        "def test_it(): (DOCS / 'two.md').read_text()",
-        "def test_it():\n    'See docs/one.md.'",
+        "def test_it(): (DOCS / 'page_two.md').read_text()",
+        "def test_it():\n    'See docs/page_one.md.'",
         "def test_it(): run([python, '-m', 'supervisor'], cwd=ROOT, env={'PYTHONPATH': str(ROOT)})",
         "def test_it(): list((ROOT / 'supervisor').rglob('*.py'))",
         "def test_it(): pass\ndef test_another(text): pass",
@@ -79,6 +81,7 @@ def test_other_tests_are_not_readers(file, source):
     assert "tests/a/test_it.py::test_it" not in readers_of(file, source)
 
 
+@pytest.mark.timeout(400)
 def test_in_this_suite_a_page_voids_each_test_file_that_names_it_and_little_else():
     sources = sources_of(ROOT)
     readers = Readers(sources)

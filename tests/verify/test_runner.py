@@ -54,11 +54,11 @@ def ran(name):
 
 def test_one():
     ran("one")
-    assert "wrong" not in (pathlib.Path(__file__).parents[1] / "docs/one.md").read_text()
+    assert "wrong" not in (pathlib.Path(__file__).parents[1] / "docs/page_one.md").read_text()
 
 def test_two():
     ran("two")
-    subprocess.run(["cat", "docs/two.md"], check=True)
+    subprocess.run(["cat", "docs/page_two.md"], check=True)
 """
 NESTING = """
 import os, pathlib, subprocess, sys, pytest
@@ -179,7 +179,7 @@ def with_pages(project):
     project.edit("tests/test_nested.py", NESTING)
     project.edit("lowest.sh", f"echo lowest >> build/ran; PREFIX=old- {sys.executable} -m pytest tests/test_pages.py")
     project.edit("docs/roles-reference.md", "# Roles\n\n## Commands\n")
-    for name in ("docs/one.md", "docs/two.md", "docs/unread.md"):
+    for name in ("docs/page_one.md", "docs/page_two.md", "docs/page_unread.md"):
         project.edit(name)
     return project
 
@@ -188,9 +188,9 @@ def test_a_page_or_a_test_file_voids_only_what_reads_it_and_the_product_voids_al
     project = with_pages
     assert project.verify() == (0, ALL_WITH_PAGES)
 
-    project.edit("docs/unread.md")
+    project.edit("docs/page_unread.md")
     assert project.verify() == (0, "checks")
-    project.edit("docs/two.md")
+    project.edit("docs/page_two.md")
     assert project.verify() == (0, "checks two inner-two lowest old-two")
     project.edit("tests/test_it.py")
     assert project.verify() == (0, "checks a b c")
@@ -198,7 +198,7 @@ def test_a_page_or_a_test_file_voids_only_what_reads_it_and_the_product_voids_al
     assert project.is_complete()
     assert "6 tests passed" in project.output
 
-    project.edit("docs/two.md")
+    project.edit("docs/page_two.md")
     project.edit("source.py")
     assert project.verify() == (0, ALL_WITH_PAGES)
 
@@ -207,9 +207,9 @@ def test_a_voided_test_that_has_failed_or_has_not_run_stays_due_after_further_ch
     project = with_pages
     assert project.verify("skip-outer")[0] == 0
 
-    project.edit("docs/one.md")
+    project.edit("docs/page_one.md")
     assert project.verify("fail-one") == (1, "checks one inner-one inner-two lowest old-one")
-    project.edit("docs/unread.md")
+    project.edit("docs/page_unread.md")
     code, ran = project.verify()
     assert (code, sorted(ran.split())) == (0, ["checks", "inner-one", "inner-two", "lowest", "old-one", "one"])
     assert "passed only when repeated: tests/test_pages.py::test_one" in project.output
@@ -218,7 +218,7 @@ def test_a_voided_test_that_has_failed_or_has_not_run_stays_due_after_further_ch
 @pytest.mark.parametrize(
     ("file", "is_small"),
     [
-        *((file, True) for file in ("README.md", "docs/new.md", "tests/db/test_new.py", "bench/drain.py")),
+        *((file, True) for file in ("README.md", "docs/page_new.md", "tests/db/test_new.py", "bench/drain.py")),
         *((file, False) for file in ("supervisor/a.py", "supervisor/README.md", "constraints.txt", "Makefile")),
         *((file, False) for file in ("tests/db/conftest.py", "tests/db/shared.py", "tests/support/test_a.py")),
         *((file, False) for file in ("bench/tools/ports.py", "docs/examples/a.py", "docs/roles-reference.md")),
