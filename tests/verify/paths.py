@@ -51,6 +51,8 @@ def value(node: ast.AST, file: str, lookup: Lookup) -> str | None:
             return below(base)
         case ast.Call(ast.Attribute(base, "with_name"), [ast.Constant(str(name))]):
             return below(base, "..", name)
+        case ast.Call(ast.Attribute(base, "with_name"), [ast.JoinedStr(parts)]):
+            return below(base, "..", "".join(_texts(parts)))
         case ast.Call(ast.Attribute(base, "with_suffix"), [ast.Constant(str(suffix))]) if path := below(base):
             return posixpath.splitext(path)[0] + suffix
         case ast.Call(ast.Attribute(base, "glob" | "rglob" as how), [ast.Constant(str(pattern))]):
@@ -133,9 +135,13 @@ def _is_base_of_relative_path(node: ast.AST, child: ast.AST) -> bool:
     return isinstance(node, ast.Call) and getattr(node.func, "attr", "") == "relative_to" and child in node.args
 
 
-def _in_template(parts: list[ast.expr], file: str, lookup: Lookup, to_run: bool) -> Iterator[str]:
+def _texts(parts: list[ast.expr]) -> list[str]:
     """In an f-string, each field may be any text."""
-    texts = [part.value if isinstance(part, ast.Constant) else "*" for part in parts]
+    return [str(part.value) if isinstance(part, ast.Constant) else "*" for part in parts]
+
+
+def _in_template(parts: list[ast.expr], file: str, lookup: Lookup, to_run: bool) -> Iterator[str]:
+    texts = _texts(parts)
     for part, after in zip(parts, [*texts[1:], ""], strict=True):
         if isinstance(part, ast.FormattedValue):
             is_continued = re.match(r"/[\w.]", after) is not None  # f"{ROOT}/docs/a.md": the text names the file

@@ -55,6 +55,8 @@ NOT_THE_WHOLE_TREE: Final = frozenset((
 ))  # fmt: skip
 """Definitions that pass the root on, and yet read no page, test file or benchmark that they do not name."""
 ONLY_NAMING: Final = frozenset((
+    "bench/suite.py::arguments",  # the page that `make bench-all` writes; tests name another
+    "bench/suite.py::HELP",
     "tests/support/pages.py::examples",  # its caller names the page
     "tests/support/logins.py::PAGE",  # changes.py treats its part of the page as shared code
     "tests/support/logins.py::as_documented",
