@@ -29,7 +29,6 @@ NOT_THE_WHOLE_TREE: Final = frozenset((
     "tests/deploy/shipped.py::OVERLAYS",
     "tests/deploy/shipped.py::_with_component",
     "tests/deploy/shipped.py::kustomized",
-    "tests/deploy/shipped.py::path",
     # These need the root only for the product, or as the place from which a program starts.
     "bench/drawn.py::_measure",
     "bench/limited.py::main",
@@ -259,8 +258,10 @@ def _names_of(statement: ast.stmt) -> set[str]:
         return {statement.name, ""} if is_implicit else {statement.name}
     if isinstance(statement, ast.Import | ast.ImportFrom):
         return {name for alias in statement.names if (name := alias.asname or alias.name).startswith(("test_", "Test"))}
-    names = {node.id for node in ast.walk(statement) if isinstance(node, ast.Name) and type(node.ctx) is ast.Store}
-    names.update(node.name for node in ast.walk(statement) if isinstance(node, (*_FUNCTIONS, ast.ClassDef)))
+    nodes = list(ast.walk(statement))
+    local = {part for node in nodes if isinstance(node, ast.comprehension) for part in ast.walk(node.target)}
+    names = {node.id for node in {*nodes} - local if isinstance(node, ast.Name) and type(node.ctx) is ast.Store}
+    names.update(node.name for node in nodes if isinstance(node, (*_FUNCTIONS, ast.ClassDef)))
     is_plain = (
         isinstance(statement, ast.Assign | ast.AnnAssign) and names and not any(n.startswith("pytest") for n in names)
     )
