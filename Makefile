@@ -41,6 +41,7 @@ More tests (see tests/README.md)
 
 Compatibility tests
   make released       the released tests that this tree has changed or removed, and the examples of the old manual
+  make forms          what users write, on the last two releases and on this tree (about 10 minutes)
   make newest-python  the demo and make test on Python 3.15
   make upgrades       rolling upgrades with kills, and 20 migrations per release under load; TEST_ROUNDS=2 for less
   make lowest         some tests on the oldest dependencies that pyproject.toml allows (about 15 minutes)
@@ -189,6 +190,11 @@ released-quick:
 released:
 	@sh scripts/venv.sh dev
 	@.venv/bin/python -m tests.released --jobs $(JOBS) $(ARGS)
+
+.PHONY: forms
+forms:
+	@sh scripts/venv.sh dev
+	@.venv/bin/python -m tests.forms $(ARGS)
 
 upgrades:
 	@sh scripts/venv.sh dev

@@ -52,6 +52,7 @@ PARTS: Final[tuple[Part, ...]] = (
     Suite("contract", 3, ("tests/contract",), split_files=True),
     Suite("upgrades", 3, ("tests/upgrade",)),
     Command("released", "make released", reads=("*.py",), selects=("CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md")),
+    Command("forms", "make forms", reads=()),
     Command("time-limits", "make time-limits", reads=(), tests=("tests/",)),
     Command(
         "newest-python",
