@@ -68,12 +68,36 @@ def notes(**values: object) -> str:
         ({"command": ["sh", "-c", "exec supervisor run"]}, "supervisor"),
     ],
 )
-def test_the_notes_and_the_hook_run_the_command_of_the_pods(values: dict[str, object], program: str) -> None:
+def test_the_notes_run_the_command_of_the_pods_and_the_hook_does_not(values: dict[str, object], program: str) -> None:
+    """A hook that starts the project again delays the drain, and takes the memory of running jobs."""
     [container] = pods(chart(**values))["supervisor"]["spec"]["containers"]
     [doctor] = [line.partition(" -- ")[2] for line in notes(**values).splitlines() if " exec " in line]
 
-    assert container["lifecycle"]["preStop"]["exec"]["command"] == [*shlex.split(program), "drain", "--wait"]
+    assert container["lifecycle"]["preStop"]["exec"]["command"] == ["supervisor", "drain", "--wait"]
     assert shlex.split(doctor) == [*shlex.split(program), "doctor"]
+
+
+@pytest.mark.parametrize("hook", [["/ann's app/bin/supervisor", "drain", "--wait"], [], None])
+def test_only_the_pods_that_run_jobs_have_a_hook_and_it_can_be_replaced(hook: list[str] | None) -> None:
+    found = pods(chart(**VALUES, drainCommand=hook, relay={"enabled": True}, dashboard={"enabled": True}))
+
+    [container] = found["supervisor"]["spec"]["containers"]
+    assert container["lifecycle"]["preStop"]["exec"]["command"] == (hook or ["supervisor", "drain", "--wait"])
+    assert yaml.dump(found).count("exec:") == 1
+
+
+@pytest.mark.parametrize(
+    ("command", "hook", "advises"),
+    [
+        ("", "", False),
+        ("python manage.py supervisor", "", False),
+        ("/app/.venv/bin/python manage.py supervisor", "", True),
+        ("uv run manage.py supervisor", "", True),
+        ("uv run manage.py supervisor", "/app/.venv/bin/supervisor drain --wait", False),
+    ],
+)
+def test_the_notes_say_when_the_hook_may_not_find_its_program(command: str, hook: str, advises: bool) -> None:
+    assert ("drainCommand" in notes(command=command.split(), drainCommand=hook.split())) == advises
 
 
 @pytest.mark.parametrize(
@@ -85,12 +109,21 @@ def test_the_notes_warn_of_a_secret_that_djangos_migrate_ignores(command: str, s
     assert ("migration.envFrom" in notes(**{**VALUES, "migration": migration})) == warns
 
 
+@pytest.mark.parametrize(("args", "warns"), [("migrate", True), ("supervisor migrate", False)])
+def test_the_notes_also_warn_if_the_migration_inherits_manage_py(args: str, warns: bool) -> None:
+    migration = {"args": args.split(), "database": {"secret": "owner"}}
+    printed = notes(command=["python", "manage.py"], args=["supervisor", "run"], migration=migration)
+    assert ("migration.envFrom" in printed) == warns
+
+
 def test_only_the_migration_gets_its_own_variables_and_they_override_those_of_the_project() -> None:
     found = pods(chart("--set=migration.envFrom[0].secretRef.name=owner", **VALUES))
 
-    [migrate] = found[MIGRATE]["spec"]["containers"]
-    assert [source["secretRef"]["name"] for source in migrate["envFrom"][:2]] == ["shop", "owner"]
-    assert yaml.dump(found).count("owner") == 1
+    job = found.pop(MIGRATE)["spec"]
+    [check], [migrate] = job["initContainers"], job["containers"]
+    for container in (check, migrate):
+        assert [source["secretRef"]["name"] for source in container["envFrom"][:2]] == ["shop", "owner"]
+    assert "owner" not in yaml.dump(found)
 
 
 def test_a_default_that_is_set_to_null_leaves_the_setting_to_the_project() -> None:

@@ -8,8 +8,10 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 # Replaces the image's entry point in all pods. For Django: [python, manage.py, supervisor] (docs/django.md#deploy).
-# If it ends with `supervisor`, the preStop hook runs it too, with `drain --wait`.
 command: []
+# The preStop hook of the pods that run jobs. Empty: [supervisor, drain, --wait], which also works with manage.py.
+# If `supervisor` is not on the image's PATH: [/app/.venv/bin/supervisor, drain, --wait].
+drainCommand: []
 
 # An existing Secret that contains the database URL.
 database:
@@ -45,7 +47,7 @@ migration:
   command: []  # a different command. [python, manage.py] runs all migrations of a Django project.
   args: [migrate]
   database: {}  # a different secret or key, for example to connect as the schema's owner. Not for `manage.py migrate`.
-  envFrom: []  # added after `envFrom`, for example the owner's credentials for Django's DATABASES
+  envFrom: []  # overrides `envFrom` but not `env`, for example with the owner's credentials for Django's DATABASES
   resources:
     requests: {cpu: 100m, memory: 128Mi}
     limits: {memory: 256Mi}

@@ -108,7 +108,7 @@ env:
 {{- define "pg-supervisor.migrationContainers" -}}
 {{- $values := .root.Values -}}
 {{- if ($values.check).enabled -}}
-{{- $own := merge (dict "database" $values.migration.database) $values.check -}}
+{{- $own := merge (pick $values.migration "database" "envFrom") $values.check -}}
 {{- $check := merge (dict "own" $own "mountsOnly" true "flag" (.flags).check) (omit . "own") -}}
 initContainers:
   - name: check

@@ -40,7 +40,7 @@ spec:
           lifecycle:
             preStop:
               exec:
-                {{- $program := include "pg-supervisor.program" $ | fromJsonArray }}
-                command: {{ if $.Values.command }}{{ concat $program (list "drain" "--wait") | toJson }}{{ else }}[supervisor, drain, --wait]{{ end }}
+                {{- /* Not `command`: a second start of the project would delay the drain, and could exceed the memory limit. */}}
+                command: {{ with $.Values.drainCommand }}{{ toJson . }}{{ else }}[supervisor, drain, --wait]{{ end }}
       {{- include "pg-supervisor.volumes" $it | nindent 6 }}
 {{- end }}
