@@ -2,6 +2,7 @@
 
 import json
 import shlex
+from typing import Any
 
 import pytest
 import yaml
@@ -68,7 +69,7 @@ def notes(**values: object) -> str:
         ({"command": ["sh", "-c", "exec supervisor run"]}, "supervisor"),
     ],
 )
-def test_the_notes_run_the_command_of_the_pods_and_the_hook_does_not(values: dict[str, object], program: str) -> None:
+def test_the_notes_run_the_command_of_the_pods_and_the_hook_does_not(values: dict[str, Any], program: str) -> None:
     """A hook that starts the project again delays the drain, and takes the memory of running jobs."""
     [container] = pods(chart(**values))["supervisor"]["spec"]["containers"]
     [doctor] = [line.partition(" -- ")[2] for line in notes(**values).splitlines() if " exec " in line]
