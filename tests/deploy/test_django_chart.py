@@ -78,6 +78,14 @@ def test_the_notes_run_the_command_of_the_pods_and_the_hook_does_not(values: dic
     assert shlex.split(doctor) == [*shlex.split(program), "doctor"]
 
 
+def test_the_hook_uses_the_python_of_the_command_which_may_not_be_on_the_path() -> None:
+    found = pods(chart(command=["/app/.venv/bin/python3.13", "manage.py", "supervisor"]))
+
+    [container] = found["supervisor"]["spec"]["containers"]
+    hook = container["lifecycle"]["preStop"]["exec"]["command"]
+    assert hook == ["/app/.venv/bin/python3.13", "-m", "supervisor", "drain", "--wait"]
+
+
 @pytest.mark.parametrize("hook", [["/ann's app/bin/supervisor", "drain", "--wait"], [], None])
 def test_only_the_pods_that_run_jobs_have_a_hook_and_it_can_be_replaced(hook: list[str] | None) -> None:
     found = pods(chart(**VALUES, drainCommand=hook, relay={"enabled": True}, dashboard={"enabled": True}))
@@ -92,7 +100,7 @@ def test_only_the_pods_that_run_jobs_have_a_hook_and_it_can_be_replaced(hook: li
     [
         ("", "", False),
         ("python manage.py supervisor", "", False),
-        ("/app/.venv/bin/python manage.py supervisor", "", True),
+        ("/app/.venv/bin/python manage.py supervisor", "", False),
         ("uv run manage.py supervisor", "", True),
         ("uv run manage.py supervisor", "/app/.venv/bin/supervisor drain --wait", False),
     ],

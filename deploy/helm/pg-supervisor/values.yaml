@@ -9,8 +9,8 @@ image:
 imagePullSecrets: []
 # Replaces the image's entry point in all pods. For Django: [python, manage.py, supervisor] (docs/django.md#deploy).
 command: []
-# The preStop hook of the pods that run jobs. Empty: [supervisor, drain, --wait], which also works with manage.py.
-# If `supervisor` is not on the image's PATH: [/app/.venv/bin/supervisor, drain, --wait].
+# The preStop hook of the pods that run jobs. Empty: [supervisor, drain, --wait], which also works with manage.py. If
+# `command` begins with the path of a Python, the hook uses that Python (docs/kubernetes-reference.md#the-prestop-hook).
 drainCommand: []
 
 # An existing Secret that contains the database URL.

@@ -13,6 +13,17 @@
 {{- toJson $program -}}
 {{- end }}
 
+{{/* The preStop hook as a JSON list, unless it is the usual one. It takes only the interpreter from `command`: a second
+start of the project would delay the drain, and could exceed the memory limit. */}}
+{{- define "pg-supervisor.ownHook" -}}
+{{- $first := .Values.command | default (list "") | first -}}
+{{- if .Values.drainCommand -}}
+{{- toJson .Values.drainCommand -}}
+{{- else if regexMatch "/python[0-9.]*$" $first -}}
+{{- toJson (list $first "-m" "supervisor" "drain" "--wait") -}}
+{{- end -}}
+{{- end }}
+
 {{- define "pg-supervisor.podMetadata" -}}
 {{- $values := .root.Values -}}
 {{- $annotations := dict "kubectl.kubernetes.io/default-container" .component -}}

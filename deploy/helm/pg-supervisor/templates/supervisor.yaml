@@ -40,7 +40,6 @@ spec:
           lifecycle:
             preStop:
               exec:
-                {{- /* Not `command`: a second start of the project would delay the drain, and could exceed the memory limit. */}}
-                command: {{ with $.Values.drainCommand }}{{ toJson . }}{{ else }}[supervisor, drain, --wait]{{ end }}
+                command: {{ include "pg-supervisor.ownHook" $ | default "[supervisor, drain, --wait]" }}
       {{- include "pg-supervisor.volumes" $it | nindent 6 }}
 {{- end }}
