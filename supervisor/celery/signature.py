@@ -10,13 +10,15 @@ from celery import Task
 
 from supervisor.celery import internals
 from supervisor.model.annotations import inspect_signature
+from supervisor.model.hooks import StartHook, hooks
 from supervisor.model.job import Job
 from supervisor.model.signature import Mismatch
 from supervisor.model.task_parameters import TaskParameters
 from supervisor.model.task_signature import TaskSignature, call_in
 
 _SIGNALS_WITH_THE_CALL: Final = frozenset({"task_received", "task_prerun"})
-_START_SIGNALS: Final = frozenset({"celeryd_init", "worker_init", "celeryd_after_setup", "worker_process_init"})
+_LOG_SIGNALS: Final = frozenset({"setup_logging", "after_setup_logger", "after_setup_task_logger"})
+_START_SIGNALS: Final = _LOG_SIGNALS | {"celeryd_init", "worker_init", "celeryd_after_setup", "worker_process_init"}
 """`check` does not send these, so it cannot see which receivers they connect in a worker."""
 
 
@@ -33,9 +35,16 @@ class _CelerySignature(TaskSignature):
         if any("\\" in name for name in kwargs):
             return None
         mismatch = TaskSignature._mismatch_of(self, call, headers)
-        if mismatch and (_SIGNALS_WITH_THE_CALL | _START_SIGNALS).intersection(internals.connected_signals(self.task)):
-            return mismatch._replace(effect="may_fail")  # a receiver may change the arguments
+        if mismatch and _may_have_receiver(self.task):
+            return mismatch._replace(effect="may_fail")
         return mismatch
+
+
+def _may_have_receiver(task: Any) -> bool:
+    """Whether a receiver could change a call of *task* in a worker, where a start hook may have connected it."""
+    return not (_SIGNALS_WITH_THE_CALL | _START_SIGNALS).isdisjoint(internals.connected_signals(task)) or any(
+        isinstance(hook, StartHook) and not hook.name.startswith("supervisor.") for hook in hooks().life
+    )
 
 
 def _envelope(

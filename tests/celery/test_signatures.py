@@ -7,8 +7,9 @@ from celery import Celery, signals
 from django.utils.functional import SimpleLazyObject
 from flask import current_app
 
-from supervisor import enqueue
+from supervisor import enqueue, on_worker_start, on_worker_stop
 from supervisor.celery.signature import signature_of
+from supervisor.model.hooks import hooks
 from tests.celery.helpers import command
 
 SURPLUS = json.dumps({"args": [7], "kwargs": {"request_id": "r1"}})
@@ -18,6 +19,14 @@ SURPLUS = json.dumps({"args": [7], "kwargs": {"request_id": "r1"}})
 def app():
     with Celery("signatures", set_as_current=False, fixups=[]) as app:
         yield app
+
+
+@pytest.fixture
+def no_receivers(monkeypatch):
+    monkeypatch.setattr(hooks(), "life", [])
+    for name, member in vars(signals).items():
+        if isinstance(member, signals.Signal):
+            monkeypatch.setattr(signals, name, signals.Signal(name=name))
 
 
 def test_the_defaults_of_a_task_are_left_alone(app):
@@ -41,15 +50,13 @@ def test_the_defaults_of_a_task_are_left_alone(app):
         ("task_prerun", "greet", "may_fail"),
         ("task_received", None, "may_fail"),
         ("worker_process_init", None, "may_fail"),
+        ("after_setup_task_logger", None, "may_fail"),
         ("task_prerun", "other", "fails"),
         ("task_postrun", None, "fails"),
     ],
 )
-def test_a_call_may_fit_if_a_receiver_could_change_it(app, monkeypatch, signal, sender, effect):
-    for name, member in vars(signals).items():
-        if isinstance(member, signals.Signal):
-            monkeypatch.setattr(signals, name, signals.Signal(name=name))
-
+@pytest.mark.usefixtures("no_receivers")
+def test_a_call_may_fit_if_a_receiver_could_change_it(app, signal, sender, effect):
     def takes_a_user(user): ...
 
     app.task(name="greet", shared=False)(takes_a_user)
@@ -60,6 +67,17 @@ def test_a_call_may_fit_if_a_receiver_could_change_it(app, monkeypatch, signal, 
 
     assert signature.mismatch(SURPLUS).effect == effect
     assert signature.mismatch('{"args": [7]}') is None
+
+
+@pytest.mark.parametrize(("hook", "effect"), [(on_worker_start, "may_fail"), (on_worker_stop, "fails")])
+@pytest.mark.usefixtures("no_receivers")
+def test_a_call_may_fit_if_a_start_hook_could_connect_a_receiver(app, hook, effect):
+    @app.task(shared=False)
+    def greet(user): ...
+
+    hook(lambda: None)
+
+    assert signature_of("greet", greet).mismatch(SURPLUS).effect == effect
 
 
 def test_check_only_warns_of_such_a_call(db):
