@@ -118,7 +118,7 @@ class Compensation:
     def _with_arguments(self, arguments: Mapping[str, Any]) -> Callable[..., Any]:
         """Return a function that calls the compensation with *arguments*, whatever its step passes to it."""
         call = inspect_signature(self.function).bind(**arguments)
-        if _is_called_by_name(self.function, call.args, takes_child=self.child_name is not None):
+        if _is_called_by_name(self.function, call, takes_child=self.child_name is not None):
             return _with_fixed_arguments(self.function, (), arguments)
         return _with_fixed_arguments(self.function, call.args, call.kwargs)
 
@@ -171,14 +171,18 @@ def _union_members(annotation: Any) -> list[Any]:
     return [annotation]
 
 
-def _is_called_by_name(function: Callable[..., Any], args: tuple[Any, ...], *, takes_child: bool) -> bool:
-    """Whether *function* gets keywords instead of *args*: if it takes a ChildJob, or a decorator refuses *args*."""
+def _is_called_by_name(function: Callable[..., Any], call: inspect.BoundArguments, *, takes_child: bool) -> bool:
+    """Whether *function* gets only keywords: if it takes a ChildJob, or a decorator refuses the positional *call*."""
     if hasattr(function, "dispatch") and hasattr(function, "registry"):  # `singledispatch` needs a position
         return False
 
     def refuses_positions(wrapper: Callable[..., Any]) -> bool:
-        own = own_signature(wrapper)
-        return own is not None and ParameterList(own, 0).surplus(args, ()) is not None
+        if (signature_of_wrapper := own_signature(wrapper)) is None:
+            return False
+        own = ParameterList(signature_of_wrapper, 0)
+        # A parameter that keywords would not fill either is supplied by an outer decorator.
+        needs_keyword = own.missing(call.args, call.kwargs) and not own.missing((), call.arguments)
+        return bool(own.surplus(call.args, ()) or needs_keyword)
 
     return takes_child or refuses_positions(inspect.unwrap(function, stop=refuses_positions))
 

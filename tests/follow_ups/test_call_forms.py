@@ -101,6 +101,23 @@ def test_a_decorator_that_takes_only_keywords_gets_them(fail_trip):
     assert calls == [{"booking": booking, "customer": 7} for booking in BOOKINGS]
 
 
+def test_a_decorator_that_requires_a_keyword_gets_it(fail_trip):
+    calls = []
+
+    fail_trip(wraps(by_position)(lambda *args, customer, **kwargs: calls.append((args, customer, kwargs))))
+
+    assert calls == [((), 7, {"booking": booking}) for booking in BOOKINGS]
+
+
+def test_a_keyword_that_an_outer_decorator_supplies_leaves_the_positions(fail_trip):
+    calls = []
+    inner = wraps(by_position)(lambda *args, session, **_: calls.append(args))
+
+    fail_trip(wraps(inner)(lambda *args, **kwargs: inner(*args, session="s", **kwargs)))
+
+    assert calls == [(booking, 7) for booking in BOOKINGS]
+
+
 def test_a_compensation_with_a_union_gets_a_start_hooks_value_as_a_keyword(fail_trip, monkeypatch):
     monkeypatch.setattr(hooks(), "life", [])
     calls = []
