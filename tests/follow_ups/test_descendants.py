@@ -8,14 +8,17 @@ from supervisor import (
     Retry,
     Snooze,
     SyncJob,
+    Unavailable,
     cancel_jobs,
     enqueue,
     handler,
+    reschedule_jobs,
     retry_jobs,
     signal,
     workflow,
 )
 from supervisor.control.job_commands import CompensateJobs, RetryJobs
+from supervisor.db.queries import gates
 from supervisor.errors import InvalidStep, JobsFailed
 from supervisor.testing import drain
 from tests.e2e.test_cli import cli  # noqa: F401
@@ -201,15 +204,16 @@ def test_a_childs_failure_handler_can_gather_a_job_with_the_workflows_key(db, ke
 class Imports:
     """Workflows with one key. The first one's child fails, and its failure handler goes through *wait*."""
 
-    def __init__(self, db, key, wait, *, own=False):
+    def __init__(self, db, key, wait, *, own=False, review_options=None, **options):
         self.conn, self.did, self.error = db.connect(), [], None
+        self.is_fixed = False
 
         def close() -> None:
             if self.error:
                 raise self.error
             self.did.append("reviewed")
 
-        @workflow("review", queue="reviews")
+        @workflow("review", queue="reviews", **review_options or {})
         def review(job: SyncJob, ended: Ended) -> None:
             self.review = job.id
             wait(job)
@@ -217,17 +221,20 @@ class Imports:
 
         @handler("load", when_dead=None if own else review)
         def load(name: str) -> None:
-            if name == "broken":
+            if name == "broken" and not self.is_fixed:
                 raise Cancel("unreadable")
             self.did.append(name)
 
-        @workflow("import", when_dead=review if own else None, **{key: "c7"})
+        @workflow("import", when_dead=review if own else None, **{key: "c7"}, **options)
         def run_import(job: SyncJob, name: str) -> None:
             job.gather("files", [load.new_job(name)])
 
         self.workflow = run_import
         self.id = run_import.enqueue(self.conn, "broken").id
         drain(self.conn, queue="default")
+
+    def enqueue_second(self, **options):
+        return enqueue(self.conn, self.workflow, {"name": "second"}, **options).id
 
     def work(self, *names, **options):
         self.did = []
@@ -237,7 +244,16 @@ class Imports:
         return self.did
 
 
-WAITS = {"signal": lambda job: job.wait_for("go", timeout=3600), "message": lambda job: job.receive("go")}
+def wait_in_a_timeout_block(job):
+    with job.timeout(3600):
+        job.wait_for("go")
+
+
+WAITS = {
+    "signal": lambda job: job.wait_for("go", timeout=3600),
+    "message": lambda job: job.receive("go"),
+    "block": wait_in_a_timeout_block,
+}
 each_key = pytest.mark.parametrize("key", ["ordering_key", "unique_key"])
 
 
@@ -292,5 +308,105 @@ def test_a_job_whose_link_the_waiting_failure_handler_has_missed_is_checked_agai
     [link] = db.rows("delete from supervisor.job_after where failed = 'run' and child > parent returning parent, child")
     db.execute("update supervisor.gate_note set at = at + interval '10 seconds'")
     imports.work(queue="reviews")
-    db.execute("insert into supervisor.job_after (parent, child, failed) values (%s, %s, 'run')", link)
+    db.execute("insert into supervisor.job_after (parent, child, failed, joined) values (%s, %s, 'run', true)", link)
     assert imports.work(ahead=30) == ["second"]
+
+
+@each_key
+def test_a_failure_handler_with_a_concurrency_limit_lends_its_key_too(db, key):
+    imports = Imports(db, key, WAITS["message"], review_options={"concurrency_key": "reviews", "concurrency_limit": 1})
+    assert imports.work("second") == ["second"]
+
+
+@each_key
+@pytest.mark.parametrize("error", [Retry(after=600), Snooze(600), Unavailable("bank"), None], ids=repr)
+def test_a_key_waits_for_a_backoff_or_a_sleep_while_a_branch_listens(db, key, error):
+    def listen(job):
+        job.spawn("abort", job.wait_for, "abort")
+        if error is None:
+            job.sleep("settle", 600)
+
+    imports = Imports(db, key, listen)
+    imports.error = error
+    imports.work()
+    assert imports.work("second", ahead=20) == []
+
+
+@each_key
+@pytest.mark.parametrize(("sleeps", "expected"), [(False, ["second"]), (True, [])])
+def test_a_key_is_lent_if_all_that_the_failure_handler_gathers_waits_for_a_person(db, key, sleeps, expected):
+    @workflow("ask")
+    def ask(job: SyncJob, sleeps: bool) -> None:
+        if sleeps:
+            job.sleep("settle", 600)
+        job.wait_for("go")
+
+    imports = Imports(db, key, lambda job: job.gather("ask", [ask.new_job(False), ask.new_job(sleeps)]))
+    assert imports.work("second", queue="default") == []
+    imports.work()
+    assert imports.work(ahead=30) == expected
+
+
+@pytest.mark.parametrize("options", [{"on_dead": "hold"}, {}], ids=str)
+def test_a_workflow_that_is_retried_with_its_child_keeps_its_turn(db, options):
+    imports = Imports(db, "ordering_key", WAITS["signal"], **options)
+    imports.work()
+    imports.is_fixed = True
+    retry_jobs(imports.conn, [db.value("select id from supervisor.jobs where kind = 'load'"), imports.id])
+    assert imports.work("second", ahead=30) == []
+    signal(imports.conn, "go")
+    assert imports.work() == ["reviewed", "broken", "second"]
+
+
+def test_a_workflow_that_holds_its_order_keeps_its_turn_when_it_is_retried_first(db):
+    imports = Imports(db, "ordering_key", WAITS["signal"], on_dead="hold")
+    assert imports.work("second") == []
+    retry_jobs(imports.conn, imports.id)
+    assert imports.work("third", ahead=30) == []
+
+
+def test_a_job_that_asks_to_run_after_the_failure_handler_waits_although_the_key_is_lent(db):
+    imports = Imports(db, "unique_key", WAITS["signal"])
+    imports.work()
+    imports.enqueue_second(after=[imports.review], after_failed="run")
+    assert imports.work(ahead=30) == []
+    signal(imports.conn, "go")
+    assert imports.work() == ["reviewed", "second"]
+
+
+@pytest.mark.parametrize(("resumes", "expected"), [(True, []), (False, ["second"])])
+def test_a_delayed_job_gets_a_lent_key_only_if_it_is_still_lent_when_the_job_is_due(db, resumes, expected):
+    imports = Imports(db, "unique_key", WAITS["signal"])
+    imports.work()
+    imports.enqueue_second(in_=60)
+    assert imports.work() == []
+    if resumes:
+        imports.error = Retry(after=600)
+        signal(imports.conn, "go")
+        imports.work()
+    assert imports.work(ahead=90) == expected
+
+
+def test_a_delayed_job_that_is_made_due_gets_a_lent_key(db):
+    imports = Imports(db, "unique_key", WAITS["signal"])
+    imports.work()
+    second = imports.enqueue_second(in_=600)
+    imports.work()
+    reschedule_jobs(imports.conn, second, in_=0)
+    assert imports.work() == ["second"]
+
+
+@each_key
+def test_a_failure_handler_that_lends_its_key_is_not_named_as_the_reason_for_a_wait(db, key):
+    imports = Imports(db, key, WAITS["signal"])
+    imports.work()
+    second = imports.enqueue_second(in_=600)
+
+    def named():
+        notices = db.rows("select id from supervisor.family_notices(%s, 10)", [second])
+        return gates.of_job(imports.conn, "supervisor", second).whom, len(notices)
+
+    assert named() == (None, 0)
+    signal(imports.conn, "go")
+    whom, notices = named()
+    assert (f"job {imports.review} " in whom, notices) == (True, 1)

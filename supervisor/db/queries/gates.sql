@@ -54,15 +54,21 @@ select 'notes', 0, extract(epoch from clock_timestamp() - min(x.at))::float8, fa
 --          their limits (the period in seconds). ahead: how many jobs go before it at this gate. behind: how many jobs
 --          wait behind it for the ordering_key. taken: how many permits of the concurrency_key are in use. holders: the
 --          jobs that have what it waits for. parents: [id, status, failed] of the jobs that it waits for. parents_all:
---          how many these are. children: the ids of jobs that wait for it.
+--          how many these are. children: the ids of jobs that wait for it. A cleanup that lends its key
+--          (lent_keys.sql) is no reason to wait.
 -- Locks    none.
 -- Index    gated_pkey, gated_*_held, gated_*_waiting, job_after_pkey, job_after_child; job_pkey and dead_letter_pkey
 --          once per parent named.
 with own_gate as materialized (
     select g.* from {schema}.gated g where g.job_id = %(id)s::bigint),
+lenders as materialized (
+    select unnest({schema}.lenders_to(g.job_id)) as id from own_gate g where g.gate in ({parents_gate}, {order_gate})),
 children as materialized (
     select l.child from {schema}.job_after l where l.parent = %(id)s::bigint order by l.child limit %(some)s)
-select case when not (g.gate in ({concurrency_gate}, {rate_gate}) and {in_step}) then ({gate_names})[g.gate] end as gate,
+select case when g.gate = {parents_gate} and exists (select from lenders) and not exists (
+                     select from {schema}.job_after l
+                      where l.child = g.job_id and l.failed <> 'gather' and l.parent not in (table lenders)) then null
+            when not (g.gate in ({concurrency_gate}, {rate_gate}) and {in_step}) then ({gate_names})[g.gate] end as gate,
        coalesce(g.gate = {dead_gate} and g.ordering_hold and g.ordering_key is not null, false) as holds,
        g.ordering_key, g.concurrency_key, g.concurrency_limit, g.rate_key, g.rate_limit,
        extract(epoch from g.rate_period)::float8 as rate_period_s,
@@ -97,7 +103,7 @@ select case when not (g.gate in ({concurrency_gate}, {rate_gate}) and {in_step})
                 where h.ordering_key = g.ordering_key
                   and (h.gate is null or h.gate in ({concurrency_gate}, {rate_gate}) or (h.gate = {dead_gate} and h.ordering_hold))
                 union all
-               select h.job_id from {schema}.key_hold h where h.key = g.ordering_key and h.ordering
+               select h.job_id from {schema}.key_hold h where h.key = g.ordering_key and h.ordering and h.job_id not in (table lenders)
                 limit %(some)s)
            when {concurrency_gate} then array(
                select h.job_id from {schema}.gated h
@@ -110,9 +116,11 @@ select case when not (g.gate in ({concurrency_gate}, {rate_gate}) and {in_step})
                       coalesce((select case when j.lease is null then 'queued' else 'running' end
                                   from {schema}.job j where j.id = l.parent),
                                (select d.status from {schema}.dead_letter d where d.id = l.parent), 'done') as status
-                 from {schema}.job_after l where l.child = g.job_id and l.failed <> 'gather' order by l.parent limit %(some)s) p) end as parents,
+                 from {schema}.job_after l where l.child = g.job_id and l.failed <> 'gather' and l.parent not in (table lenders)
+                order by l.parent limit %(some)s) p) end as parents,
        case when g.gate = {parents_gate} then (select count(*) from (
-           select from {schema}.job_after l where l.child = g.job_id and l.failed <> 'gather' limit %(most)s) x) end as parents_all,
+           select from {schema}.job_after l where l.child = g.job_id and l.failed <> 'gather' and l.parent not in (table lenders)
+            limit %(most)s) x) end as parents_all,
        array(select c.child from children c) as children
   from (select) single_row
   left join own_gate g on true

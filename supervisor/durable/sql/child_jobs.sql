@@ -14,7 +14,7 @@
 -- Rights           those of the caller, unless a function says otherwise.
 --
 -- A link is `withdrawn` if the workflow stopped waiting before the member finished, and `joined` if the member already
--- held the unique key.
+-- held the unique key. A link of another sort is `joined` if a unique key has added it (wait_for_key).
 
 -- any_left: whether any of these jobs is queued or running. Internal. It starts with the last, which usually ends last.
 create or replace function {schema}.any_left(p_ids bigint[]) returns boolean

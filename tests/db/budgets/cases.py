@@ -231,6 +231,8 @@ CASES = [
     case("select family_effects('retry', '{$dead}'), family_effects('compensate', '{$dead}')"),
     case("select ahead_on_key($member, 'gathering')"),
     case("select take_lent_key($queued, 'gathering'), lends_key($follow_up, $gathering)"),
+    case("select only_listens($gathering), keeps_turn($follow_up, $gathering), lenders_to($queued)"),
+    case("select wait_for_key($queued, '{$follow_up}')"),
     case("delete_without_cleanup", ids="{$plain}"),
     case("select names_of_steps($gathering), reverses_children($dead)"),
     case("hand_on_messages", ended="$dead", to="$queued"),

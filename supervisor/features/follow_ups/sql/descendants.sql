@@ -119,7 +119,10 @@ begin
     if exists (select from {schema}.job j where j.id = any ({schema}.gatherers(p_id)) and {schema}.follows_up(j.headers)) then
         return '{}';  -- see yield_keys
     end if;
-    return array(select j.id from {schema}.job j where j.id = any ({schema}.blocking_holders(p_key, false)) and j.headers ? {follows_header});
+    return array(select j.id from {schema}.job j
+                  where j.id = any ((select case when {schema}.due_at_gate(p_id) > clock_timestamp() then {schema}.key_holders(p_key, false)
+                                                 else {schema}.blocking_holders(p_key, false) end)::bigint[])
+                    and j.headers ? {follows_header});
 end
 $fn$;
 
@@ -153,7 +156,7 @@ begin
      cross join lateral (select {order_gate}, h.key where h.ordering
                           union all
                          select {parents_gate}, l.child || ':' || l.parent from {schema}.job_after l
-                          where not h.ordering and l.parent = h.job_id and l.child <> h.ended) w (gate, key)
+                          where not h.ordering and l.parent = h.job_id and l.joined) w (gate, key)
      where h.job_id = any (p_ids) and {schema}.lends_key(h.job_id, h.ended);
     if found then
         perform {schema}.announce_timer(clock_timestamp());

@@ -77,7 +77,8 @@ declare
     v_job     record;
     v_awaited constant bigint[] := (
         select case g.gate when {order_gate} then {schema}.blocking_holders(g.ordering_key, true)
-                           when {parents_gate} then array(select l.parent from {schema}.job_after l where l.child = p_id and l.failed <> 'gather') end
+                           when {parents_gate} then array(select l.parent from {schema}.job_after l where l.child = p_id and l.failed <> 'gather'
+                                                          except select unnest({schema}.lenders_to(p_id))) end
           from {schema}.gated g where g.job_id = p_id);
 begin
     select j.headers, j.status in ('dead', 'cancelled') as has_failed, j.errors @> '[{"event": "retried"}]' or j.headers ? {follow_up_header} as had_failed

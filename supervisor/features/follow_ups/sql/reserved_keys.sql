@@ -86,8 +86,8 @@ begin
       from ended e
      cross join lateral unnest(case when e.follow_up is null then {schema}.unstopped(e.id) else array[e.follow_up] end) as w (id)
         on conflict do nothing;
-    insert into {schema}.job_after (parent, child, failed)
-    select w.job_id, l.child, 'run'
+    insert into {schema}.job_after (parent, child, failed, joined)
+    select w.job_id, l.child, 'run', true
       from {schema}.key_hold h
      cross join lateral (select x.job_id from {schema}.key_hold x
                           where x.key = h.key and not x.ordering and x.ended = h.ended
@@ -146,10 +146,21 @@ language sql stable {pinned_scans} as $fn$
                   where h.key = p_key and h.ordering = p_ordering and exists (select from {schema}.job j where j.id = h.job_id offset 0))
 $fn$;
 
+-- wait_for_key: as wait_behind, for the holders of the job's unique_key. Internal.
+--
+-- The new links are `joined`, so that they can be told from those that the job's `after` asks for (lent_keys.sql).
+create or replace function {schema}.wait_for_key(p_id bigint, p_holders bigint[]) returns boolean
+language plpgsql as $fn$
+begin
+    insert into {schema}.job_after (parent, child, failed, joined) select unnest(p_holders), p_id, 'run', true on conflict do nothing;
+    return {schema}.wait_behind(p_id, p_holders);
+end
+$fn$;
+
 -- await_key: block a new job until the cleanup jobs that hold its unique_key finish. Internal; called by add_keyed.
 create or replace function {schema}.await_key(p_id bigint, p_key text) returns boolean
 language sql as $fn$
-    select {schema}.wait_behind(p_id, array_remove({schema}.blocking_holders(p_key, false), p_id))
+    select {schema}.wait_for_key(p_id, array_remove({schema}.key_holders(p_key, false), p_id))
 $fn$;
 
 -- yield_orders: take these ordering keys from holders whose own descendants need them. Internal.

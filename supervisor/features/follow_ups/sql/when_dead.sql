@@ -41,8 +41,8 @@ begin
     select j.claims, j.headers, {schema}.key_of(j.id, j.unique_key) as key into v_job from {schema}.job j where j.id = p_id;
     v_failed_id := case when v_job.claims = 0 then {follow_ups.ended_of(v_job)} end;
     if v_failed_id is null then
-        if {schema}.wait_behind(p_id, case when v_job.claims > 0 then {schema}.ahead_of_retry(p_id, '{}')
-                                           when v_job.key is not null then {schema}.ahead_on_key(p_id, v_job.key) else '{}' end) then
+        if (case when v_job.claims > 0 then {schema}.wait_behind(p_id, {schema}.ahead_of_retry(p_id, '{}'))
+                 when v_job.key is not null then {schema}.wait_for_key(p_id, {schema}.ahead_on_key(p_id, v_job.key)) end) then
             return false;
         end if;
         if exists (select from {schema}.past_step s where s.job_id = p_id) then

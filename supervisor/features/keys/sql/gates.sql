@@ -415,7 +415,9 @@ begin
         return case when exists (select from {schema}.gated g where g.job_id = p_id and g.gate is not null) then v_gated.due_at end;
     end if;
     update {schema}.gated g set due_at = p_at, turn = null where g.job_id = p_id;
-    if v_gated.gate in ({concurrency_gate}, {rate_gate}) then
+    if v_gated.gate in ({concurrency_gate}, {rate_gate})
+       or v_gated.gate = {parents_gate} and exists (  -- it may get a lent key when it is due (take_lent_key)
+          select from {schema}.job_after l where l.child = p_id and l.failed = 'run' and l.joined) then
         {core.add_timer_at(greatest(clock_timestamp(), p_at),
                            v_gated.gate, {schema}.gate_key(v_gated.gate, p_id, null, v_gated.concurrency_key, v_gated.rate_key))};
         perform {schema}.announce_timer(greatest(clock_timestamp(), p_at));
