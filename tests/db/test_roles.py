@@ -13,7 +13,7 @@ from psycopg import errors
 from supervisor import get_job
 from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.client.enqueueing import enqueue, enqueue_many
-from supervisor.db.queries import tasks
+from supervisor.db.queries import gates, tasks
 from supervisor.db.queries.last_statement import send_last_sync
 from supervisor.db.schema import roles as rights
 from supervisor.db.schema.migrate import migrate
@@ -542,5 +542,6 @@ def test_a_login_granted_read_access_after_the_migration_can_show_a_job(db, role
     with psycopg.connect(address) as conn:
         assert not may(conn, "select supervisor.jobs_of('{1}')")
         assert seen(conn) == seen(db.connect())
+        assert gates.of_job(conn, db.schema, ids[1]) is None
     shown = Cli(tmp_path, SUPERVISOR_DATABASE_URL=address)("jobs", "story", str(done.id))
     assert shown.code == 0, shown

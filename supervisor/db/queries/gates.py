@@ -13,18 +13,21 @@ Elsewhere: admitting jobs (features/keys/sql/gates.sql); the doctor's queries (d
 from typing import Any, Final, NamedTuple
 
 from psycopg import AsyncConnection, Connection, errors
-from psycopg.rows import class_row
+from psycopg.rows import class_row, tuple_row
 
 from supervisor.db.fetch import FetchedRow, rows, rows_sync
 from supervisor.db.queries.depths import plans_with_timeout
 from supervisor.db.schema.constants import GATES
-from supervisor.db.statements import statement
+from supervisor.db.statements import render, statement
 from supervisor.model.steps import WAIT_STEP_KINDS
 from supervisor.runtime.formatting import count, rate
 
 MAX_COUNTED: Final = 10_000
 """The most jobs that are counted per gate, and per kind of step."""
 COUNT_TIMEOUT_S: Final = 1.0
+_MAY_FIND_LENDERS: Final = (
+    "select has_function_privilege(to_regprocedure(quote_ident({schema_literal}) || '.lenders_to(bigint)'), 'execute')"
+)
 _MAX_PER_COUNT: Final = 1_000
 _MAX_LISTED: Final = 10
 
@@ -126,10 +129,19 @@ async def count_waiting_async(
         return None
 
 
+def _lenders(conn: Connection, schema: str, job_id: int) -> list[int]:
+    """The failure handlers that lend the job their key. A login that may only read tables finds none."""
+    with conn.cursor(row_factory=tuple_row) as cur:
+        if cur.execute(render(_MAY_FIND_LENDERS, schema)).fetchone() != (True,):
+            return []
+        lenders = cur.execute(render("select unnest({schema}.lenders_to(%s::bigint))", schema), [job_id])
+        return [lender for (lender,) in lenders]
+
+
 def of_job(conn: Connection, schema: str, job_id: int) -> JobGate | None:
     """What the job waits for. None if it has no gates and no other job waits for it."""
+    parameters = {"id": job_id, "most": _MAX_PER_COUNT, "some": _MAX_LISTED, "lenders": _lenders(conn, schema, job_id)}
     with conn.cursor(row_factory=class_row(JobGate)) as cur:
-        parameters = {"id": job_id, "most": _MAX_PER_COUNT, "some": _MAX_LISTED}
         return cur.execute(statement("job_gate", schema), parameters).fetchone()
 
 

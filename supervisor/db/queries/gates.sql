@@ -48,21 +48,21 @@ select 'notes', 0, extract(epoch from clock_timestamp() - min(x.at))::float8, fa
 
 -- job_gate: read what one job with keys or parents waits for, and what it holds.
 --
--- Params   id. most: the limit of each count. some: the most parents, children and holders that are listed.
+-- Params   id. most: the limit of each count. some: the most parents, children and holders that are listed. lenders: jobs
+--          that lend it their key (lenders_to), and so are no reason to wait.
 -- Returns  one row; no row if the job has no gates and no other job waits for it. gate: parents, order, concurrency or
 --          rate; null: it waits at no gate. holds: whether it is dead and keeps its ordering_key. Then its keys with
 --          their limits (the period in seconds). ahead: how many jobs go before it at this gate. behind: how many jobs
 --          wait behind it for the ordering_key. taken: how many permits of the concurrency_key are in use. holders: the
 --          jobs that have what it waits for. parents: [id, status, failed] of the jobs that it waits for. parents_all:
---          how many these are. children: the ids of jobs that wait for it. A cleanup that lends its key
---          (lent_keys.sql) is no reason to wait.
+--          how many these are. children: the ids of jobs that wait for it.
 -- Locks    none.
 -- Index    gated_pkey, gated_*_held, gated_*_waiting, job_after_pkey, job_after_child; job_pkey and dead_letter_pkey
 --          once per parent named.
 with own_gate as materialized (
     select g.* from {schema}.gated g where g.job_id = %(id)s::bigint),
 lenders as materialized (
-    select unnest({schema}.lenders_to(g.job_id)) as id from own_gate g where g.gate in ({parents_gate}, {order_gate})),
+    select unnest(%(lenders)s::bigint[])),
 children as materialized (
     select l.child from {schema}.job_after l where l.parent = %(id)s::bigint order by l.child limit %(some)s)
 select case when g.gate = {parents_gate} and exists (select from lenders) and not exists (

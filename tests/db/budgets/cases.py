@@ -156,7 +156,7 @@ CASES = [
     *(one for job in ("$waiting", "$dead", "$done", "$old") for one in each(OF_ONE_JOB, id=job, ids=f"{{{job}}}")),
     *each("show_job try_send", id="$unknown", grows=DAYS),  # only all days can tell that there is no such job
     *(case("job_steps", id=job, grows=UNTIL_ANALYZED) for job in ("$waiting", "$done", "$old")),
-    *(case("job_gate", id=job, grows=UNTIL_ANALYZED) for job in ("$gated", "$child", "$dead")),
+    *(case("job_gate", id=job, lenders="{}", grows=UNTIL_ANALYZED) for job in ("$gated", "$child", "$dead")),
     *each("jobs_before claim_one", id="$plain"),
     case("claim_one", id="$unknown"),
     *each("dead_kinds retry_job gathered", ids="{$dead}"),
