@@ -2,12 +2,18 @@
 
 import asyncio
 import os
+from functools import partial
+from typing import Any
 
+import uvloop
 from asgiref.sync import sync_to_async
 from django.db import connection, transaction
+from django.db.backends.signals import connection_created
 
 from supervisor import AsyncJob, Batch, Job, handler, workflow
 from tests.django.connection_handlers import write
+
+background: list[asyncio.Task[None]] = []
 
 
 def spoil(how: str) -> None:
@@ -77,3 +83,63 @@ async def tidy(job: Job, started: str, until: str) -> None:
     os.mkdir(started)
     await wait(until)
     await sync_to_async(restore)()
+
+
+async def hold(call: Any, job_id: int, how: str, gate: str) -> None:
+    """Write in a transaction that ends properly, once the file *gate* exists."""
+    block = transaction.atomic()
+    await call(block.__enter__ if how == "atomic" else partial(transaction.set_autocommit, False))
+    await call(partial(write, job_id, "held"))
+    os.mkdir(f"{gate}.in")
+    await wait(gate)
+    await call(partial(block.__exit__, None, None, None) if how == "atomic" else restore)
+
+
+async def in_thread(function: Any) -> None:
+    await sync_to_async(function)()
+
+
+async def in_one_executor_thread(function: Any) -> None:
+    """The executor reuses a thread only once that is idle again."""
+    await asyncio.to_thread(function)
+    await asyncio.sleep(0.1)
+
+
+@handler("a.hold", max_attempts=1)
+async def hold_in_djangos_thread(job: Job, how: str, gate: str) -> None:
+    await hold(in_thread, job.id, how, gate)
+
+
+@handler("a.hold_to_thread", max_attempts=1)
+async def hold_in_executor(job: Job, how: str, gate: str) -> None:
+    await hold(in_one_executor_thread, job.id, how, gate)
+
+
+@handler("a.background", max_attempts=1)
+async def hold_in_background(job: Job, how: str, gate: str) -> None:
+    background.append(asyncio.create_task(hold(in_thread, job.id, how, gate)))
+    await wait(f"{gate}.in")
+
+
+@handler("a.spoil_later", max_attempts=1)
+async def spoil_in_background(gate: str) -> None:
+    async def later() -> None:
+        await wait(gate)
+        await sync_to_async(spoil)("off")
+
+    background.append(asyncio.create_task(later()))
+
+
+@handler("a.commit", max_attempts=1)
+def commit(job: Job) -> None:
+    write(job.id, "committed")
+    transaction.commit()
+
+
+@handler("a.loop", max_attempts=1)
+async def loop_is_uvloops() -> None:
+    assert type(asyncio.get_running_loop()) is uvloop.Loop
+
+
+if "OPENS_WITHOUT_AUTOCOMMIT" in os.environ:
+    connection_created.connect(lambda connection, **_: connection.set_autocommit(False), weak=False)

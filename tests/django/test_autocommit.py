@@ -12,7 +12,9 @@ WAYS = ("off", "raise", "atomic", "begin")
 @pytest.fixture
 def start(service):
     env = {"DJANGO_SETTINGS_MODULE": "tests.support.project.settings"}
-    return lambda **settings: service(handlers="tests.django.autocommit_handlers", processes=1, env=env, **settings)
+    return lambda variables=(), **settings: service(
+        handlers="tests.django.autocommit_handlers", processes=1, env={**env, **dict(variables)}, **settings
+    )
 
 
 @pytest.mark.parametrize("kind", ["a.sync", "a.batch", "a.async", "a.to_thread", "a.step"])
@@ -70,3 +72,95 @@ def test_an_async_job_that_restores_the_mode_itself_is_left_alone(db, start, tmp
 
     assert db.rows("select note from effects order by 1") == [("uncommitted",), ("written",)]
     assert not running.events("job.left_autocommit") + running.events("job.writes_in_doubt")
+
+
+def begin_to_hold(db, kind, how, gate):
+    [job_id] = enqueue(db, kind, {"how": how, "gate": str(gate)})
+    wait_until(gate.with_suffix(".in").exists)
+    return job_id
+
+
+@pytest.mark.parametrize("how", ["atomic", "off"])
+@pytest.mark.parametrize("kind", ["a.hold", "a.hold_to_thread"])
+def test_jobs_whose_transactions_overlap_and_end_properly_keep_their_writes(db, start, tmp_path, kind, how):
+    running = start()
+    # Django refuses to turn autocommit off again inside a transaction, so the second job always uses a block.
+    first = begin_to_hold(db, kind, how, tmp_path / "first")
+    db.wait_for("select count(*) from pg_stat_activity where state = 'idle in transaction' "
+                "and datname = current_database() and now() - state_change > '0.2 s'", 1)  # fmt: skip
+    second = begin_to_hold(db, kind, "atomic", tmp_path / "second")
+
+    for done, gate in enumerate(("first", "second") if how == "atomic" else ("second", "first"), 1):
+        (tmp_path / gate).touch()
+        wait_done(db, done)
+    running.stop()
+
+    assert db.effects("held") == {first: 1, second: 1}
+    assert not running.events("job.left_autocommit") + running.events("job.writes_in_doubt")
+
+
+def test_a_background_task_may_commit_after_its_job_has_ended(db, start, tmp_path):
+    running = start()
+    holder = begin_to_hold(db, "a.background", "atomic", tmp_path / "gate")
+    wait_done(db, 1)
+    enqueue(db, "a.async")
+    wait_done(db, 2)
+
+    (tmp_path / "gate").touch()
+    db.wait_for("select count(*) from effects", 2)
+    running.stop()
+
+    assert db.effects("held") == {holder: 1}
+    assert not running.events("job.left_autocommit") + running.events("job.writes_in_doubt")
+
+
+def test_what_a_background_task_leaves_is_reset_in_a_worker_that_is_never_idle(db, start, tmp_path):
+    [cause] = enqueue(db, "a.spoil_later", {"gate": str(tmp_path / "gate")})
+    running = start()
+    wait_done(db, 1)
+    enqueue(db, "a.long", {"until": str(tmp_path / "earlier")})
+    db.wait_for("select count(*) from effects", 1)
+    (tmp_path / "gate").touch()
+    running.wait_event("job.left_autocommit", job_id=cause)
+    [later] = enqueue(db, "a.long", {"until": str(tmp_path / "later")})
+    running.wait_event("job.writes_in_doubt", job_id=later)
+
+    (tmp_path / "earlier").touch()
+    wait_done(db, 2)
+    [healthy] = enqueue(db, "a.async")
+    wait_done(db, 3)
+    (tmp_path / "later").touch()
+
+    assert db.effects("written") == {healthy: 1}
+
+
+def test_a_connection_that_the_project_opens_without_autocommit_is_left_alone(db, start):
+    enqueue_all(db, [{"kind": "a.commit", "payload": {}}] * 3)
+
+    running = start({"OPENS_WITHOUT_AUTOCOMMIT": "1"}, concurrency=1)
+    wait_done(db, 3)
+    running.stop()
+
+    assert len(db.effects("committed")) == 3
+    assert not running.events("job.left_autocommit")
+
+
+def test_a_broken_connection_is_replaced_before_a_call_of_to_thread(db, start):
+    enqueue(db, "a.to_thread")
+    start()
+    wait_done(db, 1)
+    assert db.value("select pg_terminate_backend(pid, 10000) from effects")
+
+    enqueue(db, "a.to_thread", max_attempts=1)
+    db.wait_for(FINISHED, 2)
+
+    assert len(db.effects("written")) == 2
+
+
+def test_the_loop_of_a_worker_with_django_has_uvloops_own_class(db, start):
+    enqueue(db, "a.loop", max_attempts=1)
+
+    start()
+    db.wait_for(FINISHED, 1)
+
+    assert db.rows("select status from supervisor.jobs") == [("done",)]

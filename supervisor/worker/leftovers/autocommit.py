@@ -3,45 +3,61 @@
 Later jobs on that connection would succeed, but their writes would never be committed. A transaction that is left open,
 by `atomic()` or by BEGIN, counts too. Like Django after a request, this closes the connection.
 
-    a synchronous handler's thread      after the run
-    a thread of the loop's executor     before it runs a call of another run; the same run may still continue there
+Always true: each function acts on the connections of the calling thread. Only a worker calls them. A connection that
+the project itself opens in another mode, as with a receiver of `connection_created`, never counts as changed.
 
-Always true: each function acts on the connections of the calling thread. Only a worker calls them.
-
-Elsewhere: the one thread of Django's async code (running/django_thread.py); broken connections (frameworks.py).
+Elsewhere: threads that runs share (shared_connections.py); broken connections (frameworks.py).
 """
 
-import threading
-from collections.abc import Callable
-from contextlib import suppress
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final
+from weakref import WeakSet
 
 from supervisor.patches.django_internals import is_test_block
 from supervisor.runtime.log import get_logger
-from supervisor.worker.leftovers.frameworks import open_connections, release_pooled_connections, warn_not_closed
-
-T = TypeVar("T")
+from supervisor.worker.leftovers.frameworks import (
+    django_connections,
+    open_connections,
+    release_pooled_connections,
+    warn_not_closed,
+)
 
 _IN_TRANSACTION: Final = (2, 3)  # libpq's INTRANS and INERROR
 
 log = get_logger("worker")
 
-
-class _Left(NamedTuple):
-    run: Any
-    unreported_aliases: list[str]
+_opened_changed: Final[WeakSet[Any]] = WeakSet()
 
 
-left_in_executor: Final[dict[int, _Left]] = {}
-"""By thread: the connections that a run has changed there."""
+def watch_new_connections() -> None:
+    """Note the mode in which each connection opens, after the receivers that the project has connected so far."""
+    from django.db.backends.signals import connection_created
+
+    connection_created.disconnect(_note_opened)
+    connection_created.connect(_note_opened)
 
 
-def changed_connections() -> list[Any]:
-    """The connections whose next write would not be committed as the settings say."""
-    return [wrapper for wrapper in open_connections() if _is_changed(wrapper)]
+def _note_opened(connection: Any, **_: Any) -> None:
+    _opened_changed.discard(connection)
+    if _is_changed(connection):
+        _opened_changed.add(connection)
+
+
+def depths() -> dict[str, int]:
+    """By the alias of each changed connection: how many blocks and changes of mode have to be undone."""
+    return {wrapper.alias: _depth(wrapper) for wrapper in open_connections() if _is_changed(wrapper)}
+
+
+def _depth(wrapper: Any) -> int:
+    restores_mode = wrapper.atomic_blocks and wrapper.commit_on_exit  # the outermost block has changed the mode
+    return len(wrapper.atomic_blocks) + (0 if restores_mode else 1)
 
 
 def _is_changed(wrapper: Any) -> bool:
+    """Whether the next write would not be committed as the settings say."""
+    return _differs_from_settings(wrapper) and wrapper not in _opened_changed
+
+
+def _differs_from_settings(wrapper: Any) -> bool:
     if wrapper.autocommit != wrapper.settings_dict["AUTOCOMMIT"]:
         return not any(map(is_test_block, wrapper.atomic_blocks))
     driver = wrapper.connection
@@ -50,8 +66,10 @@ def _is_changed(wrapper: Any) -> bool:
     return not driver.autocommit or driver.info.transaction_status in _IN_TRANSACTION
 
 
-def reset(wrapper: Any) -> None:
+def reset(alias: str) -> None:
     """Roll back and close a changed connection. The next query opens a new one."""
+    watch_new_connections()  # a receiver that was connected later may be the cause
+    wrapper = django_connections()[alias]
     try:
         for block in wrapper.atomic_blocks[::-1]:  # Django never reopens a connection that was closed inside a block
             block.__exit__(RuntimeError, RuntimeError("the job has ended"), None)
@@ -87,33 +105,6 @@ def reset_after(run: Any) -> None:
     for wrapper in wrappers:
         if _is_changed(wrapper):
             warn_left(run, wrapper.alias, "now")
-            reset(wrapper)
+            reset(wrapper.alias)
     if wrappers:
         release_pooled_connections(wrappers)
-
-
-def call_in_executor(run: Any, call: Callable[[], T]) -> T:
-    """Make a *call* of *run* in a thread that many runs use in turn. *run* is None outside of a job."""
-    thread = threading.get_ident()
-    if (left := left_in_executor.pop(thread, None)) is not None and left.run is not run:
-        _report(left)
-        for wrapper in changed_connections():
-            reset(wrapper)
-    try:
-        return call()
-    finally:
-        if run is not None and (changed := changed_connections()):
-            left_in_executor[thread] = _Left(run, [wrapper.alias for wrapper in changed])
-
-
-def report_left_in_executor(run: Any) -> None:
-    """Warn if *run*, which has ended, has left a connection changed in a thread of the executor."""
-    for left in left_in_executor.copy().values():
-        if left.run is run:
-            _report(left)
-
-
-def _report(left: _Left) -> None:
-    with suppress(IndexError):  # two threads may report at once
-        while True:
-            warn_left(left.run, left.unreported_aliases.pop(), "before another job uses it")

@@ -7,6 +7,7 @@ Django keeps a connection per thread, and closes or checks it between requests. 
     idle thread                releases its connections after a second, unless CONN_MAX_AGE keeps them open
     async handlers             share one thread, which releases its connections when the worker has been idle for a
                                second, and closes broken ones before each run
+    asyncio.to_thread          its thread closes broken connections before each call
 
 Flask keeps `db.session` and `g` in an application context. A context that is open when the worker starts would be
 shared by all its threads, so each run gets its own instead.
@@ -105,6 +106,16 @@ def close_stale_connections() -> None:
     """Close this thread's Django connections that are broken or too old; the next query opens new ones."""
     if "django.db" in sys.modules:
         _for_each_open(_close_if_stale)
+
+
+def close_disconnected() -> None:
+    """Close this thread's Django connections that the server has ended, unless a transaction may have been open."""
+    _for_each_open(_close_if_disconnected)
+
+
+def _close_if_disconnected(wrapper: Any) -> None:
+    if wrapper.autocommit and _may_be_closed(wrapper.connection) and not wrapper.is_usable():
+        wrapper.close()
 
 
 def _close_if_stale(wrapper: Any) -> None:

@@ -46,7 +46,7 @@ from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.hooks.running_hooks import HandlerThread, run_without_loop
 from supervisor.worker.hooks.tracing import NO_SPAN, RunSpan
 from supervisor.worker.isolation.fitness import ProcessReuseCheck
-from supervisor.worker.leftovers import autocommit, forks, subprocesses
+from supervisor.worker.leftovers import autocommit, forks, shared_connections, subprocesses
 from supervisor.worker.leftovers.frameworks import AsyncConnections, close_stale_connections
 from supervisor.worker.running.django_thread import DjangoThread
 from supervisor.worker.services import workflow_engine
@@ -103,7 +103,8 @@ class Invoker:
 
     def tick(self, running: int) -> None:
         """Do periodic housekeeping. *running* is the number of running jobs."""
-        if self._django_thread.changes:  # a run may have ended just as the change was noticed
+        self._django_thread.attach()
+        if self._django_thread.connections.changes:  # a background task may have ended
             self._django_thread.review_soon()
         self._django.tick(running)
 
@@ -124,6 +125,7 @@ class Invoker:
                 await self.load_hooks(run, handler, in_thread=False)
             arguments = handler.signature.bind(run.job.payload, run.context, self.hooks.start_values)
             if "django.db" in sys.modules:
+                self._django_thread.attach()
                 self._django.check()
             if self.hooks.middleware and run.context is not None:
                 run.is_before_function = True
@@ -276,10 +278,10 @@ class Invoker:
         run.outcome = outcome
         reason = outcome.sql_reason if outcome.diverged else outcome.reason  # the test saves a call
         self._board.note_returned(run.entry, outcome.event, outcome.error, outcome.delay, reason)
-        if self._django_thread.changes:
+        if self._django_thread.connections.changes:
             self._django_thread.review_soon()
-        if autocommit.left_in_executor:
-            autocommit.report_left_in_executor(run)
+        if shared_connections.changed_in_executor:
+            shared_connections.report_left_in_executor()
 
 
 async def _lost_program(run: Run, error: BaseException, thread: HandlerThread | None) -> bool:

@@ -20,13 +20,13 @@ from functools import partial
 from typing import Any, Final, NamedTuple, ParamSpec, TypeVar
 
 from supervisor.runtime.blocking_calls import CHECK_EVERY_S, BlockingCall, ThreadWait, runs_with_own_thread
-from supervisor.runtime.log import LogThrottle, get_logger, owner
-from supervisor.worker.leftovers.autocommit import call_in_executor
+from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.worker.leftovers.frameworks import (
     close_all_connections,
     close_stale_connections,
     release_pooled_connections,
 )
+from supervisor.worker.leftovers.shared_connections import Caller, call_in_executor
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -40,22 +40,23 @@ log = get_logger("worker")
 class _Queued(NamedTuple):
     result: Future[Any]
     wait: ThreadWait
+    caller: Caller
 
 
 class _DjangoCall(partial[Any]):
     """A call that may use Django's connections. It is a partial, because patches/stacks.py looks for its context."""
 
-    _run: object = None
+    _caller: Caller
 
     @classmethod
     def of(cls, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> "_DjangoCall":
         """The call of *function* by the current run."""
         call = cls(function, *args, **kwargs)
-        call._run = owner()
+        call._caller = Caller.current()
         return call
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
-        return call_in_executor(self._run, super().__call__)
+        return call_in_executor(self._caller, super().__call__)
 
 
 class SharedThreads(ThreadPoolExecutor):
@@ -75,7 +76,7 @@ class SharedThreads(ThreadPoolExecutor):
                 return super().submit(_DjangoCall.of(fn, *args, **kwargs))
             return super().submit(fn, *args, **kwargs)
         result: Future[T] = Future()
-        self._queued[fn] = _Queued(result, ThreadWait(self._finished))
+        self._queued[fn] = _Queued(result, ThreadWait(self._finished), Caller.current())
         try:
             in_pool = super().submit(self._run_in_shared_thread, fn)
         except BaseException:
@@ -92,7 +93,7 @@ class SharedThreads(ThreadPoolExecutor):
 
     def _check_queue(self) -> None:
         self._is_watching = False
-        for call, (result, wait) in self._queued.copy().items():
+        for call, (result, wait, _) in self._queued.copy().items():
             if result.cancelled():
                 self._queued.pop(call, None)
             elif call.run not in runs_with_own_thread and wait.needs_own_thread(self._finished, self._max_workers):
@@ -125,7 +126,7 @@ class SharedThreads(ThreadPoolExecutor):
         try:
             close_stale_connections()
             try:
-                value = call_in_executor(call.run, call)
+                value = call_in_executor(queued.caller, call)
             finally:
                 release_connections()
         except BaseException as error:

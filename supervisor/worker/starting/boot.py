@@ -19,6 +19,8 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Final, NoReturn
 
+import uvloop
+
 from supervisor import compatibility, metrics
 from supervisor.model import replay
 from supervisor.model.handler import Handler, registry
@@ -37,7 +39,6 @@ from supervisor.wire.worker_config import COMPANION, WorkerConfig
 from supervisor.worker.leftovers import forks, legacy_overrides, subprocesses
 from supervisor.worker.lifecycle import celery_companion
 from supervisor.worker.lifecycle.main import Worker
-from supervisor.worker.running.django_thread import WorkerLoop
 from supervisor.worker.running.main_thread import MainThread, needs_main_thread
 
 _MIN_EXIT_S: Final = 0.5
@@ -118,7 +119,7 @@ def _run_loop(
     handlers: Mapping[str, Handler[...]],
 ) -> NoReturn:
     earlier_fds = forks.descriptors()
-    loop = WorkerLoop()
+    loop = uvloop.new_event_loop()
     # Some open only once the loop runs.
     loop.call_soon(lambda: forks.hide_fds_from_forks(forks.descriptors() - earlier_fds))
     subprocesses.use_loop(loop)
