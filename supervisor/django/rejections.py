@@ -20,7 +20,7 @@ _is_rejection: Final = ContextVar("is_rejection", default=False)
 def quiet_if_rejected(error: BaseException) -> Iterator[None]:
     """If *error* rejects the task, Django does not log it as an error in this block."""
     for name in _LOGGERS:
-        logging.getLogger(name).addFilter(_lower_level)  # does nothing if the logger has the filter
+        logging.getLogger(name).addFilter(lower_level)  # does nothing if the logger has the filter
     token = _is_rejection.set(isinstance(decisive_error(error), Reject))
     try:
         yield
@@ -28,7 +28,8 @@ def quiet_if_rejected(error: BaseException) -> Iterator[None]:
         _is_rejection.reset(token)
 
 
-def _lower_level(record: logging.LogRecord) -> bool:
+def lower_level(record: logging.LogRecord) -> bool:
+    """The filter of Django's task log."""
     if not _is_rejection.get():
         return True
     record.levelno, record.levelname, record.exc_info = logging.INFO, "INFO", None

@@ -1,7 +1,8 @@
 """The class of the backend's results: Django's TaskResult, which warns if its return value has expired.
 
 Always true: code cannot tell it from Django's class, except by `type`. It has the same name and the same fields, on
-which the digest of a step's arguments depends. It equals Django's results, and is pickled as one.
+which the digest of a step's arguments depends. It equals Django's results, and is pickled as one. Equality ignores
+the settings of `task`, because `get_result` cannot restore all that `using` has set.
 
 Elsewhere: filling a result from a job (results.py).
 """
@@ -9,6 +10,9 @@ Elsewhere: filling a result from a job (results.py).
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from dataclasses import fields
 from typing import TYPE_CHECKING, Any, Final, SupportsIndex
 
@@ -21,6 +25,9 @@ else:
 
 _FIELD_NAMES: Final = tuple(field.name for field in fields(PlainResult))
 
+_expired_ids: Final[ContextVar[set[str]]] = ContextVar("expired_ids")
+"""The expired results that were read during a refresh. Django's `refresh` copies only the attributes that it knows."""
+
 logger = logging.getLogger("supervisor.django")
 
 
@@ -32,6 +39,7 @@ class TaskResult(PlainResult):
     def mark_expired(self) -> None:
         """Note that the task has returned a value which is no longer stored."""
         object.__setattr__(self, "_has_expired", True)
+        _expired_ids.get(set()).add(self.id)
 
     @property
     def return_value(self) -> Any:
@@ -48,16 +56,22 @@ class TaskResult(PlainResult):
 
     def refresh(self) -> None:
         """Read the result again."""
-        self._adopt(self.task.get_backend().get_result(self.id))
+        with self._following_expiry():
+            super().refresh()
 
     async def arefresh(self) -> None:
         """Do what `refresh` does, in async code."""
-        self._adopt(await self.task.get_backend().aget_result(self.id))
+        with self._following_expiry():
+            await super().arefresh()
 
-    def _adopt(self, current: PlainResult) -> None:
-        for name in interface.TASK_REFRESH_ATTRS:
-            object.__setattr__(self, name, getattr(current, name))
-        object.__setattr__(self, "_has_expired", getattr(current, "_has_expired", False))
+    @contextmanager
+    def _following_expiry(self) -> Iterator[None]:
+        token = _expired_ids.set(expired_ids := set[str]())
+        try:
+            yield
+        finally:
+            _expired_ids.reset(token)
+        object.__setattr__(self, "_has_expired", bool(expired_ids))
 
     def _plain(self) -> PlainResult:
         plain = object.__new__(PlainResult)
@@ -66,11 +80,17 @@ class TaskResult(PlainResult):
         return plain
 
     def __eq__(self, other: object) -> bool:
-        return self._plain() == (other._plain() if isinstance(other, TaskResult) else other)
+        if not isinstance(other, interface.TaskResult):
+            return NotImplemented
+        return _compared(self) == _compared(other)
 
     def __hash__(self) -> int:
-        return hash(self._plain())
+        return hash(_compared(self))
 
     def __reduce_ex__(self, protocol: SupportsIndex) -> Any:
         # Caches and sessions outlive a rollback to a release without this class.
         return object.__new__, (PlainResult,), self._plain().__getstate__()
+
+
+def _compared(result: PlainResult) -> tuple[Any, ...]:
+    return tuple(result.task.module_path if name == "task" else getattr(result, name) for name in _FIELD_NAMES)

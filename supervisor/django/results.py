@@ -32,13 +32,11 @@ from supervisor import errors
 from supervisor.django import result_class
 from supervisor.django.database import allows_queue, has_queue, needs_alias_in_ids, queue_alias
 from supervisor.django.interface import Task, TaskError, TaskResult, TaskResultStatus
-from supervisor.model.outcome import CLASS_PREFIX, TIMEOUT_PREFIX, TRACEBACK_HEADER
+from supervisor.model.outcome import CLASS_PREFIX, RECEIVER_FAILED_NOTE, TIMEOUT_PREFIX, TRACEBACK_HEADER
 from supervisor.model.steps import WAIT_STEP_KINDS
 from supervisor.patches.django_internals import set_return_value
 from supervisor.runtime.tracebacks import KEPT_START_CHARS
 
-RECEIVER_FAILED_NOTE: Final = "The task itself had succeeded. This error came from a receiver of task_finished."
-"""It is read back from stored errors, so it must never be reworded."""
 _STATUS: Final = {
     "queued": TaskResultStatus.READY,
     "running": TaskResultStatus.RUNNING,

@@ -25,10 +25,10 @@ from supervisor.django.context import TaskContext
 from supervisor.django.database import queue_alias, worker_database
 from supervisor.django.interface import Task, TaskError, TaskResult, TaskResultStatus
 from supervisor.django.rejections import quiet_if_rejected
-from supervisor.django.results import RECEIVER_FAILED_NOTE, new_result
+from supervisor.django.results import new_result
 from supervisor.errors import InvalidResult
 from supervisor.model.handler import Job, registry
-from supervisor.model.outcome import Outcome, errors_in
+from supervisor.model.outcome import RECEIVER_FAILED_NOTE, Outcome, errors_in
 from supervisor.model.retry_on import apply_retry_rules
 from supervisor.model.transitions import JobEvent
 from supervisor.patches import django_internals

@@ -87,6 +87,9 @@ REJECTED: Final = "rejected"
 #: Precedes the reason on its way to the database, if the run's replay did not match the recorded steps.
 DIVERGED_PREFIX: Final = "~"
 
+RECEIVER_FAILED_NOTE: Final = "The task itself had succeeded. This error came from a receiver of task_finished."
+"""It is read back from stored errors, so it must never be reworded."""
+
 #: The error of a run that may have timed out because of another job.
 WORKER_FROZEN_ERROR: Final = "a timeout passed while one of several jobs had frozen its worker"
 #: The error of a run that was interrupted because its worker was recycled.

@@ -102,7 +102,8 @@ class ShortLine:
         if "suppressed" in fields:
             notes.append(f"and {count(fields['suppressed'])} more")
         text += f" ({', '.join(notes)})" if notes else ""
-        return f"{text}: {escaped(str(fields['error']))}" if "error" in fields else text
+        text += f": {escaped(str(fields['error']))}" if "error" in fields else ""
+        return f"{text} ({escaped(str(fields['note']))})" if "note" in fields else text
 
     def _format_event(self, event: str, level: str, fields: Mapping[str, Any]) -> str:
         parts = [] if level == "info" else [self._colorize(escaped(level), _LEVEL_COLORS.get(level, _DIM))]

@@ -107,10 +107,22 @@ def test_an_async_task_that_needs_no_thread_does_not_wait_for_it(db, start, rele
     assert running.stdout().count("async receiver True") == 2
 
 
-def test_a_handler_of_djangos_log_may_use_the_orm(db, start):
+@pytest.mark.parametrize("extra", ["log", "subclass", "formatter", "filter", "logger filter"])
+def test_the_projects_code_in_djangos_log_may_use_the_orm(db, start, extra):
     enqueue(db, DOUBLE, max_attempts=1)
 
-    start("log")
+    start(extra)
     wait_done(db, 1)
 
     assert db.effects("logged")[0] >= 2
+
+
+def test_the_log_says_if_only_a_receiver_has_failed(db, start):
+    [good] = enqueue(db, DOUBLE, max_attempts=1)
+    running = start("failing receiver", log_level="debug")
+    [bad] = enqueue(db, DOUBLE, {"args": [0]}, max_attempts=1)
+
+    line = running.wait_event("job.dead", job_id=good)
+
+    assert (line["error"], line["note"][:29]) == ("KeyError: 'metrics'", "The task itself had succeeded")
+    assert "note" not in running.wait_event("job.dead", job_id=bad)

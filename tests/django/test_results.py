@@ -3,6 +3,7 @@
 import copy
 import pickle
 from datetime import timedelta
+from unittest import mock
 
 import django
 import pytest
@@ -52,6 +53,27 @@ def test_two_statements_give_what_get_result_gives(django_conn, shop):
         with django_conn.execute_wrapper(lambda execute, *given, seen=statements: seen.append(1) or execute(*given)):
             result = task.enqueue(value, b=value)
         assert (len(statements), result) == (2, add.get_result(result.id))
+
+
+def test_a_result_equals_what_get_result_gives_whatever_using_has_set(django_conn, shop):
+    past = timezone.now() - timedelta(hours=1)
+    for options in ({"unique_key": "k"}, {"ordering_key": "k"}, {"max_attempts": 3, "timeout": 4}, {"run_after": past}):
+        task = add.using(**options)
+        result = task.enqueue(1)
+        fetched = add.get_result(result.id)
+        assert (result, fetched, copy.copy(result)) == (fetched, result, fetched)
+        assert (result.task, fetched.task) == (task, add)
+
+
+def test_a_mock_of_djangos_refresh_is_called(django_conn, shop):
+    result = add.enqueue(1)
+
+    with mock.patch.object(interface.TaskResult, "refresh") as refresh:
+        result.refresh()
+    with mock.patch.object(interface.TaskResult, "arefresh") as arefresh:
+        async_to_sync(result.arefresh)()
+
+    assert (refresh.call_count, arefresh.await_count) == (1, 1)
 
 
 def test_a_role_that_may_read_but_not_call_the_lookups_gets_the_same_result(django_conn, shop, roles):

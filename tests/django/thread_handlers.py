@@ -1,6 +1,7 @@
 """Jobs that occupy Django's thread for async code until the file RELEASE exists, and jobs that need it or do not."""
 
 import asyncio
+import io
 import logging
 import os
 import threading
@@ -8,7 +9,7 @@ from contextlib import suppress
 from typing import Any
 
 import django
-from asgiref.sync import sync_to_async
+from asgiref.sync import async_to_sync, sync_to_async
 
 from supervisor import Batch, Job, handler, middleware
 
@@ -73,6 +74,38 @@ class TableHandler(logging.Handler):
         write(0, "logged")
 
 
+class TableStreamHandler(logging.StreamHandler):  # type: ignore[type-arg]
+    def emit(self, record: logging.LogRecord) -> None:
+        write(0, "logged")
+
+
+class TableFormatter(logging.Formatter):
+    def format(self, record: logging.LogRecord) -> str:
+        write(0, "logged")
+        return super().format(record)
+
+
+def table_filter(record: logging.LogRecord) -> bool:
+    async_to_sync(sync_to_async(write))(0, "logged")
+    return True
+
+
+def fail_to_receive(**_: Any) -> None:
+    raise KeyError("metrics")
+
+
+def configure(logger: logging.Logger) -> None:
+    logger.setLevel(logging.INFO)
+    file = logging.FileHandler(os.devnull)
+    if EXTRA == "formatter":
+        file.setFormatter(TableFormatter())
+    elif EXTRA == "filter":
+        file.addFilter(table_filter)
+    elif EXTRA == "logger filter":
+        logger.addFilter(table_filter)
+    logger.addHandler({"log": TableHandler(), "subclass": TableStreamHandler(io.StringIO())}.get(EXTRA, file))
+
+
 async def query_first(job: Job) -> Any:
     if job.kind == "d.query":
         await sync_to_async(write)(job.id, "middleware")
@@ -84,7 +117,7 @@ if EXTRA == "receiver":
     interface.task_started.connect(note_thread)
 elif EXTRA == "middleware":
     middleware(query_first)
+elif EXTRA == "failing receiver":
+    interface.task_finished.connect(fail_to_receive)
 for name in ("django.tasks", "django_tasks"):
-    logging.getLogger(name).setLevel(logging.INFO)
-    if EXTRA == "log":
-        logging.getLogger(name).addHandler(TableHandler())
+    configure(logging.getLogger(name))

@@ -26,7 +26,7 @@ import time
 from typing import Final
 
 from supervisor.model.claims import SettledJob
-from supervisor.model.outcome import REJECTED
+from supervisor.model.outcome import RECEIVER_FAILED_NOTE, REJECTED
 from supervisor.model.transitions import RUN_ENDS, JobEvent
 from supervisor.runtime.log import LogThrottle, enabled, get_logger, is_short_format, reader_keeps_up
 from supervisor.worker.state.run import Run
@@ -75,6 +75,8 @@ class OutcomeLog:
             fields["took_s"] = round(run.ended - run.started, 3)
         if outcome.error:
             fields["error"] = outcome.error.partition("\n")[0]
+            if f"\n    note: {RECEIVER_FAILED_NOTE}" in outcome.error:
+                fields["note"] = RECEIVER_FAILED_NOTE
         if settled_job.status == "dead":
             dead_reason = None if outcome.reason == "no_key" else RUN_ENDS[outcome.event].dead_reason
             # A run that was cancelled or claimed too late can only leave its job dead because of a deadline.
