@@ -76,7 +76,7 @@ class TableHandler(logging.Handler):
 
 class TableStreamHandler(logging.StreamHandler):  # type: ignore[type-arg]
     def emit(self, record: logging.LogRecord) -> None:
-        write(0, "logged")
+        table_filter(record)
 
 
 class TableFormatter(logging.Formatter):
