@@ -16,14 +16,14 @@ import asyncio
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
 from supervisor.runtime.log import get_logger, owner
 from supervisor.worker.leftovers import autocommit
 from supervisor.worker.leftovers.frameworks import close_disconnected
-from supervisor.worker.state.run import Run
 
 T = TypeVar("T")
+Run: TypeAlias = Any  # this package may not import state/run.py
 
 _MAX_UNREPORTED_RUNS: Final = 1000
 
@@ -43,7 +43,7 @@ class Caller(NamedTuple):
             task = asyncio.current_task()
         except RuntimeError:  # this thread has no event loop
             task = None
-        return cls(run if isinstance(run := owner(), Run) else None, task)
+        return cls(run if hasattr(run := owner(), "outcome") else None, task)
 
 
 @dataclass(slots=True)
