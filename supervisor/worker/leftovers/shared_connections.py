@@ -58,7 +58,7 @@ class _Hold:
 
     active: list[Run]
     depth: int = 0
-    tasks: set[asyncio.Task[Any]] = field(default_factory=set)
+    tasks: set[asyncio.Task[Any]] = field(default_factory=set[asyncio.Task[Any]])
     is_reported: bool = False
 
 
@@ -66,8 +66,8 @@ class _Hold:
 class _Change:
     """A changed connection. *users* has the runs that have shared it since then, and whether each was reported."""
 
-    holds: dict[Run | None, _Hold] = field(default_factory=dict)
-    users: dict[Run, bool] = field(default_factory=dict)
+    holds: dict[Run | None, _Hold] = field(default_factory=dict[Run | None, _Hold])
+    users: dict[Run, bool] = field(default_factory=dict[Run, bool])
 
 
 class SharedConnections:
@@ -122,7 +122,7 @@ class SharedConnections:
 
     def report(self) -> set[str]:
         """Warn of the changes that ended code has left. Return the aliases to reset. Any thread may call this."""
-        due = set()
+        due: set[str] = set()
         with self._lock:
             for alias, change in self.changes.items():
                 left = {run: hold for run, hold in change.holds.items() if run and self._has_ended(run, hold)}

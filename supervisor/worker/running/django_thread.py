@@ -95,7 +95,7 @@ class DjangoThread:
             return
         with suppress(asyncio.CancelledError):  # the run has its error already, and must get its outcome
             await asyncio.sleep(0)  # the cancellation withdraws the calls that have not begun
-            for work in filter(Future.running, self._calls_of(run)):
+            for work in (work for work in self._calls_of(run) if work.running()):
                 ended = asyncio.gather(asyncio.wrap_future(work), return_exceptions=True)
                 while not (await asyncio.wait([ended], timeout=_RELEASE_EVERY_S))[0]:
                     self._release_protected_runs()
@@ -129,7 +129,7 @@ class DjangoThread:
         return [run for run in list(self._running.values()) if run.outcome is None and _may_use_thread(run)]
 
     def _has_calls(self, run: Run) -> bool:
-        return not all(map(Future.done, self._calls_of(run)))
+        return not all(work.done() for work in self._calls_of(run))
 
 
 def _may_use_thread(run: Run) -> bool:
