@@ -10,11 +10,11 @@ Elsewhere: filling a result from a job (results.py).
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Generator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import fields
-from typing import TYPE_CHECKING, Any, Final, SupportsIndex
+from typing import TYPE_CHECKING, Any, Final, SupportsIndex, cast
 
 from supervisor.django import interface
 
@@ -65,7 +65,7 @@ class TaskResult(PlainResult):
             await super().arefresh()
 
     @contextmanager
-    def _following_expiry(self) -> Iterator[None]:
+    def _following_expiry(self) -> Generator[None]:
         token = _expired_ids.set(expired_ids := set[str]())
         try:
             yield
@@ -82,7 +82,7 @@ class TaskResult(PlainResult):
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, interface.TaskResult):
             return NotImplemented
-        return _compared(self) == _compared(other)
+        return _compared(self) == _compared(cast("object", other))
 
     def __hash__(self) -> int:
         return hash(_compared(self))
@@ -92,5 +92,5 @@ class TaskResult(PlainResult):
         return object.__new__, (PlainResult,), self._plain().__getstate__()
 
 
-def _compared(result: PlainResult) -> tuple[Any, ...]:
+def _compared(result: Any) -> tuple[Any, ...]:
     return tuple(result.task.module_path if name == "task" else getattr(result, name) for name in _FIELD_NAMES)
