@@ -56,7 +56,7 @@ def run_reloading(settings: Settings, database_url: str) -> int:
     events, event_writer = Pipe(duplex=False)
     service = _Service(ServiceSpec(settings, database_url, os.getcwd()), events)
 
-    signals, is_first = StopSignals(), True
+    signals, is_first = StopSignals(settings.stop_signal_window_s), True
 
     def stop(*_: object) -> None:
         nonlocal is_first

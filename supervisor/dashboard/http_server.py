@@ -105,7 +105,7 @@ async def serve(
         )
     )
     address = f"http://{_host(sock, settings)}:{sock.getsockname()[1]}{settings.dashboard_root_path}/"
-    async with _stopped_by(server, until or asyncio.Event()):
+    async with _stopped_by(server, until or asyncio.Event(), StopSignals(settings.stop_signal_window_s)):
         log.info("dashboard.serving", address=address, read_only=settings.dashboard_read_only)
         if on_serving is not None:
             on_serving(address)
@@ -114,9 +114,8 @@ async def serve(
 
 
 @contextlib.asynccontextmanager
-async def _stopped_by(server: uvicorn.Server, until: asyncio.Event) -> AsyncIterator[None]:
+async def _stopped_by(server: uvicorn.Server, until: asyncio.Event, signals: StopSignals) -> AsyncIterator[None]:
     loop = asyncio.get_running_loop()
-    signals = StopSignals()
 
     def stop() -> None:
         server.force_exit = signals.note_signal()  # a second signal stops the server at once

@@ -69,7 +69,7 @@ class Parent:
         """The error that prevented this supervisor from running jobs, if it stopped for that reason."""
         self._groups_started = False
         self._background = BackgroundTasks()
-        self._shutdown = ShutdownSignals(settings.drain_timeout_s)
+        self._shutdown = ShutdownSignals(settings.drain_timeout_s, settings.stop_signal_window_s)
         self._cleanup = ShutdownCleanup(settings.lease_s)
         self._state_changed = asyncio.Event()
         self._shutdown.on_drain.add(self._on_drain_requested)

@@ -24,11 +24,17 @@ log = get_logger("parent")
 
 
 class ShutdownSignals:
-    """The shutdown requests of one supervisor. *drain_timeout_s* is how long running jobs have to finish."""
+    """The shutdown requests of one supervisor.
 
-    def __init__(self, drain_timeout_s: float) -> None:
+    Args:
+        drain_timeout_s: How long running jobs have to finish.
+        window_s: As for `StopSignals`.
+    """
+
+    def __init__(self, drain_timeout_s: float, window_s: float | None = None) -> None:
         self._drain_timeout_s = drain_timeout_s
-        self._signals = StopSignals()
+        self._window_s = window_s
+        self._signals = StopSignals(window_s)
         self._log_throttle = LogThrottle()
         self.drain = asyncio.Event()
         self.exit = asyncio.Event()
@@ -70,7 +76,8 @@ class ShutdownSignals:
         if self._signals.note_signal():
             self.hurry(signal=name)
         elif self.exit.is_set():
-            log.info("supervisor.still_stopping", signal=name, remedy="to interrupt running jobs, send it again")
+            when = f", at least {self._window_s:g} s after the first signal" if self._window_s else ""
+            log.info("supervisor.still_stopping", signal=name, remedy=f"to interrupt running jobs, send it again{when}")
         else:
             log.info("supervisor.stopping", signal=name, drain_timeout_s=self._drain_timeout_s)
             self._begin_drain()

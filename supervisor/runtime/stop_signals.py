@@ -5,6 +5,8 @@ one stop arrives twice. Python does not tell a signal handler who the sender is,
 
 A launcher's child stays in the launcher's session. The leader of a session therefore expects no copies, unless it is
 PID 1: `docker compose up` sends two signals when it removes a surplus replica while it replaces the database.
+
+SUPERVISOR_STOP_SIGNAL_WINDOW_S replaces these rules, for platforms that repeat their signal.
 """
 
 import os
@@ -16,9 +18,14 @@ _PID_1_WITHIN_S: Final = 5.0
 
 
 class StopSignals:
-    """The stop signals that this process has received."""
+    """The stop signals that this process has received.
 
-    def __init__(self) -> None:
+    Args:
+        window_s: For how long after the first signal another one is a copy. None: that depends on how it was started.
+    """
+
+    def __init__(self, window_s: float | None = None) -> None:
+        self._window_s = window_s
         self._first_at: float | None = None
 
     def note_signal(self) -> bool:
@@ -26,7 +33,8 @@ class StopSignals:
         if self._first_at is None:
             self._first_at = time.monotonic()
             return False
-        return time.monotonic() - self._first_at >= _copies_arrive_within_s()
+        window_s = _copies_arrive_within_s() if self._window_s is None else self._window_s
+        return time.monotonic() - self._first_at >= window_s
 
 
 def _copies_arrive_within_s() -> float:

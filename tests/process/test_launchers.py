@@ -5,10 +5,11 @@ import signal
 import sys
 import time
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
-from supervisor.runtime import exit_codes
+from supervisor.runtime import exit_codes, stop_signals
 from tests.process.apart import DEADLINE_S, wait_started
 from tests.support.jobs import enqueue, job
 from tests.support.tools import require
@@ -69,3 +70,36 @@ def test_only_a_second_stop_interrupts_jobs(db, service, tmp_path, launcher, ent
     db.wait_for("select status from supervisor.jobs where id = %s", "done", DEADLINE_S, [short])
     assert supervisor.stop(stop) == exit_codes.CUT
     assert job(db, endless)["status"] == "queued"
+
+
+@pytest.mark.parametrize("arguments", [[], pytest.param(["--reload"], marks=pytest.mark.slow)], ids=["run", "reload"])
+def test_signals_within_the_configured_window_interrupt_no_job(db, service, tmp_path, arguments):
+    supervisor = service(processes=1, drain_timeout_s=600, stop_signal_window_s=600, arguments=arguments)
+    [running] = enqueue(db, "t.wait", {"file": str(tmp_path / "end")})
+    wait_started(db, [running])
+    service_pid = supervisor.wait_event("supervisor.ready")["pid"]
+
+    for _ in range(3):
+        for pid in {supervisor.parent_pid, service_pid, *(process.pid for process in supervisor.processes())}:
+            os.kill(pid, signal.SIGTERM)
+        supervisor.wait_event("supervisor.stopping")
+        time.sleep(BETWEEN_STOPS_S)
+    assert "600 s after the first signal" in supervisor.wait_event("supervisor.still_stopping")["remedy"]
+    (tmp_path / "end").touch()
+
+    db.wait_for("select status from supervisor.jobs where id = %s", "done", DEADLINE_S, [running])
+    assert supervisor.events("supervisor.hurried") == []
+
+
+@pytest.mark.parametrize(
+    ("window_s", "pid", "session", "first_repeat_s"),
+    [(None, 7, 7, 0), (None, 7, 6, 0.5), (None, 1, 1, 5), (30, 7, 7, 30), (2, 1, 1, 2), (0, 7, 6, 0)],
+)
+def test_a_signal_is_a_second_stop_once_the_window_has_passed(monkeypatch, window_s, pid, session, first_repeat_s):
+    times = [0, 0.25, 0.5, 2, 4.9, 5, 29, 30]
+    monkeypatch.setattr(stop_signals, "time", SimpleNamespace(monotonic=iter([0, *times]).__next__))
+    monkeypatch.setattr(stop_signals, "os", SimpleNamespace(getpid=lambda: pid, getsid=lambda _: session))
+    signals = stop_signals.StopSignals(window_s)
+
+    assert not signals.note_signal()
+    assert [signals.note_signal() for _ in times] == [at >= first_repeat_s for at in times]
