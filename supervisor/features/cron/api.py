@@ -35,7 +35,12 @@ from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob, InvalidSchedule
 from supervisor.features.cron import queries as schedules_sql
 from supervisor.features.cron.intervals import check_jitter, interval_of
-from supervisor.features.cron.pitfalls import warn_of_schedule, year_field_warning
+from supervisor.features.cron.pitfalls import (
+    holds_key_until_next_run,
+    warn_of_held_key,
+    warn_of_schedule,
+    year_field_warning,
+)
 from supervisor.features.cron.queries import Schedule
 from supervisor.features.cron.timetable import Timetable, check_zone, misleading_step
 from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
@@ -214,6 +219,11 @@ def add_schedule(
     if not isinstance(kind, str):  # the database knows only some of the defaults
         job = job.filled({"arguments": kind.arguments})
     check_text("payload", job.payload_json, max_bytes=MAX_PAYLOAD_BYTES)
+    has_key = job.unique_key is not None or (not isinstance(kind, str) and kind.unique_key is not None)
+    if has_key and holds_key_until_next_run(
+        cron, zone, job.more if isinstance(kind, str) else {**kind.more, **job.more}
+    ):
+        warn_of_held_key(job.kind)
     schema_name = queue_schema(schema)
 
     def operation() -> Operation[bool]:

@@ -21,6 +21,7 @@ Elsewhere: computing ticks (timetable.py); the guarantees of the statements (sql
 """
 
 import asyncio
+import json
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -31,6 +32,7 @@ from supervisor.db.connections.link import DatabaseError, first_line
 from supervisor.db.connections.shared_links import AnyLink
 from supervisor.errors import CannotDecrypt, InvalidJob, InvalidSchedule
 from supervisor.features.cron import queries as schedules_sql
+from supervisor.features.cron.pitfalls import holds_key_until_next_run, warn_of_held_key
 from supervisor.features.cron.queries import (
     INVALID_PARAMETER_VALUE,
     MAX_SCHEDULES_PER_POLL,
@@ -150,6 +152,7 @@ class CronRunner:
         if (digests := self._digests.get(declaration)) is None:
             digests = await self._link.call(lambda conn: schedules_sql.digests_of(conn, self._schema, *declaration))
             self._digests = {declaration: digests}
+            await asyncio.to_thread(_warn_of_held_keys, declaration[1])
         changed = await self._link.call(
             lambda conn: schedules_sql.declare(conn, self._schema, *declaration, ttl_s=self._ttl_s, digests=digests)
         )
@@ -234,6 +237,14 @@ class CronRunner:
         for entry, due in fireable:
             if entry.name in fired:  # else another supervisor has fired it, or is firing it
                 self._report_fired(entry, due, fired[entry.name])
+                if fired[entry.name].duplicate_count and self._log_throttle.allow(f"{entry.name} key") is not None:
+                    await self._periodic.run(partial(self._check_unique_for, entry), "cron")
+
+    async def _check_unique_for(self, entry: ActiveSchedule) -> None:
+        """Warn if *entry* blocks its own runs. Only its row shows that if it was added in SQL, or changed later."""
+        options = await self._link.call(lambda conn: schedules_sql.read_job_options(conn, self._schema, entry.name))
+        if await asyncio.to_thread(holds_key_until_next_run, entry.cron, entry.tz, options):
+            warn_of_held_key(entry.kind)
 
     def _report_fired(self, entry: ActiveSchedule, due: DueTicks, fired: FireResult) -> None:
         """Count and log what was fired."""
@@ -275,6 +286,15 @@ class CronRunner:
                 did="not running this schedule",
                 remedy=remedy,
             )
+
+
+def _warn_of_held_keys(entries: Sequence[CronEntry]) -> None:
+    """Warn of the declared schedules whose `unique_for` can block their own runs."""
+    for entry in entries:
+        if entry.unique_key is not None:
+            with suppress(InvalidSchedule):  # planning the schedule stores and logs the reason
+                if holds_key_until_next_run(entry.cron, entry.tz, json.loads(entry.options)):
+                    warn_of_held_key(entry.kind)
 
 
 def _job_keys(entry: UnfilledSchedule) -> dict[str, Any]:

@@ -5,14 +5,20 @@ intervals in SQL (sql/schedules.sql).
 """
 
 import re
-from collections.abc import Iterator
-from typing import Final
+from collections.abc import Iterator, Mapping
+from datetime import UTC, datetime
+from functools import lru_cache
+from itertools import pairwise
+from typing import Any, Final
 
 from supervisor.features.cron.intervals import interval_of
+from supervisor.features.cron.timetable import Timetable
 from supervisor.runtime.advice import warn
 
 _TIME_FIELD_SIZES: Final = (("second", 60), ("minute", 60), ("hour", 24))
 _WEEKDAYS: Final = ("Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday")
+_COMPARED_TICKS: Final = 400  # for a daily schedule, these include both changes of the clocks
+_USUAL_LATENESS_S: Final = 0.5  # a key is held from the enqueue, which comes a little after the tick
 
 
 def year_field_warning(line: str | None) -> str | None:
@@ -70,6 +76,28 @@ def pitfalls(line: str | None, stored: str, zone: str | None) -> Iterator[str]:
         if step and size / 3 < int(step[1]) < size and size % int(step[1]):
             values = ", ".join(map(str, range(0, size, int(step[1]))))
             yield f"{field} fires at {name}s {values}, so its gaps are uneven. For even gaps, use the option every"
+
+
+def holds_key_until_next_run(stored: str, zone: str, options: Mapping[str, Any]) -> bool:
+    """Whether a finished job with *options* may still hold its unique key at the valid schedule's next tick."""
+    unique_for_s: float | None = options.get("unique_for")
+    if unique_for_s is None or set(options.get("unique_states") or ["done"]) <= {"queued", "running"}:
+        return False
+    return unique_for_s + _USUAL_LATENESS_S > _shortest_gap_s(stored, zone)
+
+
+def warn_of_held_key(kind: str) -> None:
+    """Report `holds_key_until_next_run`. The text names only *kind*, so thousands of its schedules cause one line."""
+    warn(
+        f"a schedule of {kind!r} can skip runs: unique_for keeps a finished job's unique_key until the next run is "
+        "due. Make unique_for clearly shorter than the time between two runs, such as half of it, or remove it"
+    )
+
+
+@lru_cache(maxsize=1000)
+def _shortest_gap_s(stored: str, zone: str) -> float:
+    ticks = Timetable(stored, zone).upcoming(datetime.now(UTC), _COMPARED_TICKS)
+    return min(((later - earlier).total_seconds() for earlier, later in pairwise(ticks)), default=float("inf"))
 
 
 def _fields(line: str | None) -> list[str]:

@@ -239,6 +239,12 @@ async def fire(
     return {name: FireResult(*fired) for name, *fired in fired_rows}
 
 
+async def read_job_options(conn: AsyncConnection, schema: str, name: str) -> Mapping[str, Any]:
+    """The options of the jobs of the schedule *name*. They are empty if it has been removed."""
+    found = await rows(conn, schema, "schedule_job_options", name=name)
+    return found[0][0] if found else {}
+
+
 class UnfilledSchedule(NamedTuple):
     """A schedule with an encrypted payload, and the handler's key templates that must be filled in from it."""
 

@@ -92,6 +92,15 @@ select d.name, f.job, f.late_s, f.held
  cross join lateral {schema}.fire_ticks(d.name, d.revision, d.at, d.ticks, d.skipped, d.following) f
 
 
+-- schedule_job_options: read the options that an entry's jobs get. An added entry takes missing ones from its handler.
+--
+-- Returns  one row, or none if the entry has been removed.
+select coalesce(h.options, '{}') || s.options
+  from {schema}.schedule s
+  left join {schema}.handler h on h.kind = s.kind and s.added_at is not null
+ where s.name = %(name)s::text
+
+
 -- unfilled_schedules: list encrypted entries whose keys are not filled as their handler declares them now. See
 -- keys_to_fill in features/cron/sql/schedules.sql.
 --

@@ -1,0 +1,68 @@
+"""A schedule whose `unique_for` can block its own next run causes one warning for its kind."""
+
+import json
+from datetime import timedelta
+
+import pytest
+
+from supervisor import handler
+from supervisor.runtime.advice import redirected
+from supervisor.schedules import add_schedule
+
+HOUR = 3600
+
+
+@pytest.mark.parametrize(
+    ("options", "warnings"),
+    [
+        ({"every": 4, "unique_for": 4}, 1),
+        ({"every": 4, "unique_for": 2}, 0),
+        ({"every": 4}, 0),
+        ({"every": 4, "unique_for": 60, "unique_states": ["queued", "running"]}, 0),
+        ({"cron": "0 9,10 * * *", "unique_for": timedelta(hours=2)}, 1),
+        ({"cron": "0 9 * * *", "unique_for": 23.5 * HOUR}, 0),
+        ({"cron": "CRON_TZ=Europe/Paris 0 9 * * *", "unique_for": 23.5 * HOUR}, 1),
+    ],
+)
+def test_a_schedule_warns_if_its_key_outlasts_the_shortest_gap(db, options, warnings):
+    said = []
+    with redirected(said.append):
+        add_schedule(db.connect(), "digest", "digest.send", unique_key="digest", **options)
+
+    assert ["unique_for" in text for text in said] == [True] * warnings
+
+
+def test_many_added_schedules_cause_one_warning_for_each_kind(db):
+    @handler("digest.own", unique_key="digest:{customer}", unique_for=HOUR)
+    def digest(customer: int) -> None: ...
+
+    conn, said = db.connect(), []
+    with redirected(said.append):
+        add_schedule(conn, "rare", digest, {"customer": 0}, every=2 * HOUR)
+        assert said == []
+        for n in range(1, 4):
+            add_schedule(conn, f"a{n}", digest, {"customer": n}, every=60 * n)
+            add_schedule(conn, f"b{n}", "digest.named", every=60, unique_key=f"b{n}", unique_for=60)
+
+    assert [text.split("'")[1] for text in said] == ["digest.own", "digest.named"]
+
+
+def test_a_supervisor_warns_once_for_declared_schedules_and_for_those_from_sql(db, service):
+    kinds = {
+        "yearly": [{"cron": "0 0 1 7 *"}],
+        "declared": [{"cron": "* * * * * *"}],
+        "added": [],
+        "slow": [{"cron": "* * * * * *"}],
+    }
+    options = {kind: {"unique_key": kind, "unique_for": HOUR} for kind in ("declared", "added")}
+    options["yearly"] = {"unique_key": "yearly", "unique_for": 365 * 24 * HOUR}
+    options["slow"] = {"unique_key": "slow", "runs_s": HOUR}
+    env = {"CRON_ENTRIES": json.dumps(kinds), "CRON_OPTIONS": json.dumps(options)}
+    supervisor = service(processes=1, drain_timeout_s=0, handlers="tests.support.cron_handlers", env=env)
+    db.execute("select supervisor.add_schedule(name, 'added', '* * * * * *') from unnest(array['a', 'b']) name")
+
+    db.wait_for("select count(*)::int from supervisor.schedule where skipped >= 3", 4, 60)
+    supervisor.stop()
+
+    warned = sorted(event["reason"].split("'")[1] for event in supervisor.events("input.doubtful"))
+    assert warned == ["added", "declared", "yearly"]
