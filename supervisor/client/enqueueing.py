@@ -25,11 +25,13 @@ from __future__ import annotations
 
 from collections.abc import Coroutine, Iterable, Mapping, Sequence
 from itertools import repeat
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final, Unpack, cast
 
 from supervisor import adapters
 from supervisor.adapters.operation import RunAtomically
 from supervisor.client.inheriting import with_inherited_headers
+from supervisor.client.own_key import warn_of_own_key
 from supervisor.client.tracing import EnqueueSpan, trace_enqueue
 from supervisor.db.queries import enqueue as enqueue_sql
 from supervisor.db.statements import queue_schema
@@ -270,8 +272,10 @@ def _enqueue_one(schema: str, template: NewJob, payload: JsonText, conflict_mode
         )
         span.record_enqueued([answer])
         job_id, created = answer
-        if conflict_mode == "raise" and not created:
-            raise UniqueConflict((yield from _stored_key(schema, template)), job_id)
+        if not created:
+            if conflict_mode == "raise":
+                raise UniqueConflict((yield from _stored_key(schema, template)), job_id)
+            warn_of_own_key([answer])
         return Enqueued(job_id, created)
 
 
@@ -333,6 +337,8 @@ def _enqueue_bulk(
                 if conflicts:
                     key = yield from _stored_key(schema, _with_final_job(jobs, final_job)[conflicts[0]])
                     raise UniqueConflict(key, answers[conflicts[0]][0], len(conflicts) - 1)
+            elif not all(map(itemgetter(1), answers)):
+                warn_of_own_key(answers)
             return _as_enqueued(answers)
 
         if document is not None and final_job is None and conflict_mode != "raise":

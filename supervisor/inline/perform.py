@@ -19,6 +19,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final, cast
 
 from supervisor.client.inheriting import hidden_from_hooks, parent_headers
+from supervisor.client.own_key import drained_run
 from supervisor.errors import InvalidHandler, WorkflowWarning
 from supervisor.inline import own_loop
 from supervisor.inline.hooks import hooks_needed_for, start_value_overrides
@@ -144,10 +145,12 @@ class InlineRun:
     def _as_parent(self, handler: Handler[...]) -> Iterator[None]:
         """Let the jobs that are added in the block inherit from this one."""
         context_token = parent_headers.set(shared_batch_headers([self.run.job.headers], handler.batch_by))
+        run_token = drained_run.set(self.run if self._drained else None)
         try:
             with hidden_from_hooks() if self._drained else nullcontext():
                 yield
         finally:
+            drained_run.reset(run_token)
             parent_headers.reset(context_token)
 
     def timeouts_of(self, handler: Handler[...]) -> tuple[float | None, float | None]:
