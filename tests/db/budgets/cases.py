@@ -309,6 +309,7 @@ CASES = [
     case(f"select correct_job({_NEW}, jsonb_build_object('a', 1), queue => 'other', retry => true)"),
     case("select enqueue('k', jsonb_build_object('a', 1), tags => array['{a}'])"),
     case("unfilled_schedules", after="", name=None, grows=ROWS),  # the same
+    case("schedule_job_options"),
 
     # Supervisors.
     case("parent_beat", id=1, state="running"),
