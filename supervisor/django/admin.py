@@ -27,6 +27,7 @@ from django.db.models import Model, QuerySet, TextField
 from django.db.models.expressions import RawSQL
 from django.db.models.functions import Cast, Left
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
+from django.template.loader import render_to_string
 from django.template.response import TemplateResponse
 from django.urls import URLPattern, path
 from django.utils.decorators import method_decorator
@@ -229,7 +230,7 @@ class JobAdmin(QueueAdminBase):
         """Add the style sheet. A CSP may forbid inline styles, and a static file would need `collectstatic`."""
 
         def style(request: HttpRequest) -> HttpResponse:
-            return TemplateResponse(request, "admin/supervisor/job/style.css", content_type="text/css")
+            return HttpResponse(render_to_string("admin/supervisor/job/style.css"), content_type="text/css")
 
         name = f"{self.opts.app_label}_{self.opts.model_name}_style"
         return [path("style.css", self.admin_site.admin_view(style), name=name), *super().get_urls()]

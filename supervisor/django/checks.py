@@ -13,7 +13,7 @@
     supervisor.W006   psycopg2 is installed, but Django uses psycopg 3
     supervisor.W007   the same as E006, if the router does not follow worker_database()
     supervisor.W008   a `tasks` module of a project that uses Celery cannot be imported
-    supervisor.W009   the dashboard was given no site, and the project serves several instead of `admin.site`
+    supervisor.W009   the dashboard was given no site, and cannot tell which one replaces `admin.site`
     supervisor.W001   the schema is older than this release     (checks of the database: check --database default)
 
 Always true: without --database only W004 connects, and only if the two addresses name different hosts or ports.
@@ -65,15 +65,18 @@ def check_dashboard_site(app_configs: Any = None, **_: Any) -> list[CheckMessage
         return []
     from django.contrib import admin
 
-    from supervisor.django.admin_sites import has_dashboard_without_site, sites_instead_of
+    from supervisor.django.admin_sites import has_dashboard_without_site, is_served_elsewhere, sites_instead_of
 
-    if not has_dashboard_without_site() or len(sites := sites_instead_of(admin.site)) < 2:
+    if not has_dashboard_without_site() or not (sites := sites_instead_of(admin.site)):
+        return []
+    is_served = is_served_elsewhere(admin.site)
+    if is_served or (is_served is not None and len(sites) == 1):
         return []
     return [
         Warning(
-            "The dashboard admits the users of admin.site, which the project does not serve. It may admit users whom "
-            f"the admin sites {', '.join(repr(site.name) for site in sites)} refuse.",
-            hint='Pass one of these sites to the dashboard: path("jobs/", include("supervisor.django.urls"), '
+            "The dashboard admits the users of admin.site, which ROOT_URLCONF does not serve. It may admit users whom "
+            f"these admin sites refuse: {', '.join(repr(site.name) for site in sites)}.",
+            hint='Pass the site that should guard the dashboard: path("jobs/", include("supervisor.django.urls"), '
             '{"site": my_site}).',
             id="supervisor.W009",
         )

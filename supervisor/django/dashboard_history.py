@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from django.apps import apps
-from django.db import router, transaction
+from django.db import connections, router, transaction
 
 from supervisor.django.models import Job, Queue, Schedule
 from supervisor.runtime.formatting import clean
@@ -64,8 +64,12 @@ class History:
                 change_message=f"In the dashboard: {command.replace('_', ' ')}.",
             )
 
-        with transaction.atomic(using=router.db_for_write(LogEntry)):  # a middleware may have opened a transaction
+        alias = router.db_for_write(LogEntry)
+        is_nested = connections[alias].in_atomic_block  # a middleware may have opened a transaction
+        with transaction.atomic(using=alias):
             for command, subject, name in self._changes:
                 entry(command, subject, name, f"{subject} {name}").save()
             for (command, subject), count in self._overflow.items():
                 entry(command, "", None, f"{count:,} more {subject}{'s' * (count != 1)}").save()
+            if is_nested:  # a deferred foreign key would fail that transaction's commit
+                connections[alias].check_constraints([LogEntry._meta.db_table])

@@ -25,7 +25,7 @@ from django.utils.encoding import escape_uri_path
 from django.views.decorators.csrf import csrf_exempt
 
 from supervisor.dashboard import require_packages
-from supervisor.django.admin_sites import sites_instead_of
+from supervisor.django.admin_sites import is_served_elsewhere, sites_instead_of
 from supervisor.django.database import LABEL, queue_alias
 from supervisor.errors import SettingsInvalid
 
@@ -38,8 +38,11 @@ def dashboard(
     request: HttpRequest, page: str = "", *, site: admin.AdminSite | None = None, database: str | None = None
 ) -> HttpResponse:
     """Serve a page of the dashboard to a user who may enter the admin *site*. *database* is an alias."""
-    view = (_DEFAULT_SITE if site is None else site).admin_view(_serve, cacheable=True)
-    response = view(request, f"/{page}", database, site)
+    guard = _DEFAULT_SITE if site is None else site
+    try:
+        response = guard.admin_view(_serve, cacheable=True)(request, f"/{page}", database, site)
+    except NoReverseMatch:  # the site refuses the user, and these URLs do not have its login page
+        response = _refusal(guard)
     patch_cache_control(response, private=True)
     return response
 
@@ -54,7 +57,8 @@ def _serve(request: HttpRequest, path: str, database: str | None, site: admin.Ad
         raise PermissionDenied("Another site can link to the dashboard, but cannot load it.")
     if site is None:
         others = sites_instead_of(_DEFAULT_SITE, getattr(request, "urlconf", None))
-        site = others[0] if len(others) == 1 else _DEFAULT_SITE
+        is_replaced = len(others) == 1 and is_served_elsewhere(_DEFAULT_SITE) is False
+        site = others[0] if is_replaced else _DEFAULT_SITE
         if site is not _DEFAULT_SITE and not _admits(site, request):
             return _refusal(site)
     try:
@@ -76,7 +80,7 @@ def _admits(site: admin.AdminSite, request: HttpRequest) -> bool:
 
     try:
         site.admin_view(view, cacheable=True)(request)
-    except PermissionDenied:
+    except (PermissionDenied, NoReverseMatch):  # the second comes from the redirect to its login page
         return False
     return bool(admitted)
 

@@ -4,6 +4,7 @@ import html
 import re
 from types import ModuleType
 from urllib.parse import urlencode
+from uuid import uuid4
 
 import pytest
 from django.contrib import admin
@@ -11,9 +12,10 @@ from django.contrib.admin.models import LogEntry
 from django.contrib.auth.models import User
 from django.core.checks import run_checks
 from django.core.exceptions import PermissionDenied
-from django.db import connection
-from django.test import Client, override_settings
+from django.db import connection, transaction
+from django.test import Client, modify_settings, override_settings
 from django.urls import include, path
+from django.utils.deprecation import MiddlewareMixin
 from structlog.testing import capture_logs
 
 from supervisor import enqueue, schedules
@@ -110,6 +112,103 @@ def test_a_system_check_warns_about_several_sites(ann):
         [warning] = warnings_about_sites()
         assert "'one', 'two'" in warning
         assert ann.get("/jobs/").status_code == 200
+
+
+OPS_URLS = "tests.support.django_urls"  # they serve admin.site
+
+
+@pytest.fixture
+def write_module(tmp_path, monkeypatch):
+    """Returns the name of a new module with the given source."""
+    monkeypatch.syspath_prepend(tmp_path)
+
+    def write(source):
+        name = f"hosts_{uuid4().hex}"
+        (tmp_path / f"{name}.py").write_text(source)
+        return name
+
+    return write
+
+
+@pytest.mark.parametrize(
+    "names",
+    [
+        {"PUBLIC_SCHEMA_URLCONF": OPS_URLS},
+        {"SUBDOMAIN_URLCONFS": {None: None, "ops": OPS_URLS}},
+        {"TENANT_TYPES": {"public": {"APPS": ["shop"], "URLCONF": OPS_URLS}}},
+    ],
+)
+def test_the_default_site_counts_as_served_in_urls_that_a_setting_names(ann, names):
+    for sites in (["one"], ["one", "two"]):
+        with serving(*map(AsksInHasPermission, sites)), override_settings(**names):
+            assert (ann.get("/jobs/").status_code, warnings_about_sites()) == (200, [])
+
+
+def test_the_default_site_counts_as_served_on_a_host_of_django_hosts(ann, write_module):
+    hosts = write_module(f"import types\nhost_patterns = [types.SimpleNamespace(urlconf={OPS_URLS!r})]")
+    with serving(AsksInHasPermission()), override_settings(ROOT_HOSTCONF=hosts):
+        assert ann.get("/jobs/").status_code == 200
+
+
+@pytest.mark.parametrize(
+    ("urlconf", "status", "warnings"),
+    [
+        (repr(OPS_URLS), 200, 0),
+        ("'supervisor.django.urls'", 403, 0),
+        ("settings.ROOT_URLCONF", 403, 0),
+        ("request.get_host() + '.urls'", 200, 1),
+        ("'not_importable'", 200, 1),
+    ],
+)
+def test_the_urls_that_a_middleware_chooses_for_another_host_count(ann, write_module, urlconf, status, warnings):
+    hosts = write_module(f"""
+def choose(get_response):
+    def middleware(request):
+        if request.get_host() == "ops":
+            request.urlconf = {urlconf}
+        return get_response(request)
+    return middleware
+""")
+    with serving(AsksInHasPermission()), modify_settings(MIDDLEWARE={"prepend": f"{hosts}.choose"}):
+        assert (ann.get("/jobs/").status_code, len(warnings_about_sites())) == (status, warnings)
+
+
+def test_a_site_without_a_reachable_login_page_refuses(ann):
+    urls = ModuleType("urls")
+    office = include(([path("", AsksInHasPermission(name="strict").urls)], "office"))
+    urls.urlpatterns = [path("jobs/", include("supervisor.django.urls")), path("office/", office)]
+    with override_settings(ROOT_URLCONF=urls):
+        assert [client.get("/jobs/").status_code for client in (ann, Client())] == [403, 403]
+        assert ann.get("/jobs/", headers=SECOND_FACTOR).status_code == 200
+    with serving():
+        assert Client().get("/jobs/").status_code == 403
+
+
+class AddsToContext(MiddlewareMixin):
+    def process_template_response(self, request, response):
+        response.context_data["brand"] = "shop"
+        return response
+
+
+def test_the_style_sheet_passes_a_middleware_that_adds_to_the_context(ann):
+    with modify_settings(MIDDLEWARE={"append": f"{__name__}.AddsToContext"}):
+        assert "#job-filter" in ann.get("/office/0/supervisor/job/style.css").text
+
+
+def atomic_with_unsaved_user(get_response):
+    def middleware(request):
+        request.user = User(pk=999, username="remote", is_staff=True, is_superuser=True)
+        with transaction.atomic():
+            return get_response(request)
+
+    return middleware
+
+
+def test_an_entry_that_a_foreign_key_refuses_does_not_fail_the_transaction_of_a_middleware(ann, db):
+    job = enqueue(connection, "mail").id
+    with modify_settings(MIDDLEWARE={"append": f"{__name__}.atomic_with_unsaved_user"}):
+        assert send(ann, "jobs/order", order="cancel", id=job).status_code == 303
+    assert (db.statuses(), history()) == ({"cancelled": 1}, [])
 
 
 def test_the_history_has_each_object_that_an_action_has_changed(ann):
