@@ -21,6 +21,7 @@ from django.conf import settings
 from supervisor.django.discovery import is_in_site_packages
 from supervisor.model.finders import DJANGO_HANDLERS
 from supervisor.runtime.log import get_logger
+from supervisor.worker.starting.preload_names import PUT_DJANGO_FIRST
 
 _DECORATOR: Final = re.compile(rb"^@(tasks\.|django_tasks\.|[\w.]*django[\w.]*\.)?task\b", re.MULTILINE)
 
@@ -35,7 +36,7 @@ def warn_if_unserved(modules: Sequence[str], kinds: Mapping[str, str]) -> None:
         log.warning(
             "tasks.unserved",
             reason=f"SUPERVISOR_HANDLERS leaves out the project's tasks, such as those in {file}",
-            remedy=f"add {DJANGO_HANDLERS} to SUPERVISOR_HANDLERS or --handlers, unless other supervisors run them",
+            remedy=f"{PUT_DJANGO_FIRST}, unless other supervisors run them",
         )
 
 

@@ -40,5 +40,7 @@ def unknown_kind(kind: str, payload: str) -> UnknownKind:
         if DJANGO_HANDLERS in sys.modules:
             error._advice = "If the task is newer than this worker, deploy the workers. If it was renamed or moved"
         elif "DJANGO_SETTINGS_MODULE" in os.environ and "celery" not in sys.modules:
-            error._advice = f"If no worker does, add {DJANGO_HANDLERS} to SUPERVISOR_HANDLERS. If the task was renamed"
+            error._advice = (
+                f"If no worker does, put {DJANGO_HANDLERS} first in SUPERVISOR_HANDLERS. If the task was renamed"
+            )
     return error

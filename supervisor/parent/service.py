@@ -45,6 +45,7 @@ from supervisor.runtime.pauses import wait_at_most
 from supervisor.runtime.systemd import Systemd
 from supervisor.runtime.version import VERSION
 from supervisor.settings import Settings
+from supervisor.worker.starting.preload_names import PUT_DJANGO_FIRST
 
 _KINDS_STORED_TIMEOUT_S: Final = 2.0
 
@@ -262,7 +263,9 @@ class Parent:
                 "handlers.failed",
                 reason=str(error),
                 traceback=error.traceback_text,
-                remedy="fix the module, or specify yours with --handlers or SUPERVISOR_HANDLERS; modules are "
+                remedy=PUT_DJANGO_FIRST
+                if PUT_DJANGO_FIRST in str(error)
+                else "fix the module, or specify yours with --handlers or SUPERVISOR_HANDLERS; modules are "
                 f"searched for in the current directory and in the packages of {sys.prefix}",
             )
             self._fail(exit_codes.CONFIG, error)

@@ -3,10 +3,12 @@
 import pytest
 
 from supervisor import enqueue
+from supervisor.runtime.exit_codes import CONFIG
 from tests.django.test_projects import Project
 
 TASK = "from supervisor.django import task\n\n@task\ndef receipt(): ...\n"
 HANDLER = "from supervisor import handler\n\n@handler('report')\ndef report() -> None: ...\n"
+PUT_FIRST = "put supervisor.django.handlers first in SUPERVISOR_HANDLERS"
 CALL = {"args": [], "kwargs": {}}
 EARLY_MIGRATION = """
 from django.db import migrations
@@ -40,8 +42,20 @@ def test_the_start_warns_once_if_the_handlers_leave_out_the_tasks(project, db):
 
     [warning] = warnings_in(project.run("--processes=2", SUPERVISOR_HANDLERS="reports"))
 
-    assert "add supervisor.django.handlers to SUPERVISOR_HANDLERS" in warning
-    assert "add supervisor.django.handlers to SUPERVISOR_HANDLERS" in last_error(db)
+    assert PUT_FIRST in warning
+    assert PUT_FIRST in last_error(db)
+
+
+def test_a_module_that_imports_models_is_told_the_order_that_works(project, db):
+    project.write("shop/tasks.py", f"from django.contrib.auth.models import User\n{TASK}")
+    with db.connect() as conn:
+        enqueue(conn, "shop.tasks.receipt", CALL)
+
+    log = project.manage("supervisor", "run", "--health-port=off", "--handlers=shop.tasks", code=CONFIG)
+    assert (PUT_FIRST in log, "fix the module" in log) == (True, False)
+
+    project.run("--handlers=supervisor.django.handlers,shop.tasks")
+    assert db.statuses() == {"done": 1}
 
 
 @pytest.mark.parametrize(

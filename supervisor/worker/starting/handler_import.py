@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from supervisor.errors import HandlersFailed
-from supervisor.worker.starting.preload_names import DJANGO_VARIABLE
+from supervisor.worker.starting.preload_names import DJANGO_VARIABLE, PUT_DJANGO_FIRST
 
 _LAUNCHER: Final = "supervisor.django.launcher"
 _NOT_A_PATH: Final = "Give a module name without `.py`, such as `app.handlers` for the file app/handlers.py"
@@ -54,12 +54,20 @@ def _importing(name: str) -> Iterator[None]:
         text = traceback.format_exc()
         if isinstance(error, ModuleNotFoundError) and _is_path(name, error):
             text = f"{text.rstrip()}. {_NOT_A_PATH}\n"  # on the last line, which messages quote
+        elif _needs_django_setup(name, error):
+            text = f"{text.rstrip().removesuffix('.')}. To set Django up, {PUT_DJANGO_FIRST}\n"
         raise HandlersFailed(name, text) from error
 
 
 def _is_path(name: str, error: ModuleNotFoundError) -> bool:
     """Whether *name* itself was not found, and looks like the path of a file."""
     return name.startswith(error.name or "\0") and (name.endswith(".py") or "/" in name)
+
+
+def _needs_django_setup(name: str, error: BaseException) -> bool:
+    """Whether the module *name* failed because nothing before it in the list has loaded Django's apps."""
+    sets_django_up = name.startswith("celery:") or name.endswith("supervisor.django.handlers")
+    return type(error).__name__ == "AppRegistryNotReady" and not sets_django_up
 
 
 def _import(name: str) -> None:

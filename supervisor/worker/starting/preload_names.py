@@ -1,4 +1,4 @@
-"""Names of the environment variables and files that the parent and the fork server share.
+"""Names of the environment variables and files that the parent and the fork server share, and a remedy.
 
 The parent sets the variables before it starts any threads. Later information goes through files in the metrics
 directory. REPORT_FILE_NAME is the fork server's report of open resources, written before its first fork.
@@ -26,3 +26,5 @@ SPARE_BLOCKED_SIGNALS: Final = [
     member for member in signal.Signals if member.name in ("SIGINT", "SIGTERM", "SIGHUP", "SIGUSR1", "SIGUSR2")
 ]
 """A spare process begins with these blocked, and unblocks them when it has become a worker."""
+PUT_DJANGO_FIRST: Final = "put supervisor.django.handlers first in SUPERVISOR_HANDLERS or --handlers"
+"""The remedy if Django's apps or tasks are not loaded. The modules after that one can import models."""
