@@ -171,14 +171,24 @@ def connection_to_same_database(conn: Any) -> Any:
 
     The project's apps are loaded only if its backend needs them, as that of django-tenants does.
     """
-    if not apps.ready and any(str(app).startswith("django.contrib.postgres") for app in project.INSTALLED_APPS):
-        # That app queries each connection that is open when the apps are loaded, and Django would blame the project.
-        warnings.filterwarnings("ignore", "Accessing the database during app initialization", RuntimeWarning)
     try:
-        return _find_connection_to_same_database(conn)
+        wrapper = _find_connection_to_same_database(conn)
+        if wrapper is not None and not apps.ready:
+            _look_up_postgres_types(wrapper)
     except AppRegistryNotReady:
         django.setup()
         return _find_connection_to_same_database(conn)
+    return wrapper
+
+
+def _look_up_postgres_types(wrapper: Any) -> None:
+    """Fill the cache of django.contrib.postgres, so that it does not query *wrapper* while the apps load."""
+    if any(str(app).startswith("django.contrib.postgres") for app in project.INSTALLED_APPS):
+        from django.contrib.postgres.signals import register_type_handlers
+
+        with warnings.catch_warnings():
+            warnings.filterwarnings("ignore", "Accessing the database during app initialization", RuntimeWarning)
+            register_type_handlers(wrapper)
 
 
 def _find_connection_to_same_database(conn: Any) -> Any:

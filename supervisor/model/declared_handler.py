@@ -49,7 +49,7 @@ from supervisor.model.options import (
     check_option_values,
     merge_handler_and_job_options,
 )
-from supervisor.model.parameters import parameters_of
+from supervisor.model.parameters import item_fields_of, parameters_of
 from supervisor.model.payload import JsonText, check_key, check_name, check_text
 from supervisor.model.replay import REPLAY_MODES, Replay, default_replay
 from supervisor.model.retry_on import RetryOn, check_retry_on
@@ -369,8 +369,9 @@ class Handler(BoundHandler[P]):
         }
         diagnostics = ({"timeout_s": min(timeouts)} if timeouts else {}) | ({"schedules": years} if years else {})
         diagnostics |= {} if self.batch is None else {"batch": self.batch}
+        diagnostics |= {"item": fields} if (fields := item_fields_of(self.signature)) else {}
         run_details |= {"diagnostics": diagnostics} if diagnostics else {}
-        # A batch handler's parameters are not stored, because only the item class knows which fields it accepts.
+        # A batch handler's item is no `parameters` for SQL, because only the item class knows which fields it accepts.
         return (
             self.declared | run_details | ({"parameters": parameters_of(self.signature)} if self.batch is None else {})
         )

@@ -6,9 +6,13 @@ Elsewhere: the check in SQL (check_arguments in functions/083_edit_job.sql); com
 handler (preflight/signatures.py).
 """
 
+import dataclasses
 from types import NoneType, UnionType
 from typing import Any, Final, Union, get_args, get_origin
 
+from pydantic import BaseModel
+
+from supervisor.model.batch import BatchSignature
 from supervisor.model.signature import Signature
 from supervisor.model.task_parameters import TaskParameters
 from supervisor.model.task_signature import TaskSignature
@@ -36,6 +40,28 @@ def parameters_of(signature: Signature) -> dict[str, dict[str, Any]]:
     if isinstance(signature, TaskSignature):
         parameters["args"]["call"] = call_of(signature.parameters)
     return parameters
+
+
+def item_fields_of(signature: Signature) -> dict[str, dict[str, Any]]:
+    """Return for each field of a batch handler's item whether it is `required`. Empty for other handlers."""
+    if not isinstance(signature, BatchSignature):
+        return {}
+    annotation = signature.item_signature.model.model_fields["item"].annotation
+    item: Any = get_origin(annotation) or annotation
+    if dataclasses.is_dataclass(item):
+        required = {
+            field.name: field.default is dataclasses.MISSING and field.default_factory is dataclasses.MISSING
+            for field in dataclasses.fields(item)
+            if field.init
+        }
+    elif isinstance(item, type) and issubclass(item, BaseModel):
+        required = {field.alias or name: field.is_required() for name, field in item.model_fields.items()}
+    else:  # a TypedDict, which does not see NotRequired in a postponed annotation, or a dict
+        required = {
+            name: name in item.__required_keys__ and "NotRequired[" not in getattr(hint, "__forward_arg__", "")
+            for name, hint in getattr(item, "__annotations__", {}).items()
+        }
+    return {name: {"required": is_required} for name, is_required in required.items()}
 
 
 def call_of(task: TaskParameters) -> dict[str, Any]:

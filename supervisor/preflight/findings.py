@@ -67,16 +67,16 @@ RULES: Final = {
     ),
     "removed": Rule(
         "warning",
-        "would lack a parameter that it has on running supervisors",
-        "deploy in this order: give the parameter a default on the supervisors, then stop passing it, and remove it "
-        "when no queued job has it",
+        "has lost a parameter that the running supervisors still have",
+        "deploy in this order: stop passing the argument, then remove the parameter when no queued job has it. If the "
+        "running supervisors require the argument, make it optional in a deploy before these",
         can_fail=False,
     ),
     "required": Rule(
         "warning",
-        "would require a parameter that it does not require on running supervisors",
-        "deploy in this order: add the parameter with a default on the supervisors, then pass it everywhere, and "
-        "remove the default when no queued job needs it",
+        "now requires an argument that the running supervisors do not require",
+        "deploy in this order: supervisors on which the argument is optional, then code that always passes it. Require "
+        "it when no queued job lacks it",
         can_fail=False,
     ),
     "schedule": Rule(
@@ -203,6 +203,8 @@ class Group:
         """The finding as a sentence."""
         if self.is_unmoved_application:
             return f"Celery would keep using another broker for {self.detail}"
+        if self.rule in ("removed", "required"):
+            return f"the {self.of[:-1]} {self.kind!r} {RULES[self.rule].outcome}: {self.detail}"
         kind_suffix = f" of {self.kind!r}" if self.kind else ""
         summary = (
             f"{self.count:,} {self.of if self.count > 1 else self.of[:-1]}{kind_suffix} {RULES[self.rule].outcome}"
@@ -235,6 +237,7 @@ class Findings:
     jobs: int = 0
     replayed: int = 0
     schedules: int = 0
+    has_compared_parameters: bool = False
     _groups: dict[tuple[str, str, str, str], Group] = field(default_factory=dict)
 
     def add(self, of: str, kind: str, misfit: Incompatibility, examples: Iterable[int | str], count: int = 1) -> None:
@@ -276,6 +279,7 @@ class Findings:
         self.jobs += document["jobs"]
         self.replayed += document["replayed"]
         self.schedules += document["schedules"]
+        self.has_compared_parameters |= document.get("has_compared_parameters", False)
         for finding in document["findings"]:
             self.add(
                 finding["of"],

@@ -15,24 +15,26 @@ from typing import Any
 
 from supervisor.db.queries.preflight import Share
 from supervisor.model.handler import registry
-from supervisor.model.parameters import parameters_of
+from supervisor.model.parameters import item_fields_of, parameters_of
 from supervisor.preflight.findings import Findings, Incompatibility
 
 
 def check_signatures(declarations: Iterable[tuple[str, Mapping[str, Any]]], share: Share) -> Findings:
     """Find the parameters that are gone or newly required. Each of *declarations* is a kind with its parameters."""
-    changed: defaultdict[tuple[str, str], set[str]] = defaultdict(set)
+    changed: defaultdict[tuple[str, str, str], set[str]] = defaultdict(set)
     handlers = registry()
     for kind, old in declarations:
         handler = handlers.get(kind)
-        if handler is None or handler.batch is not None or {kind, handler.kind}.intersection(share.ignored):
+        if handler is None or {kind, handler.kind}.intersection(share.ignored):
             continue
-        if not share.queues or handler.queue in share.queues:
-            for rule, name in _changes(old, parameters_of(handler.signature)):
-                changed[handler.kind, rule].add(name)
+        new = parameters_of(handler.signature) if handler.batch is None else item_fields_of(handler.signature)
+        accepts_any_item = handler.batch is not None and not new
+        if not accepts_any_item and (not share.queues or handler.queue in share.queues):
+            for rule, name in _changes(old, new):
+                changed["tasks" if "task" in new.get("args", {}) else "handlers", handler.kind, rule].add(name)
     findings = Findings()
-    for (kind, rule), names in changed.items():
-        findings.add("handlers", kind, Incompatibility(rule, ", ".join(map(repr, sorted(names)))), [])
+    for (of, kind, rule), names in changed.items():
+        findings.add(of, kind, Incompatibility(rule, ", ".join(map(repr, sorted(names)))), [])
     return findings
 
 
@@ -46,8 +48,13 @@ def _changes(old: Mapping[str, Any], new: Mapping[str, Any]) -> Iterator[tuple[s
     elif "call" in old_task:
         before, after = old_task["call"]["parameters"], new_task["call"]["parameters"]
     else:  # release 0.9.0 declares only the positional parameters, and not which of them have a default
-        before = dict.fromkeys(old_task["task"]["positions"], True)
-        names, positions = new_task["call"]["parameters"], new_task["task"]["positions"]
+        before = dict.fromkeys(_positional(old_task), True)
+        names, positions = new_task["call"]["parameters"], _positional(new_task)
         after = {name: name in positions and names.get(name, False) for name in {*names, *positions}}
     yield from (("removed", name) for name in before if name not in after)
     yield from (("required", name) for name, is_required in after.items() if is_required and not before.get(name))
+
+
+def _positional(task: Mapping[str, Any]) -> set[str]:
+    """Behind a decorator that may shift the arguments, only `required` has their names."""
+    return {*task["task"]["positions"], *task["task"]["required"]}

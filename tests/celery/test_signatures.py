@@ -10,6 +10,7 @@ from flask import current_app
 from supervisor import enqueue, on_worker_start, on_worker_stop
 from supervisor.celery.signature import signature_of
 from supervisor.model.hooks import hooks
+from supervisor.model.parameters import parameters_of
 from tests.celery.helpers import command
 
 SURPLUS = json.dumps({"args": [7], "kwargs": {"request_id": "r1"}})
@@ -78,6 +79,22 @@ def test_a_call_may_fit_if_a_start_hook_could_connect_a_receiver(app, hook, effe
     hook(lambda: None)
 
     assert signature_of("greet", greet).mismatch(SURPLUS).effect == effect
+
+
+@pytest.mark.parametrize("as_0_9", [False, True])
+def test_check_compares_the_parameters_with_those_of_a_running_supervisor(app, db, as_0_9):
+    @app.task(shared=False)
+    def add(x, old): ...
+
+    parameters = parameters_of(signature_of("add", add))
+    if as_0_9:
+        del parameters["args"]["call"]
+    db.execute("select supervisor.declare_kinds(%s, 600)", [json.dumps({"add": {"parameters": parameters}})])
+
+    findings = json.loads(command(db, "check", "--json").stdout)["findings"]
+
+    changes = {finding["check"]: finding["detail"] for finding in findings if finding["of"] == "tasks"}
+    assert changes == {"removed": "'old'", "required": "'y'"}
 
 
 def test_check_only_warns_of_such_a_call(db):

@@ -20,12 +20,13 @@ def logged(function):
 """
 
 
-def start_supervisor(subject, ttl_s=600, *, as_0_9=False):
+def start_supervisor(subject, ttl_s=600, *, as_0_9=False, handler=None):
     """Store what a supervisor with the deployed code declares."""
-    declaration = subject.handler.for_service(5.0)
+    handler = handler or subject.handler
+    declaration = handler.for_service(5.0)
     if as_0_9:
         del declaration["parameters"]["args"]["call"]
-    kinds = json.dumps({subject.handler.kind: declaration})
+    kinds = json.dumps({handler.kind: declaration})
     subject.db.execute("select supervisor.declare_kinds(%s, %s)", [kinds, ttl_s])
 
 
@@ -68,6 +69,47 @@ def test_a_task_is_compared_behind_a_decorator_and_with_a_supervisor_of_the_last
     assert changes(subject) == {"removed": "'lang'", "required": "'shop'"}
 
 
+@ways("handler")
+@pytest.mark.parametrize(
+    ("head", "optional"),
+    [
+        ("@dataclasses.dataclass\nclass Item:", "str = 'en'"),
+        ("class Item(pydantic.BaseModel):", "str = 'en'"),
+        ("class Item(typing_extensions.TypedDict):", "'typing.NotRequired[str]'"),
+    ],
+    ids=["dataclass", "model", "typed dict"],
+)
+def test_the_fields_of_a_batchs_item_are_compared(subject, head, optional):
+    def deploy(fields):
+        above = f"import dataclasses, pydantic, typing, typing_extensions\n{head}\n    {fields}\n"
+        subject.deploy(above=f"{above}@handler('index', batch=9)\ndef index(items: Batch[Item]): ...")
+
+    deploy("user: int")
+    start_supervisor(subject, handler=subject.module.index)
+    deploy(f"user: int; lang: {optional}")
+    assert changes(subject) == {}
+    deploy("customer: int")
+    assert changes(subject) == {"removed": "'user'", "required": "'customer'"}
+
+
+@ways("handler")
+def test_the_parameters_of_a_workflow_are_compared(subject):
+    subject.deploy(above="@workflow('ship')\nasync def ship(user: int): ...")
+    start_supervisor(subject, handler=subject.module.ship)
+    subject.deploy(above="@workflow('ship')\nasync def ship(customer: int): ...")
+    assert changes(subject) == {"removed": "'user'", "required": "'customer'"}
+
+
+@ways("task")
+def test_the_last_release_is_compared_behind_a_decorator_with_a_parameter_of_its_own(subject):
+    wrapped = {"above": PASSES_ON.replace("wrapper(*", "wrapper(context, tenant, *"), "decorator": "@logged"}
+    subject.deploy(parameters="user", **wrapped)
+    start_supervisor(subject, as_0_9=True)
+    assert changes(subject) == {}
+    subject.deploy(parameters="customer", **wrapped)
+    assert changes(subject) == {"removed": "'user'", "required": "'customer'"}
+
+
 @ways("task")
 def test_only_running_supervisors_and_the_chosen_kinds_count(subject):
     subject.deploy(parameters="user, stopped")
@@ -95,6 +137,25 @@ def test_check_warns_with_an_empty_queue_and_succeeds(subject):
         ("required", "warning", KIND),
     ]
     assert all("deploy in this order" in one["remedy"] for one in findings)
+    assert all(one["what"].startswith(f"the {'task' if subject.is_task else 'handler'} {KIND!r} ") for one in findings)
+
+
+@ways("task")
+def test_check_says_if_it_has_no_supervisor_to_compare_with(subject):
+    subject.deploy()
+    assert "parameters were not checked" in subject.command("check")
+    assert json.loads(subject.command("check", "--json")).keys() == {"jobs", "replayed", "schedules", "findings"}
+    start_supervisor(subject)
+    assert "parameters were not checked" not in subject.command("check")
+
+
+@ways("task")
+def test_check_shows_djangos_warning_about_a_query_of_the_projects_own(subject):
+    subject.project.settings('INSTALLED_APPS += ["django.contrib.postgres"]')
+    subject.project.write("shop/models.py", "from django.db import connection\nconnection.cursor().execute('select')")
+    subject.deploy()
+    # Once in manage.py, and once in the process that imports the handlers.
+    assert subject.command("check").count("Accessing the database during app initialization") == 2
 
 
 @only_tasks

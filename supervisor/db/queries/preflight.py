@@ -65,9 +65,9 @@ select x.name, x.kind, x.payload::text from {{schema}}.schedule x
 """
 _MAY_READ_DECLARATIONS: Final = "select has_table_privilege(to_regclass('{schema}.handler_version'), 'select')"
 _DECLARATIONS: Final = """
-select distinct k.key, k.value -> 'parameters'
+select distinct k.key, coalesce(k.value -> 'parameters', k.value #> '{{diagnostics,item}}')
   from {schema}.handler_version v cross join lateral jsonb_each(v.kinds) k
- where v.expires_at > now() and k.value ? 'parameters'
+ where v.expires_at > now() and (k.value ? 'parameters' or k.value -> 'diagnostics' ? 'item')
 """
 
 
