@@ -367,7 +367,8 @@ class Handler(BoundHandler[P]):
             for entry, schedule in zip(self.entries, self.cron, strict=True)
             if (reason := schedule._year)
         }
-        diagnostics = ({"timeout_s": min(timeouts)} if timeouts else {}) | ({"schedules": years} if years else {})
+        diagnostics: dict[str, Any] = {"timeout_s": min(timeouts)} if timeouts else {}
+        diagnostics |= {"schedules": years} if years else {}
         diagnostics |= {} if self.batch is None else {"batch": self.batch}
         diagnostics |= {"item": fields} if (fields := item_fields_of(self.signature)) else {}
         run_details |= {"diagnostics": diagnostics} if diagnostics else {}
