@@ -2,7 +2,7 @@
 
 `sync_to_async`, and so the async ORM, passes each call to the event loop's `run_in_executor`. Once Django is
 imported, the worker's own loop object has `DjangoThread` as that method, which therefore knows whose call runs and
-whose calls wait. The loop's class stays uvloop's, because libraries test for it.
+whose calls wait (patches/django_internals.py).
 
     a run times out while its call runs      it keeps its slot until the call returns, or the parent kills the worker
     it times out while its call waits        it is not charged if its function had not begun. If the thread is occupied
@@ -23,6 +23,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from supervisor.patches.django_internals import route_executor_calls
 from supervisor.worker.leftovers import autocommit
 from supervisor.worker.leftovers.frameworks import django_connections
 from supervisor.worker.leftovers.shared_connections import Caller, SharedConnections
@@ -61,7 +62,7 @@ class DjangoThread:
         """Begin to supervise the thread, if Django has been imported."""
         if not self._is_attached and "django.db" in sys.modules and django_connections() is not None:
             self._is_attached = True
-            vars(self._loop).setdefault("run_in_executor", self._run_in_executor)
+            route_executor_calls(self._loop, self._run_in_executor)
             autocommit.watch_new_connections()
 
     def _run_in_executor(self, executor: Executor | None, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:
