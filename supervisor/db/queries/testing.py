@@ -75,30 +75,6 @@ update {schema}.gate_note n
  where n.at > clock_timestamp() and n.at <= clock_timestamp() + make_interval(secs => %s::float8)
 """
 
-# noted_at must follow its timer, which _ADVANCE_GATES has moved. Otherwise pass_need would not add the next timer.
-_ADVANCE_NEED_CHECKS: Final = """
-update {schema}.need n
-   set noted_at = least(n.noted_at, clock_timestamp())
-  from (select o.name, %s::float8 - greatest(0, extract(epoch from o.noted_at - clock_timestamp()))::float8 as left_s
-          from {schema}.need o) d
- where n.name = d.name and d.left_s >= 0
-returning n.name, d.left_s
-"""
-
-# pass_need admits one probe at a time, at most 4 seconds apart. This admits those of the remaining seconds. The next
-# probe is counted from now, so that a job that fails in this drain is not chosen at once.
-_ADMIT_PROBES: Final = """
-with probed as (
-    update {schema}.need n set stage_at = clock_timestamp()
-     where n.name = %s::text and n.state = 'closed' and coalesce(n.held_until <= clock_timestamp(), true)
-    returning n.name)
-select cardinality({schema}.admit_needing(
-           array(select w.job_id from {schema}.need_job w where w.need = p.name and w.waits
-                  order by w.tries, w.since limit floor(%s::float8 / 4)::bigint),
-           p.name, clock_timestamp()))
-  from probed p
-"""
-
 _ADVANCE_NEEDS: Final = """
 with waits as (
     update {schema}.need_job w set since = w.since - d.time, not_before = w.not_before - d.time
@@ -209,10 +185,6 @@ def bring_forward(schema: str, seconds: float, queue: str | None) -> Operation[N
     yield from send(schema, _ADVANCE_JOBS, seconds, queue, queue)
     yield from send(schema, _ADVANCE_GATES, seconds, seconds)
     yield from send(schema, _ADVANCE_NEEDS, seconds, seconds)
-    if due_needs := (yield from send(schema, _ADVANCE_NEED_CHECKS, seconds)):
-        yield from let_in(schema)  # this may find that a dependency is unavailable
-        for name, left_s in due_needs:
-            yield from send(schema, _ADMIT_PROBES, name, left_s)
 
 
 def next_wait(schema: str, queue: str | None) -> Operation[float | None]:
