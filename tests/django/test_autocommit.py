@@ -145,18 +145,6 @@ def test_a_connection_that_the_project_opens_without_autocommit_is_left_alone(db
     assert not running.events("job.left_autocommit")
 
 
-def test_a_broken_connection_is_replaced_before_a_call_of_to_thread(db, start):
-    enqueue(db, "a.to_thread")
-    start()
-    wait_done(db, 1)
-    assert db.value("select pg_terminate_backend(pid, 10000) from effects")
-
-    enqueue(db, "a.to_thread", max_attempts=1)
-    db.wait_for(FINISHED, 2)
-
-    assert len(db.effects("written")) == 2
-
-
 def test_the_loop_of_a_worker_with_django_has_uvloops_own_class(db, start):
     enqueue(db, "a.loop", max_attempts=1)
 

@@ -108,16 +108,6 @@ def close_stale_connections() -> None:
         _for_each_open(_close_if_stale)
 
 
-def close_disconnected() -> None:
-    """Close this thread's Django connections that the server has ended, unless a transaction may have been open."""
-    _for_each_open(_close_if_disconnected)
-
-
-def _close_if_disconnected(wrapper: Any) -> None:
-    if wrapper.autocommit and _may_be_closed(wrapper.connection) and not wrapper.is_usable():
-        wrapper.close()
-
-
 def _close_if_stale(wrapper: Any) -> None:
     wrapper.queries_log.clear()  # with DEBUG, Django keeps the queries of a request
     if _may_be_closed(wrapper.connection) and not wrapper.is_usable():

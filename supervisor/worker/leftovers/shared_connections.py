@@ -20,7 +20,6 @@ from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
 from supervisor.runtime.log import get_logger, owner
 from supervisor.worker.leftovers import autocommit
-from supervisor.worker.leftovers.frameworks import close_disconnected
 
 T = TypeVar("T")
 Run: TypeAlias = Any  # this package may not import state/run.py
@@ -185,7 +184,6 @@ def call_in_executor(caller: Caller, call: Callable[[], T]) -> T:
     thread = threading.get_ident()
     if (connections := changed_in_executor.get(thread)) is None:
         connections = SharedConnections("before its thread runs another call")
-        close_disconnected()
     try:
         return connections.call(caller, call)
     finally:
