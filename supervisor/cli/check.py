@@ -18,7 +18,6 @@ if TYPE_CHECKING:
 
 _MAX_CONCURRENT_DATABASES: Final = 4
 """How many databases are checked at a time. Each has processes that import the handlers."""
-_NOT_COMPARED_NOTICE: Final = "changes of parameters were not checked: found no running supervisor to compare with"
 _NETWORK_RETRY_NOTICE: Final = (
     "The handlers could not be imported with the network blocked. "
     "Importing them as `supervisor run` does, with the network and a writable database."
@@ -213,5 +212,3 @@ def _show(findings: Findings) -> None:
     schedules = count_with_noun(findings.schedules, "schedule", "schedules")
     checked = f"{jobs} ({findings.replayed:,} with steps) and {schedules} checked"
     out.print(checked + ("" if findings.groups else ": all are compatible"), soft_wrap=True)
-    if not findings.has_compared_parameters:
-        typer.echo(_NOT_COMPARED_NOTICE, err=True)

@@ -237,7 +237,6 @@ class Findings:
     jobs: int = 0
     replayed: int = 0
     schedules: int = 0
-    has_compared_parameters: bool = False
     _groups: dict[tuple[str, str, str, str], Group] = field(default_factory=dict)
 
     def add(self, of: str, kind: str, misfit: Incompatibility, examples: Iterable[int | str], count: int = 1) -> None:
@@ -279,7 +278,6 @@ class Findings:
         self.jobs += document["jobs"]
         self.replayed += document["replayed"]
         self.schedules += document["schedules"]
-        self.has_compared_parameters |= document.get("has_compared_parameters", False)
         for finding in document["findings"]:
             self.add(
                 finding["of"],

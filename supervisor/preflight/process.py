@@ -114,9 +114,7 @@ def _check(request: dict[str, Any], output: IO[str]) -> None:
         if share.number == 0:
             _write_message(output, _check_handlers(fork_obstacles).document())
             _write_message(output, _check_schedules(preflight_sql.added_schedules(conn, schema, share)).document())
-            declarations = preflight_sql.declared_parameters(conn, schema)
-            changes = check_signatures(declarations, share).document()
-            _write_message(output, changes | {"has_compared_parameters": bool(declarations)})
+            _write_message(output, check_signatures(preflight_sql.declared_parameters(conn, schema), share).document())
         # Django gives each thread a connection of its own, so its handlers run one at a time, in this thread.
         with loops.runner() if job_conn is conn else nullcontext() as runner:
             if runner is not None:

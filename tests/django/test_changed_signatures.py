@@ -141,15 +141,6 @@ def test_check_warns_with_an_empty_queue_and_succeeds(subject):
 
 
 @ways("task")
-def test_check_says_if_it_has_no_supervisor_to_compare_with(subject):
-    subject.deploy()
-    assert "parameters were not checked" in subject.command("check")
-    assert json.loads(subject.command("check", "--json")).keys() == {"jobs", "replayed", "schedules", "findings"}
-    start_supervisor(subject)
-    assert "parameters were not checked" not in subject.command("check")
-
-
-@ways("task")
 def test_check_shows_djangos_warning_about_a_query_of_the_projects_own(subject):
     subject.project.settings('INSTALLED_APPS += ["django.contrib.postgres"]')
     subject.project.write("shop/models.py", "from django.db import connection\nconnection.cursor().execute('select')")
