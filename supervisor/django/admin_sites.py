@@ -12,24 +12,11 @@ from typing import Any
 from django.contrib.admin import AdminSite
 from django.urls import URLResolver, get_resolver
 
-from supervisor.django.url_configurations import other_urlconfs
-
 
 def sites_instead_of(default_site: AdminSite, urlconf: Any = None) -> list[AdminSite]:
     """The sites that the root URLs and *urlconf* serve. Empty if *default_site* is among them."""
     sites = dict.fromkeys([*_served_sites(get_resolver()), *_served_sites(get_resolver(urlconf))])
     return [] if any(default_site == site for site in sites) else list(sites)  # `admin.site` is a proxy
-
-
-def is_served_elsewhere(site: AdminSite) -> bool | None:
-    """Whether other URLs of the project serve *site*, as for another host. None if not all of them are known."""
-    try:
-        urlconfs = other_urlconfs()
-        if urlconfs is None:
-            return None
-        return any(site == served for urlconf in urlconfs for served in _served_sites(get_resolver(urlconf)))
-    except Exception:  # the URLs of another host may not load in this process; W009 reports the doubt
-        return None
 
 
 def has_dashboard_without_site() -> bool:

@@ -32,7 +32,7 @@ from zoneinfo import ZoneInfo
 
 from django.apps import apps
 from django.conf import settings as project
-from django.core.checks import CheckMessage, Error, Warning
+from django.core.checks import CheckMessage, Error, Info, Warning
 from django.db import connections
 
 from supervisor.adapters.django import compare_databases
@@ -65,15 +65,16 @@ def check_dashboard_site(app_configs: Any = None, **_: Any) -> list[CheckMessage
         return []
     from django.contrib import admin
 
-    from supervisor.django.admin_sites import has_dashboard_without_site, is_served_elsewhere, sites_instead_of
+    from supervisor.django.admin_sites import has_dashboard_without_site, sites_instead_of
+    from supervisor.django.url_configurations import may_serve_other_urls
 
     if not has_dashboard_without_site() or not (sites := sites_instead_of(admin.site)):
         return []
-    is_served = is_served_elsewhere(admin.site)
-    if is_served or (is_served is not None and len(sites) == 1):
+    is_unknown = may_serve_other_urls()  # another host may serve admin.site, and then all is well
+    if len(sites) == 1 and not is_unknown:
         return []
     return [
-        Warning(
+        (Info if is_unknown else Warning)(
             "The dashboard admits the users of admin.site, which ROOT_URLCONF does not serve. It may admit users whom "
             f"these admin sites refuse: {', '.join(repr(site.name) for site in sites)}.",
             hint='Pass the site that should guard the dashboard: path("jobs/", include("supervisor.django.urls"), '

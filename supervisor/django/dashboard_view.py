@@ -25,8 +25,9 @@ from django.utils.encoding import escape_uri_path
 from django.views.decorators.csrf import csrf_exempt
 
 from supervisor.dashboard import require_packages
-from supervisor.django.admin_sites import is_served_elsewhere, sites_instead_of
+from supervisor.django.admin_sites import sites_instead_of
 from supervisor.django.database import LABEL, queue_alias
+from supervisor.django.url_configurations import may_serve_other_urls
 from supervisor.errors import SettingsInvalid
 
 _DEFAULT_SITE: Final = admin.site
@@ -57,7 +58,7 @@ def _serve(request: HttpRequest, path: str, database: str | None, site: admin.Ad
         raise PermissionDenied("Another site can link to the dashboard, but cannot load it.")
     if site is None:
         others = sites_instead_of(_DEFAULT_SITE, getattr(request, "urlconf", None))
-        is_replaced = len(others) == 1 and is_served_elsewhere(_DEFAULT_SITE) is False
+        is_replaced = len(others) == 1 and not may_serve_other_urls()
         site = others[0] if is_replaced else _DEFAULT_SITE
         if site is not _DEFAULT_SITE and not _admits(site, request):
             return _refusal(site)

@@ -1,7 +1,7 @@
-"""Finds the URL configurations that a project may serve besides ROOT_URLCONF, by setting `request.urlconf`.
+"""Tells whether a project may serve other URLs than ROOT_URLCONF, by setting `request.urlconf`.
 
 Always true: the answer depends only on the settings and on the source of the middleware, so it is the same in every
-process, whichever requests that has served.
+process, whichever requests that has served. Those URLs are never imported, because that could change the root URLs.
 
 Elsewhere: the admin sites in these URLs (admin_sites.py).
 """
@@ -12,8 +12,8 @@ import ast
 import inspect
 import sys
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from functools import cache
-from importlib import import_module
 from typing import Any, Final
 
 from django.conf import settings
@@ -23,18 +23,18 @@ _FOLLOW_SETTINGS: Final = ("builtins", "django", "django_hosts", "django_tenants
 """The packages whose middleware chooses no URLs, or only those that the settings name."""
 
 
-def other_urlconfs() -> list[str] | None:
-    """The modules that the settings and the middleware name. None if a middleware computes the name."""
-    names = list(_in_settings({name: getattr(settings, name) for name in dir(settings) if _may_name_urls(name)}))
-    if hostconf := getattr(settings, "ROOT_HOSTCONF", None):  # of django-hosts
-        names += [host.urlconf for host in import_module(hostconf).host_patterns]
-    for module in _middleware_modules():
-        for value in _assigned_to_urlconf(module):
-            if isinstance(value, ast.Constant):
-                names += [value.value] if isinstance(value.value, str) else []
-            elif not (isinstance(value, ast.Attribute) and "URLCONF" in value.attr):
-                return None
-    return names
+def may_serve_other_urls() -> bool:
+    """Whether a setting names other URLs, or a middleware chooses some that no setting names."""
+    names = _in_settings({name: getattr(settings, name) for name in dir(settings) if _may_name_urls(name)})
+    if getattr(settings, "ROOT_HOSTCONF", None) or any(name != settings.ROOT_URLCONF for name in names):
+        return True
+    return not all(_is_root_or_setting(value) for name in _middleware_modules() for value in _assigned_to_urlconf(name))
+
+
+def _is_root_or_setting(value: ast.expr) -> bool:
+    if isinstance(value, ast.Constant):
+        return value.value in (None, settings.ROOT_URLCONF)
+    return isinstance(value, ast.Attribute) and "URLCONF" in value.attr
 
 
 def _may_name_urls(setting: str) -> bool:
@@ -50,7 +50,10 @@ def _in_settings(value: Any, is_urlconf: bool = False) -> Iterator[str]:
 
 
 def _middleware_modules() -> set[str]:
-    factories = map(import_string, settings.MIDDLEWARE)
+    factories = []
+    for path in settings.MIDDLEWARE:
+        with suppress(ImportError):  # a command may lack what only the web servers need, and Django reports it there
+            factories.append(import_string(path))
     modules = {each.__module__ for factory in factories for each in getattr(factory, "__mro__", [factory])}
     return {module for module in modules if module.partition(".")[0] not in _FOLLOW_SETTINGS}
 

@@ -2,6 +2,7 @@
 
 import html
 import re
+import sys
 from types import ModuleType
 from urllib.parse import urlencode
 from uuid import uuid4
@@ -10,7 +11,7 @@ import pytest
 from django.contrib import admin
 from django.contrib.admin.models import LogEntry
 from django.contrib.auth.models import User
-from django.core.checks import run_checks
+from django.core.checks import INFO, run_checks
 from django.core.exceptions import PermissionDenied
 from django.db import connection, transaction
 from django.test import Client, modify_settings, override_settings
@@ -117,6 +118,10 @@ def test_a_system_check_warns_about_several_sites(ann):
 OPS_URLS = "tests.support.django_urls"  # they serve admin.site
 
 
+def levels_about_sites():
+    return [message.level for message in run_checks(tags=["urls"]) if message.id == "supervisor.W009"]
+
+
 @pytest.fixture
 def write_module(tmp_path, monkeypatch):
     """Returns the name of a new module with the given source."""
@@ -138,29 +143,32 @@ def write_module(tmp_path, monkeypatch):
         {"TENANT_TYPES": {"public": {"APPS": ["shop"], "URLCONF": OPS_URLS}}},
     ],
 )
-def test_the_default_site_counts_as_served_in_urls_that_a_setting_names(ann, names):
+def test_the_default_site_may_be_served_in_urls_that_a_setting_names(ann, names):
     for sites in (["one"], ["one", "two"]):
         with serving(*map(AsksInHasPermission, sites)), override_settings(**names):
-            assert (ann.get("/jobs/").status_code, warnings_about_sites()) == (200, [])
+            assert (ann.get("/jobs/").status_code, levels_about_sites()) == (200, [INFO])
 
 
-def test_the_default_site_counts_as_served_on_a_host_of_django_hosts(ann, write_module):
-    hosts = write_module(f"import types\nhost_patterns = [types.SimpleNamespace(urlconf={OPS_URLS!r})]")
-    with serving(AsksInHasPermission()), override_settings(ROOT_HOSTCONF=hosts):
-        assert ann.get("/jobs/").status_code == 200
+@pytest.mark.parametrize("setting", ["ROOT_HOSTCONF", "INTERNAL_URLCONF"])
+def test_the_urls_of_other_hosts_are_not_imported(ann, write_module, setting):
+    """They may add their patterns to the list of the root URLs."""
+    module = write_module("urlpatterns = host_patterns = []")
+    with serving(AsksInHasPermission()), override_settings(**{setting: module}):
+        assert (ann.get("/jobs/").status_code, levels_about_sites()) == (200, [INFO])
+    assert module not in sys.modules
 
 
 @pytest.mark.parametrize(
-    ("urlconf", "status", "warnings"),
+    ("urlconf", "status", "levels"),
     [
-        (repr(OPS_URLS), 200, 0),
-        ("'supervisor.django.urls'", 403, 0),
-        ("settings.ROOT_URLCONF", 403, 0),
-        ("request.get_host() + '.urls'", 200, 1),
-        ("'not_importable'", 200, 1),
+        (repr(OPS_URLS), 200, [INFO]),
+        ("None", 403, []),
+        ("settings.ROOT_URLCONF", 403, []),
+        ("request.get_host() + '.urls'", 200, [INFO]),
+        ("'not_importable'", 200, [INFO]),
     ],
 )
-def test_the_urls_that_a_middleware_chooses_for_another_host_count(ann, write_module, urlconf, status, warnings):
+def test_the_urls_that_a_middleware_chooses_for_another_host_count(ann, write_module, urlconf, status, levels):
     hosts = write_module(f"""
 def choose(get_response):
     def middleware(request):
@@ -170,7 +178,7 @@ def choose(get_response):
     return middleware
 """)
     with serving(AsksInHasPermission()), modify_settings(MIDDLEWARE={"prepend": f"{hosts}.choose"}):
-        assert (ann.get("/jobs/").status_code, len(warnings_about_sites())) == (status, warnings)
+        assert (ann.get("/jobs/").status_code, levels_about_sites()) == (status, levels)
 
 
 def test_a_site_without_a_reachable_login_page_refuses(ann):
