@@ -12,7 +12,6 @@ import ast
 import inspect
 import sys
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
 from functools import cache
 from typing import Any, Final
 
@@ -28,7 +27,11 @@ def may_serve_other_urls() -> bool:
     names = _in_settings({name: getattr(settings, name) for name in dir(settings) if _may_name_urls(name)})
     if getattr(settings, "ROOT_HOSTCONF", None) or any(name != settings.ROOT_URLCONF for name in names):
         return True
-    return not all(_is_root_or_setting(value) for name in _middleware_modules() for value in _assigned_to_urlconf(name))
+    try:
+        chosen = [value for module in _middleware_modules() for value in _assigned_to_urlconf(module)]
+    except Exception:  # a command may lack what a middleware needs; the system check reports the doubt
+        return True
+    return not all(map(_is_root_or_setting, chosen))
 
 
 def _is_root_or_setting(value: ast.expr) -> bool:
@@ -50,10 +53,7 @@ def _in_settings(value: Any, is_urlconf: bool = False) -> Iterator[str]:
 
 
 def _middleware_modules() -> set[str]:
-    factories = []
-    for path in settings.MIDDLEWARE:
-        with suppress(ImportError):  # a command may lack what only the web servers need, and Django reports it there
-            factories.append(import_string(path))
+    factories = map(import_string, settings.MIDDLEWARE)
     modules = {each.__module__ for factory in factories for each in getattr(factory, "__mro__", [factory])}
     return {module for module in modules if module.partition(".")[0] not in _FOLLOW_SETTINGS}
 

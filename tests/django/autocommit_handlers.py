@@ -115,6 +115,11 @@ async def hold_in_executor(job: Job, how: str, gate: str) -> None:
     await hold(in_one_executor_thread, job.id, how, gate)
 
 
+@handler("a.hold_in_own_loop", max_attempts=1)
+def hold_in_own_loop(job: Job, how: str, gate: str) -> None:
+    asyncio.run(hold(in_thread, job.id, how, gate))
+
+
 @handler("a.background", max_attempts=1)
 async def hold_in_background(job: Job, how: str, gate: str) -> None:
     background.append(asyncio.create_task(hold(in_thread, job.id, how, gate)))

@@ -99,6 +99,21 @@ def test_jobs_whose_transactions_overlap_and_end_properly_keep_their_writes(db, 
     assert not running.events("job.left_autocommit") + running.events("job.writes_in_doubt")
 
 
+def test_a_transaction_from_a_handlers_own_event_loop_is_not_charged_to_another_job(db, start, tmp_path):
+    running = start()
+    holder = begin_to_hold(db, "a.hold_in_own_loop", "atomic", tmp_path / "gate")
+    for done in (1, 2):  # the second call would follow a reset
+        enqueue(db, "a.async")
+        wait_done(db, done)
+
+    (tmp_path / "gate").touch()
+    wait_done(db, 3)
+    running.stop()
+
+    assert db.effects("held") == {holder: 1}
+    assert not running.events("job.left_autocommit")
+
+
 def test_a_background_task_may_commit_after_its_job_has_ended(db, start, tmp_path):
     running = start()
     holder = begin_to_hold(db, "a.background", "atomic", tmp_path / "gate")

@@ -97,7 +97,8 @@ class SharedConnections:
     def call(self, caller: Caller, call: Callable[[], T]) -> T:
         """Make the *call*, after any reset that is due, and note what it changes."""
         self._calling = caller.run
-        before = self.review() if self.changes else {}
+        # Even without known changes a transaction may be open, because other event loops use the thread too.
+        before = self.review() if self.changes else autocommit.depths()
         try:
             return call()
         finally:
