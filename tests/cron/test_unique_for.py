@@ -6,6 +6,8 @@ from datetime import timedelta
 import pytest
 
 from supervisor import handler
+from supervisor.features.cron.pitfalls import holds_key_until_next_run
+from supervisor.features.cron.timetable import Timetable
 from supervisor.runtime.advice import redirected
 from supervisor.schedules import add_schedule
 
@@ -30,6 +32,18 @@ def test_a_schedule_warns_if_its_key_outlasts_the_shortest_gap(db, options, warn
         add_schedule(db.connect(), "digest", "digest.send", unique_key="digest", **options)
 
     assert ["unique_for" in text for text in said] == [True] * warnings
+
+
+@pytest.mark.parametrize(
+    ("cron", "hours", "holds", "most_ticks"),
+    [("1 3 * * *", 1, False, 0), ("2 3 1 * *", 27 * 24, False, 30), ("3 3 1 * *", 28 * 24, True, 30)],
+)
+def test_the_check_computes_few_ticks(monkeypatch, cron, hours, holds, most_ticks):
+    computed, ticks = [], Timetable.ticks
+    monkeypatch.setattr(Timetable, "ticks", lambda *args: (computed.append(tick) or tick for tick in ticks(*args)))
+
+    assert holds_key_until_next_run(cron, "Europe/Berlin", {"unique_for": hours * HOUR}) == holds
+    assert len(computed) <= most_ticks
 
 
 def test_many_added_schedules_cause_one_warning_for_each_kind(db):

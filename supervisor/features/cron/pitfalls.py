@@ -6,9 +6,9 @@ intervals in SQL (sql/schedules.sql).
 
 import re
 from collections.abc import Iterator, Mapping
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from functools import lru_cache
-from itertools import pairwise
+from itertools import islice, pairwise
 from typing import Any, Final
 
 from supervisor.features.cron.intervals import interval_of
@@ -18,6 +18,8 @@ from supervisor.runtime.advice import warn
 _TIME_FIELD_SIZES: Final = (("second", 60), ("minute", 60), ("hour", 24))
 _WEEKDAYS: Final = ("Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday")
 _COMPARED_TICKS: Final = 400  # for a daily schedule, these include both changes of the clocks
+_COMPARED_PERIOD: Final = timedelta(days=800)  # includes a February of 28 days
+_SHORTEST_DAY_S: Final = 22 * 3600.0  # clocks go forward by up to two hours
 _USUAL_LATENESS_S: Final = 0.5  # a key is held from the enqueue, which comes a little after the tick
 
 
@@ -83,7 +85,11 @@ def holds_key_until_next_run(stored: str, zone: str, options: Mapping[str, Any])
     unique_for_s: float | None = options.get("unique_for")
     if unique_for_s is None or set(options.get("unique_states") or ["done"]) <= {"queued", "running"}:
         return False
-    return unique_for_s + _USUAL_LATENESS_S > _shortest_gap_s(stored, zone)
+    held_s = unique_for_s + _USUAL_LATENESS_S
+    has_one_time_of_day = interval_of(stored) is None and all(field.isdecimal() for field in stored.split()[:-3])
+    if has_one_time_of_day and held_s <= _SHORTEST_DAY_S:
+        return False
+    return held_s > _shortest_gap_s(stored, zone)
 
 
 def warn_of_held_key(kind: str) -> None:
@@ -96,8 +102,12 @@ def warn_of_held_key(kind: str) -> None:
 
 @lru_cache(maxsize=1000)
 def _shortest_gap_s(stored: str, zone: str) -> float:
-    ticks = Timetable(stored, zone).upcoming(datetime.now(UTC), _COMPARED_TICKS)
-    return min(((later - earlier).total_seconds() for earlier, later in pairwise(ticks)), default=float("inf"))
+    now, shortest_s = datetime.now(UTC), float("inf")
+    for earlier, later in pairwise(islice(Timetable(stored, zone).ticks(now), _COMPARED_TICKS)):
+        shortest_s = min(shortest_s, (later - earlier).total_seconds())
+        if later - now > _COMPARED_PERIOD:
+            break
+    return shortest_s
 
 
 def _fields(line: str | None) -> list[str]:
