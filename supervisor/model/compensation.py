@@ -184,7 +184,12 @@ def _is_called_by_name(function: Callable[..., Any], call: inspect.BoundArgument
         needs_keyword = own.missing(call.args, call.kwargs) and not own.missing((), call.arguments)
         return bool(own.surplus(call.args, ()) or needs_keyword)
 
-    return takes_child or refuses_positions(inspect.unwrap(function, stop=refuses_positions))
+    def decides(wrapper: Callable[..., Any]) -> bool:
+        """Whether *wrapper* takes only one form of call, so that the decorators inside it have no say."""
+        own = own_signature(wrapper)
+        return refuses_positions(wrapper) or bool(own and ParameterList(own, 0).surplus((), call.arguments))
+
+    return takes_child or refuses_positions(inspect.unwrap(function, stop=decides))
 
 
 def _with_fixed_arguments(

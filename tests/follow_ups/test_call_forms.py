@@ -118,6 +118,21 @@ def test_a_keyword_that_an_outer_decorator_supplies_leaves_the_positions(fail_tr
     assert calls == [(booking, 7) for booking in BOOKINGS]
 
 
+@pytest.mark.parametrize("is_outermost", [True, False])
+def test_a_decorator_that_turns_positions_into_keywords_gets_positions(fail_trip, is_outermost):
+    calls = []
+    inner = wraps(by_position)(lambda booking, *, customer: calls.append((booking, customer)))
+    converter = wraps(inner)(lambda x, y: inner(x, customer=y))
+
+    @wraps(converter)
+    def outer(*args, **kwargs):
+        return converter(*args, **kwargs)
+
+    fail_trip(converter if is_outermost else outer)
+
+    assert calls == [(booking, 7) for booking in BOOKINGS]
+
+
 def test_a_compensation_with_a_union_gets_a_start_hooks_value_as_a_keyword(fail_trip, monkeypatch):
     monkeypatch.setattr(hooks(), "life", [])
     calls = []
