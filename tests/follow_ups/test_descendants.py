@@ -387,6 +387,46 @@ def test_a_delayed_job_gets_a_lent_key_only_if_it_is_still_lent_when_the_job_is_
     assert imports.work(ahead=90) == expected
 
 
+@pytest.mark.parametrize("error", [Retry(after=3600), Snooze(3600)], ids=repr)
+def test_a_job_that_has_run_with_a_lent_key_gets_it_again_when_it_is_replaced(db, error):
+    @handler("report", unique_key="c7")
+    def report(fails: bool) -> None:
+        if fails:
+            raise error
+        imports.did.append("reported")
+
+    imports = Imports(db, "unique_key", WAITS["signal"])
+    imports.work()
+    report.enqueue(imports.conn, True)
+    assert len(drain(imports.conn)) == 1
+    report.at(on_conflict="replace").enqueue(imports.conn, False)
+    assert imports.work() == ["reported"]
+
+
+def test_a_retried_workflow_does_not_borrow_its_own_unique_key(db):
+    imports = Imports(db, "unique_key", WAITS["signal"])
+    imports.work()
+    imports.is_fixed = True
+    retry_jobs(imports.conn, [db.value("select id from supervisor.jobs where kind = 'load'"), imports.id])
+    assert imports.work(ahead=30) == []
+    signal(imports.conn, "go")
+    assert imports.work() == ["reviewed", "broken"]
+
+
+def test_messages_to_a_failure_handler_add_no_timers_for_a_delayed_job(db):
+    def chat(job):
+        while True:
+            job.receive("go")
+
+    imports = Imports(db, "unique_key", chat)
+    imports.work()
+    second = imports.enqueue_second(in_=30 * 86_400)
+    for _ in range(3):
+        db.execute("select supervisor.send(%s::bigint, 'go', '1')", [imports.review])
+        imports.work()
+    assert db.value("select count(*) from supervisor.gate_note where key = %s", [str(second)]) == 1
+
+
 def test_a_delayed_job_that_is_made_due_gets_a_lent_key(db):
     imports = Imports(db, "unique_key", WAITS["signal"])
     imports.work()

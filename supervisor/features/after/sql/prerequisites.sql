@@ -38,9 +38,14 @@ begin
     if exists (select from {schema}.job j where j.id = p_child and j.claims = 0 and j.headers ? {follows_header}) then
         perform {schema}.skip_delayed_cleanups(p_child, p_parents);
     end if;
+    -- A job that has run waits for a key again if it is replaced. The failed workflow itself never borrows its key.
     perform {schema}.take_lent_key(p_child, {schema}.key_of(j.id, j.unique_key)) from {schema}.job j
-     where j.id = p_child and j.claims = 0
-       and exists (select from {schema}.key_hold h where h.key = {schema}.key_of(j.id, j.unique_key) and not h.ordering offset 0);
+     where j.id = p_child
+       and exists (select from {schema}.key_hold h
+                    where h.key = {schema}.key_of(j.id, j.unique_key) and not h.ordering
+                      and (j.claims = 0 or h.ended <> p_child and exists (
+                           select from {schema}.job_after l
+                            where l.parent = h.job_id and l.child = p_child and l.failed = 'run' and l.joined offset 0)) offset 0);
     -- One statement reads both tables, because a retry moves a parent from one to the other.
     for r in
         select l.parent, l.failed, d.status

@@ -100,8 +100,8 @@ begin
 end
 $fn$;
 
--- take_lent_key: stop the new job p_id from waiting for the cleanups that lend its unique key. Internal; called by
--- pass_child, which has locked the job.
+-- take_lent_key: stop the new or replaced job p_id from waiting for the cleanups that lend its unique key. Internal;
+-- called by pass_child, which has locked the job.
 --
 -- Timers   A job that is not due keeps its links, because the cleanups may resume first. One that is due is checked
 --          again, because a cleanup that is beginning to wait may have missed the link, and its child jobs add no timer.
@@ -118,6 +118,8 @@ begin
      where exists (select from {schema}.key_hold h
                     cross join lateral (select from {schema}.job j where j.id = h.job_id and j.headers ->> {follows_header} <> h.ended::text offset 0) j
                     cross join lateral (select from {schema}.job_after l where l.parent = h.job_id and l.child = p_id and l.joined offset 0) l
-                    where h.key = p_key and not h.ordering);
+                    where h.key = p_key and not h.ordering)
+       and (v_is_due or not exists (select from {schema}.gate_note n
+                                     where n.at = v_due_at and n.gate = {parents_gate} and n.key = p_id::text));
 end
 $fn$;
