@@ -71,7 +71,7 @@ _lock: Final = threading.Lock()
 
 
 def respond(
-    request: HttpRequest, root: str, path: str, alias: str, permissions: Permissions, admin_url: str | None
+    request: HttpRequest, root: str, path: str, alias: str, permissions: Permissions, admin_url: str | None = None
 ) -> HttpResponse:
     """The response of the dashboard at *root* to a request for its *path*. Raises SettingsInvalid."""
     if alias not in connections or connections[alias].vendor != "postgresql":
