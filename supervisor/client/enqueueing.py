@@ -31,7 +31,6 @@ from typing import TYPE_CHECKING, Any, Final, Unpack, cast
 from supervisor import adapters
 from supervisor.adapters.operation import RunAtomically
 from supervisor.client.inheriting import with_inherited_headers
-from supervisor.client.own_key import warn_of_own_key
 from supervisor.client.tracing import EnqueueSpan, trace_enqueue
 from supervisor.db.queries import enqueue as enqueue_sql
 from supervisor.db.statements import queue_schema
@@ -275,6 +274,8 @@ def _enqueue_one(schema: str, template: NewJob, payload: JsonText, conflict_mode
         if not created:
             if conflict_mode == "raise":
                 raise UniqueConflict((yield from _stored_key(schema, template)), job_id)
+            from supervisor.client.own_key import warn_of_own_key
+
             warn_of_own_key([answer])
         return Enqueued(job_id, created)
 
@@ -338,6 +339,8 @@ def _enqueue_bulk(
                     key = yield from _stored_key(schema, _with_final_job(jobs, final_job)[conflicts[0]])
                     raise UniqueConflict(key, answers[conflicts[0]][0], len(conflicts) - 1)
             elif not all(map(itemgetter(1), answers)):
+                from supervisor.client.own_key import warn_of_own_key
+
                 warn_of_own_key(answers)
             return _as_enqueued(answers)
 

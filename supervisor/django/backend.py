@@ -45,8 +45,9 @@ from supervisor.django.one_database import check_task_database
 from supervisor.django.results import jobs_of, new_result, read, result_id, task_of
 from supervisor.django.surrounding import enqueue_alias
 from supervisor.errors import InvalidJob
+from supervisor.model.inherited import OWN_MARK, UNFIT_CALL_HEADER
+from supervisor.model.job_timeout import COPIED_TIMEOUT_HEADERS
 from supervisor.model.keys import fill_keys, key_templates
-from supervisor.model.marks import COPIED_TIMEOUT_HEADERS, OWN_MARK, UNFIT_CALL_HEADER
 from supervisor.model.new_job import NewJob, job_options
 from supervisor.model.options import merge_handler_and_job_options
 from supervisor.model.payload import encode

@@ -27,7 +27,6 @@ from supervisor.model.handler import Handler, registry
 from supervisor.model.hooks import start_hooks_by_parameter
 from supervisor.model.job import Job
 from supervisor.model.return_values import ReturnCodec, Unstorable
-from supervisor.model.task_parameters import ParameterList, own_signature
 
 _SIGNATURE_HINT: Final = (
     "Write `def undo(job: Job, result: ResultType, order_id: int)`. The first parameter after the optional `job` "
@@ -173,6 +172,8 @@ def _union_members(annotation: Any) -> list[Any]:
 
 def _is_called_by_name(function: Callable[..., Any], call: inspect.BoundArguments, *, takes_child: bool) -> bool:
     """Whether *function* gets only keywords: if it takes a ChildJob, or a decorator refuses the positional *call*."""
+    from supervisor.model.task_parameters import ParameterList, own_signature  # few compensations get here
+
     if hasattr(function, "dispatch") and hasattr(function, "registry"):  # `singledispatch` needs a position
         return False
 

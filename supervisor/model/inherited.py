@@ -6,7 +6,11 @@ The header `supervisor-inherited` lists the inherited headers, in one of three f
     '["tenant", "request"]'    the list as JSON text, to pass through a broker
     "tenant, request"          comma-separated names
 
-Elsewhere: adding the headers to new jobs (client/inheriting.py).
+A *mark* is a header that records a fact about one job, and so would be wrong on any other. Applications pass on
+`job.headers`, but a new job does not store the marks among them, so that workers of every release treat it as unmarked.
+
+Elsewhere: adding the headers to new jobs (client/inheriting.py); what each mark does (job_timeout.py,
+task_signature.py, features/follow_ups/sql/failed_children.sql).
 """
 
 from __future__ import annotations
@@ -17,9 +21,27 @@ from contextlib import suppress
 from typing import Any, Final
 
 from supervisor.errors import InvalidJob
-from supervisor.model.steps import INHERITED_HEADER
+from supervisor.model.job_timeout import COPIED_TIMEOUT_HEADERS
+from supervisor.model.steps import INHERITED_HEADER, RESOLVED_HEADER, STARTED_HEADER
 
 _TRACE_AND_CRON_HEADERS: Final = frozenset({"traceparent", "tracestate", "baggage", "sentry-trace", "schedule", "tick"})
+UNFIT_CALL_HEADER: Final = "supervisor-unfit-call"
+"""Marks a call that the producer's own version of the task would refuse, so that no deploy can be expected to help."""
+MARKS: Final = frozenset({*COPIED_TIMEOUT_HEADERS.values(), UNFIT_CALL_HEADER, STARTED_HEADER, RESOLVED_HEADER})
+
+
+class _OwnMark(str):
+    """The value of a mark that is meant for the new job. A value that was read from a job never has this class."""
+
+
+OWN_MARK: Final = _OwnMark("true")
+
+
+def without_copied_marks(headers: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return *headers* without the marks of another job."""
+    if MARKS.isdisjoint(headers):
+        return headers
+    return {name: value for name, value in headers.items() if name not in MARKS or type(value) is _OwnMark}
 
 
 def inherited_names(headers: Mapping[str, Any]) -> list[str]:

@@ -3,17 +3,26 @@
 A job's own timeout overrides its handler's. But a Django task also stores its declared timeouts with each job. A header
 marks such a copy, so that a deploy can still raise or remove the timeout. A deploy never shortens a stored timeout.
 
-Always true: the mark has no effect on other handlers, whose jobs can only have copied it (marks.py).
+Always true: the mark has no effect on other handlers, whose jobs can only have copied it (inherited.py).
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
-from supervisor.model.marks import COPIED_TIMEOUT_HEADERS, has_mark
+import json
+from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from supervisor.model.handler import Handler
+
+COPIED_TIMEOUT_HEADERS: Final = {
+    "timeout": "supervisor-declared-timeout",
+    "progress_timeout": "supervisor-declared-progress-timeout",
+}
+
+
+def has_mark(headers: str, mark: str) -> bool:
+    """Whether the JSON text *headers* has the header *mark*. Its name may also occur in another header's value."""
+    return mark in headers and mark in json.loads(headers)
 
 
 def effective_timeout(

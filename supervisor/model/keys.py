@@ -8,6 +8,9 @@ Always true: this module and the database produce the same key from the same arg
 and braces that name no argument are kept. A key that names an argument is either filled or rejected. The exceptions are
 a fair_key and tags, where a wrong value cannot lose a job: they keep their braces, with a warning.
 
+Only a default of plain data is read in advance. Any other may be a proxy or a lazy object, so it is read only when its
+value is needed. An iterator is never read, because the function would then find it empty.
+
 Elsewhere: the same rule in SQL (filled_key in functions/025_kinds.sql); braces in `needs` (features/needs/model.py).
 """
 
@@ -17,16 +20,25 @@ import hashlib
 import json
 import re
 import warnings
-from collections.abc import Callable, Container, Mapping, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
+from contextlib import suppress
+from datetime import date, time, timedelta
 from decimal import Decimal
+from enum import Enum
+from pathlib import PurePath
+from types import NoneType
 from typing import Any, Final, TypeAlias
+from uuid import UUID
+
+from pydantic_core import to_jsonable_python
 
 from supervisor.errors import InvalidJob
 from supervisor.model.annotations import inspect_signature
-from supervisor.model.defaults import with_default
 from supervisor.model.options import KEYS, check_tags
-from supervisor.model.payload import MAX_KEY_BYTES
+from supervisor.model.payload import MAX_DEPTH, MAX_KEY_BYTES, encode
 from supervisor.model.payload_bulk import Columns
+
+_PLAIN_CLASSES: Final = (NoneType, str, int, float, bytes, Enum, Decimal, UUID, date, time, timedelta, PurePath)
 
 Arguments: TypeAlias = Mapping[str, Mapping[str, Any]]
 """A handler's arguments by name, in JSON form. `default` is used if the payload has no value. `position` is present if
@@ -209,3 +221,50 @@ def _text(value: object) -> str:
     if value is None:
         return ""
     return value if isinstance(value, str) else json.dumps(value)
+
+
+def with_default(argument: Mapping[str, Any], value: object) -> Mapping[str, Any]:
+    """Return the description *argument* with the entry `default`, unless *value* has no JSON form."""
+    return {**argument, **_default_entry(value)} if _is_plain(value, 0) else _UnreadDefault(argument, value)
+
+
+def json_form(value: object) -> list[Any]:
+    """Return [the default *value* as plain JSON data], or [] if it has no such form."""
+    from supervisor.model.losses import has_iterator  # a producer without handlers does not load pydantic
+
+    with suppress(Exception):  # a proxy raises whatever it likes, and then the job must give a value
+        if not has_iterator(value):
+            return [to_jsonable_python(value, bytes_mode="base64")]
+    return []
+
+
+class _UnreadDefault(Mapping[str, Any]):
+    """An argument's description, which reads the default only if that entry is asked for."""
+
+    def __init__(self, others: Mapping[str, Any], value: object) -> None:
+        self._others = others
+        self._value = value
+
+    def __getitem__(self, key: str) -> Any:
+        return (_default_entry(self._value) if key == "default" else self._others)[key]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter([*self._others, *_default_entry(self._value)])
+
+    def __len__(self) -> int:
+        return len(self._others) + len(_default_entry(self._value))
+
+
+def _default_entry(value: object) -> dict[str, Any]:
+    for plain in json_form(value):
+        with suppress(InvalidJob):  # it cannot be stored
+            return dict(json.loads(encode({"default": plain})))
+    return {}
+
+
+def _is_plain(value: Any, depth: int) -> bool:
+    cls = type(value)  # isinstance() would load a lazy object
+    if cls in (list, tuple, set, frozenset, dict):
+        members = value.items() if cls is dict else value
+        return depth < MAX_DEPTH and all(_is_plain(member, depth + 1) for member in members)
+    return issubclass(cls, _PLAIN_CLASSES)

@@ -23,10 +23,9 @@ from typing import Any, Final, Generic, overload
 
 from supervisor.errors import InvalidJob
 from supervisor.model.branches import Result_co
-from supervisor.model.inherited import inherited_names
+from supervisor.model.inherited import inherited_names, without_copied_marks
 from supervisor.model.job_options import MAX_DELAY_S, check_int, check_seconds
 from supervisor.model.keys import Arguments, fill_keys, key_templates
-from supervisor.model.marks import without_copied_marks
 from supervisor.model.options import (
     EXTRA_OPTIONS,
     KEYS,

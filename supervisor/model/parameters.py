@@ -8,14 +8,16 @@ handler (preflight/signatures.py).
 
 import dataclasses
 from types import NoneType, UnionType
-from typing import Any, Final, Union, get_args, get_origin
+from typing import TYPE_CHECKING, Any, Final, Union, cast, get_args, get_origin
 
 from pydantic import BaseModel
 
 from supervisor.model.batch import BatchSignature
 from supervisor.model.signature import Signature
-from supervisor.model.task_parameters import TaskParameters
-from supervisor.model.task_signature import TaskSignature
+
+if TYPE_CHECKING:
+    from supervisor.model.task_parameters import TaskParameters
+    from supervisor.model.task_signature import TaskSignature
 
 _JSON_TYPES: Final = (
     (str, "string"), (int, "integer"), (float, "number"), (bool, "boolean"), (NoneType, "null"), (list, "array"),
@@ -37,8 +39,7 @@ def parameters_of(signature: Signature) -> dict[str, dict[str, Any]]:
         parameters[name]["plain"] = types is not None and not {"array", "object"} & {*types}
     if document := signature.task_document():
         parameters["args"]["task"] = document
-    if isinstance(signature, TaskSignature):
-        parameters["args"]["call"] = call_of(signature.parameters)
+        parameters["args"]["call"] = call_of(cast("TaskSignature", signature).parameters)
     return parameters
 
 
@@ -64,7 +65,7 @@ def item_fields_of(signature: Signature) -> dict[str, dict[str, Any]]:
     return {name: {"required": is_required} for name, is_required in required.items()}
 
 
-def call_of(task: TaskParameters) -> dict[str, Any]:
+def call_of(task: "TaskParameters") -> dict[str, Any]:
     """Return whether each of the `parameters` that callers of *task* pass is required, and if it `takes_any_name`."""
     passes_arguments_on = task.outermost.takes_any_count or task.outermost.takes_any_name
     own = task.written if passes_arguments_on else task.outermost

@@ -21,10 +21,10 @@ from supervisor.errors import InvalidHandler, InvalidStep
 from supervisor.model.annotations import inspect_signature
 from supervisor.model.child_job import ChildJob, ChildRecord
 from supervisor.model.compensation import Compensation
-from supervisor.model.defaults import json_form
 from supervisor.model.ended import Ended, EndedJob, EndedStep
 from supervisor.model.handler import Handler, handler, registry
 from supervisor.model.job import Job
+from supervisor.model.keys import json_form
 from supervisor.model.outcome import InDoubt
 from supervisor.model.steps import COMPENSATION_SUFFIX, RESOLVE_CHILD_STEP, inside_step
 from supervisor.runtime.log import get_logger

@@ -23,9 +23,10 @@ from typing import Any, ClassVar, Self
 
 from supervisor.errors import UnknownArguments
 from supervisor.model.hooks import StartHook
+from supervisor.model.inherited import UNFIT_CALL_HEADER
 from supervisor.model.job import Job
+from supervisor.model.job_timeout import has_mark
 from supervisor.model.keys import Arguments
-from supervisor.model.marks import UNFIT_CALL_HEADER, has_mark
 from supervisor.model.payload import JsonText
 from supervisor.model.signature import SIGNATURE_ATTRIBUTE, Mismatch, Signature, read_signature
 from supervisor.model.task_parameters import TaskParameters

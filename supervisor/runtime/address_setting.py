@@ -11,9 +11,8 @@ from __future__ import annotations
 import hashlib
 import json
 import os
-from typing import Final
 
-SIGNERS_VARIABLE: Final = "_SUPERVISOR_DJANGO_SIGNERS"
+from supervisor.runtime.secrets import SIGNERS_VARIABLE
 
 _copied_from: str | None = None
 

@@ -284,6 +284,9 @@ class Source:
         """Do what `renew` does, on an event loop."""
 
 
+SIGNERS_VARIABLE: Final = "_SUPERVISOR_DJANGO_SIGNERS"
+"""Is set if a Django backend is the source of an address (address_setting.py)."""
+
 _sources: dict[tuple[str, str], Source] = {}
 
 

@@ -21,6 +21,7 @@ from importlib import import_module
 from typing import Final, cast
 
 from supervisor.runtime import secrets
+from supervisor.runtime.address_setting import signer_of
 from supervisor.runtime.log import LogThrottle, get_logger
 
 _FIRST_WAIT_S: Final = 15.0
@@ -108,3 +109,9 @@ class TokenSource(secrets.Source):
 def follow_backend(alias: str, address: str) -> TokenSource:
     """From now on, let each connection to *address* get its password from the backend of Django's database *alias*."""
     return cast(TokenSource, secrets.add_source(TokenSource(alias, address)))
+
+
+def follow_signer(address: str) -> None:
+    """Follow the backend that has signed the password in *address*, if one has."""
+    if alias := signer_of(address):
+        follow_backend(alias, address)

@@ -22,7 +22,6 @@ from supervisor import patches
 from supervisor.errors import InvalidJob, SettingsInvalid
 from supervisor.model.payload import check_name
 from supervisor.runtime import direct_hosts, encryption, secrets
-from supervisor.runtime.address_setting import signer_of
 from supervisor.runtime.id_ranges import check_database_name
 from supervisor.settings.databases import parse_databases
 from supervisor.settings.environment import (
@@ -345,10 +344,10 @@ class Settings(Fields):
                     secrets.add_source_file(path, address, partial(read_secret, url_field))
                 elif path := self._files.get(list_field):
                     secrets.add_source_file(path, address, partial(_read_address_from_list, list_field, name))
-                elif alias := signer_of(address):
-                    from supervisor.runtime.tokens import follow_backend  # few processes need it, or its imports
+                elif secrets.SIGNERS_VARIABLE in os.environ:
+                    from supervisor.runtime.tokens import follow_signer  # few processes need it, or its imports
 
-                    follow_backend(alias, address)
+                    follow_signer(address)
         for password_field in PASSWORD_FIELDS:
             if value := getattr(self, password_field):
                 secrets.remember(secrets.CheckedAddress("", secrets=(value.get_secret_value(),)))

@@ -7,7 +7,7 @@ rollback would find different arguments. So these lists are closed: a new field 
 from typing import Any, Final
 
 from supervisor.model.ended import Ended, EndedJob, EndedStep
-from supervisor.model.marks import MARKS
+from supervisor.model.inherited import MARKS
 from supervisor.model.new_job import NewJob
 from supervisor.model.payload import encode_headers
 

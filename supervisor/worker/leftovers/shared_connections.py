@@ -16,6 +16,7 @@ import asyncio
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
 from supervisor.runtime.log import get_logger, owner
@@ -192,6 +193,22 @@ def call_in_executor(caller: Caller, call: Callable[[], T]) -> T:
             changed_in_executor[thread] = connections
         else:
             changed_in_executor.pop(thread, None)
+
+
+class ExecutorCall(partial[Any]):
+    """A call that may use Django's connections. It is a partial, because patches/stacks.py looks for its context."""
+
+    _caller: Caller
+
+    @classmethod
+    def of(cls, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> "ExecutorCall":
+        """The call of *function* by the current run."""
+        call = cls(function, *args, **kwargs)
+        call._caller = Caller.current()
+        return call
+
+    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
+        return call_in_executor(self._caller, super().__call__)
 
 
 def report_left_in_executor() -> None:

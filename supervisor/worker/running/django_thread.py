@@ -26,7 +26,12 @@ from typing import Any, Final, NamedTuple
 from supervisor.patches.django_internals import route_executor_calls
 from supervisor.worker.leftovers import autocommit
 from supervisor.worker.leftovers.frameworks import django_connections
-from supervisor.worker.leftovers.shared_connections import Caller, SharedConnections
+from supervisor.worker.leftovers.shared_connections import (
+    Caller,
+    SharedConnections,
+    changed_in_executor,
+    report_left_in_executor,
+)
 from supervisor.worker.state.run import Run, RunKey
 
 _TIMEOUT_REASONS: Final = ("timeout", "frozen", "no_thread")
@@ -41,12 +46,14 @@ class _Call(NamedTuple):
 class DjangoThread:
     """What one worker knows about that thread. *running* has the worker's runs.
 
+    *replace_worker* is called with the reason if only a new process can free the thread.
+
     Attributes:
         connections: The thread's connections.
-        replace_worker: Called with the reason if only a new process can free the thread.
+        changed_in_executor: The changed connections of the loop's other threads.
     """
 
-    def __init__(self, running: Mapping[RunKey, Run]) -> None:
+    def __init__(self, running: Mapping[RunKey, Run], replace_worker: Callable[[str], None]) -> None:
         self._running = running
         self._executor: Executor | None = None
         self._calls: dict[Future[Any], _Call] = {}  # those that wait or run
@@ -55,12 +62,12 @@ class DjangoThread:
         self.connections = SharedConnections(
             "as soon as the async jobs that were running at the change have ended", self._active_runs, self._has_calls
         )
-        self.replace_worker: Callable[[str], None] = lambda _: None
-        self.attach()
+        self.changed_in_executor = changed_in_executor
+        self._replace_worker = replace_worker
 
     def attach(self) -> None:
-        """Begin to supervise the thread, if Django has been imported."""
-        if not self._is_attached and "django.db" in sys.modules and django_connections() is not None:
+        """Begin to supervise the thread, once Django has its settings."""
+        if not self._is_attached and django_connections() is not None:
             self._is_attached = True
             route_executor_calls(self._loop, self._run_in_executor)
             autocommit.watch_new_connections()
@@ -84,7 +91,7 @@ class DjangoThread:
             return False
         if occupant.run is not None and occupant.run.outcome is not None and occupant.result.cancelled():
             job = occupant.run.job
-            self.replace_worker(
+            self._replace_worker(
                 f"job {run.job.id} has timed out while it waited for Django's thread for async code. A sync_to_async "
                 f"call of job {job.id} ({job.kind}) still occupies that thread, although the job has ended"
             )
@@ -125,6 +132,12 @@ class DjangoThread:
         """Have the thread report and reset the changed connections that are due. Any thread may call this."""
         if self._executor is not None:
             self._executor.submit(self.connections.review)
+
+    def note_run_ended(self) -> None:
+        """Report what a run has left in any thread, and reset what is due in this one."""
+        if self.connections.changes:
+            self.review_soon()
+        report_left_in_executor()
 
     def _active_runs(self) -> list[Run]:
         return [run for run in list(self._running.values()) if run.outcome is None and _may_use_thread(run)]

@@ -10,6 +10,7 @@ worker whose handler ignores its timeout (parent/workers/watchdogs/timeout_watch
 import asyncio
 import contextvars
 import math
+import sys
 import time
 from collections.abc import Callable
 from functools import partial
@@ -22,14 +23,13 @@ from supervisor.runtime.log import enabled, get_logger
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.hooks.running_hooks import HandlerThread, run_without_loop
 from supervisor.worker.isolation.freezes import FreezeWatch
-from supervisor.worker.leftovers import autocommit, context
+from supervisor.worker.leftovers import context
 from supervisor.worker.leftovers.directory import WorkingDirectoryRestorer
 from supervisor.worker.leftovers.frameworks import IDLE_S, release_connections
 from supervisor.worker.pacing.meter import this_thread
 from supervisor.worker.results.run_metrics import RunMetrics
 from supervisor.worker.running.batch_call import call_batch
 from supervisor.worker.running.call_ends import CallEnds
-from supervisor.worker.running.django_thread import DjangoThread
 from supervisor.worker.running.invoke import Invoker
 from supervisor.worker.running.main_thread import MainThread
 from supervisor.worker.running.threads import Threads
@@ -78,8 +78,7 @@ class HandlerCalls:
         self._loop = asyncio.get_running_loop()
         self._logs_starts = enabled("debug")
         self.directory = WorkingDirectoryRestorer()
-        self.django_thread = DjangoThread(jobs.running)
-        self.invoker = Invoker(board, shared, self.django_thread)
+        self.invoker = Invoker(board, shared, jobs.running)
         self.ends = CallEnds(board, self.invoker, jobs.running, finish=finish, starved=starved)
         self.threads = Threads(self._loop, release_connections, IDLE_S)
         self._main_thread = main_thread or self.threads
@@ -130,8 +129,10 @@ class HandlerCalls:
         """
         if self.freezes is not None and self.freezes.may_have_delayed(run):
             run.stop("frozen")
+        elif (thread := self.invoker.django_thread) is not None and thread.note_timeout(run) and run.is_before_function:
+            run.stop("no_thread")
         else:
-            run.stop("no_thread" if self.django_thread.note_timeout(run) and run.is_before_function else "timeout")
+            run.stop("timeout")
         run.timer = self._loop.call_later(
             kill_after - min(_HANG_UP_BEFORE_KILL_S, kill_after / 2), run.close_connection
         )
@@ -178,7 +179,10 @@ class HandlerCalls:
         run_without_loop(
             call_batch(self.invoker, run.batch_runs or [run], handler, HandlerThread(self._loop, run.set_awaited_task))
         )
-        autocommit.reset_after(run)
+        if "django.db" in sys.modules:
+            from supervisor.worker.leftovers.autocommit import reset_after
+
+            reset_after(run)
 
     def leave_slot(self, run: Run) -> None:
         """Undo `begin`, as far as it got."""

@@ -21,13 +21,13 @@ import json
 import math
 import sys
 import time
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import cached_property, partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from supervisor.client.inheriting import parent_headers
 from supervisor.db.connections.pool_limits import PoolExhausted
@@ -46,13 +46,15 @@ from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.hooks.running_hooks import HandlerThread, run_without_loop
 from supervisor.worker.hooks.tracing import NO_SPAN, RunSpan
 from supervisor.worker.isolation.fitness import ProcessReuseCheck
-from supervisor.worker.leftovers import autocommit, forks, shared_connections, subprocesses
+from supervisor.worker.leftovers import forks, subprocesses
 from supervisor.worker.leftovers.frameworks import AsyncConnections, close_stale_connections
-from supervisor.worker.running.django_thread import DjangoThread
 from supervisor.worker.services import workflow_engine
 from supervisor.worker.services.features import reclassify
 from supervisor.worker.services.shared_services import SharedServices
-from supervisor.worker.state.run import Run
+from supervisor.worker.state.run import Run, RunKey
+
+if TYPE_CHECKING:
+    from supervisor.worker.running.django_thread import DjangoThread
 
 _ENQUEUE_HOOKS: Final = hooks().enqueues
 _NO_THREAD_ERROR: Final = (
@@ -80,11 +82,20 @@ def job_of(job: ClaimedJob, deadline: float | None, services: RunServices) -> Jo
 
 
 class Invoker:
-    """Calls the handlers of one worker."""
+    """Calls the handlers of one worker. *running* has the worker's runs.
 
-    def __init__(self, board: Scoreboard, shared: SharedServices, django_thread: DjangoThread) -> None:
+    Attributes:
+        django_thread: None until Django has been imported.
+        replace_worker: Called with the reason if only a new process can free that thread.
+    """
+
+    def __init__(self, board: Scoreboard, shared: SharedServices, running: Mapping[RunKey, Run]) -> None:
         self._board = board
-        self._django_thread = django_thread
+        self._running = running
+        self.django_thread: DjangoThread | None = None
+        self.replace_worker: Callable[[str], None] = lambda _: None
+        if "django.db" in sys.modules:
+            self._supervise_django().attach()
         self._shared = shared
         self._traces = shared.traces
         self.hooks = shared.hooks
@@ -103,10 +114,21 @@ class Invoker:
 
     def tick(self, running: int) -> None:
         """Do periodic housekeeping. *running* is the number of running jobs."""
-        self._django_thread.attach()
-        if self._django_thread.connections.changes:  # a background task may have ended
-            self._django_thread.review_soon()
+        if "django.db" in sys.modules:
+            thread = self.django_thread or self._supervise_django()
+            thread.attach()
+            if thread.connections.changes:  # a background task may have ended
+                thread.review_soon()
         self._django.tick(running)
+
+    def _supervise_django(self) -> "DjangoThread":
+        from supervisor.worker.running.django_thread import DjangoThread  # other workers need none of that code
+
+        self.django_thread = DjangoThread(self._running, self._replace_worker)
+        return self.django_thread
+
+    def _replace_worker(self, reason: str) -> None:
+        self.replace_worker(reason)
 
     def job_of(self, run: Run) -> Job:
         """Return the `Job` object of *run*, creating one if the handler did not need it."""
@@ -125,7 +147,7 @@ class Invoker:
                 await self.load_hooks(run, handler, in_thread=False)
             arguments = handler.signature.bind(run.job.payload, run.context, self.hooks.start_values)
             if "django.db" in sys.modules:
-                self._django_thread.attach()
+                (self.django_thread or self._supervise_django()).attach()
                 self._django.check()
             if self.hooks.middleware and run.context is not None:
                 run.is_before_function = True
@@ -172,7 +194,9 @@ class Invoker:
         if run.root is not None and run.root.let_go():
             run.context = run.root = None
         if "django.db" in sys.modules:
-            autocommit.reset_after(run)
+            from supervisor.worker.leftovers.autocommit import reset_after
+
+            reset_after(run)
 
     async def _call_as_coroutine(self, run: Run, handler: Handler[...], arguments: dict[str, Any]) -> Any:
         return self.call_in_current_thread(run, handler, arguments)
@@ -193,7 +217,8 @@ class Invoker:
             try:
                 return await value
             except BaseException:
-                await self._django_thread.wait_if_timed_out(run)
+                if self.django_thread is not None:
+                    await self.django_thread.wait_if_timed_out(run)
                 raise
 
         def begin() -> None:
@@ -256,8 +281,8 @@ class Invoker:
             self.reuse_check.note_error(error)
         if thread is None:
             self._django.note_error(error)
-            if run.stop_reason is not None:
-                await self._django_thread.wait_if_timed_out(run)
+            if run.stop_reason is not None and self.django_thread is not None:
+                await self.django_thread.wait_if_timed_out(run)
         outcome = outcome_of_error(run, error)
         if outcome.event in (JobEvent.FAILED, JobEvent.DEAD) and await _lost_program(run, error, thread):
             outcome = outcome_of_error(run, error)
@@ -278,10 +303,8 @@ class Invoker:
         run.outcome = outcome
         reason = outcome.sql_reason if outcome.diverged else outcome.reason  # the test saves a call
         self._board.note_returned(run.entry, outcome.event, outcome.error, outcome.delay, reason)
-        if self._django_thread.connections.changes:
-            self._django_thread.review_soon()
-        if shared_connections.changed_in_executor:
-            shared_connections.report_left_in_executor()
+        if (thread := self.django_thread) is not None and (thread.connections.changes or thread.changed_in_executor):
+            thread.note_run_ended()
 
 
 async def _lost_program(run: Run, error: BaseException, thread: HandlerThread | None) -> bool:

@@ -16,7 +16,6 @@ import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from functools import partial
 from typing import Any, Final, NamedTuple, ParamSpec, TypeVar
 
 from supervisor.runtime.blocking_calls import CHECK_EVERY_S, BlockingCall, ThreadWait, runs_with_own_thread
@@ -26,7 +25,6 @@ from supervisor.worker.leftovers.frameworks import (
     close_stale_connections,
     release_pooled_connections,
 )
-from supervisor.worker.leftovers.shared_connections import Caller, call_in_executor
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -40,23 +38,14 @@ log = get_logger("worker")
 class _Queued(NamedTuple):
     result: Future[Any]
     wait: ThreadWait
-    caller: Caller
+    call: Callable[[], Any]
 
 
-class _DjangoCall(partial[Any]):
-    """A call that may use Django's connections. It is a partial, because patches/stacks.py looks for its context."""
+def _tracked(function: Callable[..., T], /, *args: Any, **kwargs: Any) -> Callable[[], T]:
+    """The call of *function* by the current run, in a process that has imported Django."""
+    from supervisor.worker.leftovers.shared_connections import ExecutorCall  # other workers need none of that code
 
-    _caller: Caller
-
-    @classmethod
-    def of(cls, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> "_DjangoCall":
-        """The call of *function* by the current run."""
-        call = cls(function, *args, **kwargs)
-        call._caller = Caller.current()
-        return call
-
-    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
-        return call_in_executor(self._caller, super().__call__)
+    return ExecutorCall.of(function, *args, **kwargs)
 
 
 class SharedThreads(ThreadPoolExecutor):
@@ -73,10 +62,12 @@ class SharedThreads(ThreadPoolExecutor):
         """Queue a call. Submit a `BlockingCall` only on the event loop."""
         if not isinstance(fn, BlockingCall):
             if "django.db" in sys.modules:
-                return super().submit(_DjangoCall.of(fn, *args, **kwargs))
+                return super().submit(_tracked(fn, *args, **kwargs))
             return super().submit(fn, *args, **kwargs)
         result: Future[T] = Future()
-        self._queued[fn] = _Queued(result, ThreadWait(self._finished), Caller.current())
+        self._queued[fn] = _Queued(
+            result, ThreadWait(self._finished), _tracked(fn) if "django.db" in sys.modules else fn
+        )
         try:
             in_pool = super().submit(self._run_in_shared_thread, fn)
         except BaseException:
@@ -126,7 +117,7 @@ class SharedThreads(ThreadPoolExecutor):
         try:
             close_stale_connections()
             try:
-                value = call_in_executor(queued.caller, call)
+                value = queued.call()
             finally:
                 release_connections()
         except BaseException as error:

@@ -237,6 +237,8 @@ _path_before_import = sys.path.copy()
 if not _imports_after_fork:
     _import_and_check()
     _load_engine_if_needed()
+    if "django.db" in sys.modules:  # so that no fork has to import it
+        importlib.import_module("supervisor.worker.running.django_thread")
 elif _metrics_dir is not None and Path(_metrics_dir, NEEDS_ENGINE_MARKER).exists():
     workflow_engine.load()
 _path_after_import = sys.path.copy()

@@ -7,7 +7,7 @@ import pytest
 from supervisor import NewJob, enqueue, enqueue_many, on_enqueue
 from supervisor.durable.journal.own_fields import digested_headers
 from supervisor.model.hooks import hooks
-from supervisor.model.marks import MARKS
+from supervisor.model.inherited import MARKS
 from supervisor.testing import assert_enqueued
 from tests.django.promises.conftest import KIND, only_tasks, ways
 from tests.django.promises.test_deploys import SLOW

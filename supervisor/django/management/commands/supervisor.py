@@ -44,7 +44,8 @@ from supervisor.django.settings import exported_variables, has_own_database_url
 from supervisor.django.tokens import copy_address
 from supervisor.errors import HandlersFailed, SettingsInvalid
 from supervisor.runtime import exit_codes
-from supervisor.runtime.address_setting import SIGNERS_VARIABLE, note_copied_from
+from supervisor.runtime.address_setting import note_copied_from
+from supervisor.runtime.secrets import SIGNERS_VARIABLE
 from supervisor.runtime.suggestions import PROGRAM_VARIABLE
 from supervisor.worker.starting.handler_import import import_handlers
 from supervisor.worker.starting.preload_names import DJANGO_VARIABLE
