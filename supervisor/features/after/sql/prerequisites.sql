@@ -39,10 +39,13 @@ begin
         perform {schema}.skip_delayed_cleanups(p_child, p_parents);
     end if;
     -- A job that has run waits for a key again if it is replaced. The failed workflow itself never borrows its key.
-    perform {schema}.take_lent_key(p_child, {schema}.key_of(j.id, j.unique_key)) from {schema}.job j
+    -- Not key_of, because the custom roles of workers may not call it (db/schema/carried_rights.py).
+    perform {schema}.take_lent_key(p_child, k.key) from {schema}.job j
+     cross join lateral (select coalesce(j.unique_key, (select u.unique_key from {schema}.unique_hold u where u.job_id = p_child))
+                                collate "C") k (key)
      where j.id = p_child
        and exists (select from {schema}.key_hold h
-                    where h.key = {schema}.key_of(j.id, j.unique_key) and not h.ordering
+                    where h.key = k.key and not h.ordering
                       and (j.claims = 0 or h.ended <> p_child and exists (
                            select from {schema}.job_after l
                             where l.parent = h.job_id and l.child = p_child and l.failed = 'run' and l.joined offset 0)) offset 0);
