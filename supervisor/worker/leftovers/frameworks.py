@@ -7,7 +7,6 @@ Django keeps a connection per thread, and closes or checks it between requests. 
     idle thread                releases its connections after a second, unless CONN_MAX_AGE keeps them open
     async handlers             share one thread, which releases its connections when the worker has been idle for a
                                second, and closes broken ones before each run
-    asyncio.to_thread          its thread closes broken connections before each call
 
 Flask keeps `db.session` and `g` in an application context. A context that is open when the worker starts would be
 shared by all its threads, so each run gets its own instead.
