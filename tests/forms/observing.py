@@ -16,11 +16,11 @@ from collections import defaultdict
 from pathlib import Path
 from typing import Final
 
+from supervisor.runtime import exit_codes
 from tests.support.database import Database
 
 CELLS_PER_SUPERVISOR: Final = 1000
 DEADLINE_S: Final = 600
-_CANNOT_LOAD: Final = 78
 _BOOKS: Final = "create table book (id, title) as values (1, 'Emma'), (2, 'Ulysses')"
 _STARTED: Final = "select count(*) from supervisor.jobs where claims > 0 and queue = any (%s)"
 _JOBS: Final = """
@@ -80,7 +80,7 @@ class _Application:
             self._seen[module]["refused"] = answer.get("refused")
         if ids := {module: answer["id"] for module, answer in enqueued.items() if "id" in answer}:
             self._record_exit_codes("check", [*ids])
-            unloadable = [module for module in ids if self._seen[module]["check"] == _CANNOT_LOAD]
+            unloadable = [module for module in ids if self._seen[module]["check"] == exit_codes.CONFIG]
             self._record_apart("run", [*ids], unloadable)
             for module, result in self._client("read", [*ids], json.dumps(ids)).items():
                 self._seen[module]["result"] = result
