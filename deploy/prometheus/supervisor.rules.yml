@@ -132,6 +132,15 @@ groups:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}A job in queue {{ $labels.queue }} has waited for {{ $value | humanizeDuration }}.'
           description: 'The oldest due job in the queue is more than 5 minutes overdue, and this has lasted for 5 minutes. There may be too few workers or slots, no supervisor for this queue, or a concurrency or rate limit on the queue.'
           runbook: docs/operations.md#supervisorjobswaiting
+      - alert: SupervisorQueueUnserved
+        expr: max by (job, database, queue) (supervisor_queue_unserved) == 1
+        for: 5m
+        labels:
+          severity: info
+        annotations:
+          summary: '{{ with $labels.database }}{{ . }}: {{ end }}No supervisor serves queue {{ $labels.queue }}.'
+          description: 'Jobs are due in the queue, but every running supervisor leaves it out. Run `supervisor status` to see who serves which queues.'
+          runbook: docs/operations.md#supervisorqueueunserved
       - alert: SupervisorQueuePaused
         expr: max by (job, database, queue) (supervisor_queue_paused_seconds) > 3600
         for: 1m

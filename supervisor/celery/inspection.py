@@ -23,6 +23,7 @@ from supervisor.celery import internals, store
 from supervisor.celery.message import TaskMessage, unique_key_of
 from supervisor.db.sending import array
 from supervisor.errors import CannotDecrypt
+from supervisor.model.claims import ServedQueues
 from supervisor.runtime.advice import warn
 from supervisor.runtime.encryption import unseal
 
@@ -41,14 +42,14 @@ class Node:
     uptime_s: float
     aliases: set[str] = field(default_factory=set)
     ids: set[int] = field(default_factory=set)
-    queues: set[str] = field(default_factory=set)
+    queues: list[ServedQueues] = field(default_factory=list)
     tasks: dict[str, str] = field(default_factory=dict)
     processes: list[int] = field(default_factory=list)
     threads: int = 1
 
     def consumes_from(self, queue: str) -> bool:
         """Whether it takes tasks from *queue*."""
-        return bool(self.queues & {"*", queue})
+        return any(served.include(queue) for served in self.queues)
 
 
 class InspectQuery(NamedTuple):
@@ -67,7 +68,8 @@ def running_nodes() -> list[Node]:
         node = nodes.setdefault(row["name"], Node(f"celery@{row['name']}", row["pid"], row["uptime_s"]))
         node.aliases |= {f"celery@{row['host']}", row["name"]}
         node.ids.add(row["id"])
-        node.queues.update(() if row["state"] == "draining" else row["queues"])
+        if row["state"] != "draining":
+            node.queues.append(ServedQueues.reported(row["detail"]))
         node.tasks |= row["tasks"]
         node.processes += [worker["pid"] for worker in row["detail"].get("workers", ())]
         node.threads = max(node.threads, row["detail"].get("threads", 1))
@@ -144,9 +146,9 @@ def _active_queues(query: InspectQuery) -> Callable[[Node], Any]:
     known_names = {*declared_queues, *(name for [name] in store.execute("celery_queues"))}
 
     def answer(node: Node) -> list[Any]:
-        names = node.queues - {"*"} | ({*known_names, *node.tasks.values()} if "*" in node.queues else set())
-        if query.moved is not None:
-            names = {name for name in query.moved if node.consumes_from(name)}
+        listed = {name for served in node.queues for name in served.names} - {"*"}
+        candidates = {*listed, *known_names, *node.tasks.values()} if query.moved is None else query.moved
+        names = {name for name in candidates if node.consumes_from(name)}
         queues = [declared_queues.get(name) or Queue(name, Exchange(name), name) for name in sorted(names)]
         return [_as_json(queue.as_dict(recurse=True)) for queue in queues]
 

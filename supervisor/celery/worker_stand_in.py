@@ -16,6 +16,7 @@ from typing import Any, Final, NoReturn
 from celery.utils.nodenames import default_nodename
 from celery.utils.timer2 import Timer
 
+from supervisor.model.claims import ServedQueues
 from supervisor.runtime import this_worker
 
 _SETTING_BY_ATTRIBUTE: Final = {
@@ -64,7 +65,8 @@ class _Pool(SimpleNamespace):
 
 class _TaskConsumer(SimpleNamespace):
     def consuming_from(self, queue: Any) -> bool:
-        return bool({"*", getattr(queue, "name", queue)} & set(this_worker.run_options.queues))
+        options = this_worker.run_options
+        return ServedQueues(options.queues, options.excluded_queues).include(getattr(queue, "name", queue))
 
     def __getattr__(self, name: str) -> NoReturn:
         _raise_unavailable(f"task_consumer.{name}", _QUEUES_REMEDY)
@@ -91,12 +93,16 @@ class WorkerStandIn:
         )  # fmt: skip
         if "*" not in run_options.queues:
             self.options["queues"] = list(run_options.queues)
+        if run_options.excluded_queues:
+            self.options["exclude_queues"] = list(run_options.excluded_queues)
 
     def select_queues(self) -> None:
-        """Let `app.amqp.queues.consume_from` show the supervisor's queues, as it does after `celery worker -Q`."""
+        """Let `app.amqp.queues.consume_from` show the supervisor's queues, as after `celery worker -Q` or `-X`."""
         if "*" not in (names := this_worker.run_options.queues):
             app_queues = self.app.amqp.queues
             app_queues.select([name for name in names if app_queues.create_missing or name in app_queues])
+        elif excluded := this_worker.run_options.excluded_queues:
+            self.app.amqp.queues.select([name for name in self.app.amqp.queues if name not in excluded])
 
     @property
     def task_consumer(self) -> _TaskConsumer:

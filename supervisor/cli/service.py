@@ -30,6 +30,9 @@ def run(
             help="Queues to run jobs from, with weights: critical*4,default*2,bulk (default: *, all).",
         ),
     ] = None,
+    exclude_queues: Annotated[
+        str | None, typer.Option(metavar="QUEUES", help="Queues to leave to other supervisors: video,reports.")
+    ] = None,
     processes: Annotated[
         int | None, typer.Option("--processes", "-p", help="Number of workers (default: the number of CPUs).")
     ] = None,
@@ -95,6 +98,7 @@ def run(
             celery=celery,
             celery_threads=celery_threads,
             queues=queues,
+            exclude_queues=exclude_queues,
             processes=processes,
             concurrency=concurrency,
             prefetch=prefetch,

@@ -127,6 +127,7 @@ def _show(db_status: DatabaseStatus) -> None:
     for notice in (*db_status.paused, *db_status.unavailable_needs):
         out.print(output.clean(notice.words), style="yellow", markup=False)
     _show_parents(out, db_status.parents)
+    _show_served_queues(out, db_status.queues, db_status.parents)
     _show_dead(out, db_status.recent_dead)
 
 
@@ -194,6 +195,8 @@ def document(
                 "workers": parent.detail.get("workers", []),
                 "extra_workers": parent.detail.get("extra_workers", []),
                 "quarantined": parent.quarantined,
+                "queues": parent.served_queues.names,
+                "excluded_queues": parent.served_queues.excluded,
             }
             for parent in parents
         ],
@@ -299,6 +302,25 @@ def _show_parents(out: Console, parents: list[ParentRow]) -> None:
     out.print(table)
     if kinds := sorted({kind for parent in parents for kind in parent.quarantined}):
         out.print(output.cell(f"In quarantine, because they have had workers killed: {', '.join(kinds)}\n", "yellow"))
+
+
+def _show_served_queues(out: Console, queues: list[QueueDepth], parents: list[ParentRow]) -> None:
+    """Say who serves which queues, unless every supervisor serves all."""
+    from supervisor.cli import output
+    from supervisor.model.claims import ServedQueues, unserved_queues
+
+    live = [parent for parent in parents if parent.alive]
+    names_by_queues: dict[str, dict[str, None]] = {}
+    for parent in live:
+        names_by_queues.setdefault(parent.served_queues.words, {})[parent.name] = None
+    if names_by_queues.keys() <= {ServedQueues().words}:
+        return
+    for words, names in names_by_queues.items():
+        out.print(output.cell(f"{', '.join(names)}: {'serves' if len(names) == 1 else 'serve'} {words}"))
+    due = [queue.queue for queue in queues if queue.due]
+    if unserved := unserved_queues(due, [parent.served_queues for parent in live]):
+        out.print(output.cell(f"jobs are due in {', '.join(unserved)}, which no running supervisor serves", "yellow"))
+    out.print()
 
 
 def _show_dead(out: Console, recent_dead: list[DeadJob]) -> None:

@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 from supervisor.db.queries.status import QueueDepth
 from supervisor.features.queue_limits.queries import QueueSettings
 from supervisor.model.bottleneck import EXTRA_WORKER_SHORTAGE_TEXTS, Bottleneck
-from supervisor.settings.values import ALL_QUEUES
+from supervisor.model.claims import ServedQueues
 
 _MIN_BACKLOG_AGE_S: Final = 5.0
 _RATE_REACHED_SHARE: Final = 0.8
@@ -32,6 +32,7 @@ class Cause(NamedTuple):
 
 
 _UNSERVED: Final = Cause("unserved", "SUPERVISOR_QUEUES", "add this queue to that setting in a supervisor")
+_EXCLUDED: Final = Cause("unserved", "SUPERVISOR_EXCLUDE_QUEUES", "start a supervisor that serves this queue")
 _MAX_RUNNING: Final = Cause("max_running", "the queue's concurrency limit", "raise its --max-running")
 _MAX_PER_WORKER: Final = Cause("max_per_worker", "the queue's limit per worker", "raise its --max-per-worker")
 _RATE: Final = Cause("rate", "the queue's rate limit", "raise its --rate")
@@ -62,13 +63,10 @@ def cause_of(
     live_supervisors = [supervisor for supervisor in supervisors if supervisor["alive"]]
     if not live_supervisors or depth.paused or (depth.oldest_due_s or 0.0) < _MIN_BACKLOG_AGE_S:
         return None
-    serving = [
-        supervisor
-        for supervisor in live_supervisors
-        if supervisor["queues"] is None or {ALL_QUEUES, depth.queue} & set(supervisor["queues"])
-    ]
+    serving = [supervisor for supervisor in live_supervisors if ServedQueues.reported(supervisor).include(depth.queue)]
     if not serving:
-        return _UNSERVED
+        is_excluded = any(depth.queue in ServedQueues.reported(one).excluded for one in live_supervisors)
+        return _EXCLUDED if is_excluded else _UNSERVED
     reports = [name for supervisor in serving for name in supervisor["bottlenecks"]]
     limits = {} if settings is None else _limits(settings, depth.running or 0, len(reports), ended_in_minute)
     if reached := [cause for cause, is_reached in limits.items() if is_reached]:

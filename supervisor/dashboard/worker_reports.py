@@ -42,6 +42,7 @@ def read_supervisors(conn: Conn, schema: str) -> list[dict[str, Any]]:
             "beat_problem": parent.beat_problem and parent.beat_problem[0],
             "quarantined": parent.quarantined,
             "queues": _string_list(parent.detail, "queues"),
+            "excluded_queues": _string_list(parent.detail, "excluded_queues") or [],
             "bottlenecks": _string_list(parent.detail, "bottlenecks") or [],
             "workers": workers.pop(parent.id, []),
         }
@@ -63,6 +64,7 @@ def read_supervisors(conn: Conn, schema: str) -> list[dict[str, Any]]:
                 "beat_problem": None,
                 "quarantined": {},
                 "queues": None,
+                "excluded_queues": [],
                 "bottlenecks": [],
                 "workers": orphans,
             }

@@ -94,6 +94,7 @@ CHECKS: Final[tuple[Check, ...]] = (
     Check("stuck", Prerequisite.SCHEMA, stuck.stuck),
     Check("names", Prerequisite.SCHEMA, names.names),
     Check("queues", Prerequisite.SCHEMA, gates.queues),
+    Check("served", Prerequisite.SCHEMA, jobs.served),
     Check("keys", Prerequisite.SCHEMA, gates.keys),
     Check("parents", Prerequisite.SCHEMA, gates.parents),
     Check("follow-ups", Prerequisite.SCHEMA, follow_ups.blocking),

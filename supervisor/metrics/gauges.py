@@ -95,6 +95,11 @@ _DATABASE_GAUGES: Final = (
         ("queue",),
     ),
     ("queue_paused", "1 while the queue is paused: nothing is claimed from it.", ("queue",)),
+    (
+        "queue_unserved",
+        "1 while the queue has due jobs and none of the running supervisors serves it.",
+        ("queue",),
+    ),
     ("queue_paused_seconds", "How long the queue has been paused. 0 while it is not.", ("queue",)),
     (
         "queue_running_limit",

@@ -3,10 +3,10 @@
 Elsewhere: the statements that take and return these (db/queries/worker.py).
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from typing import Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from supervisor.model.outcome import Outcome
 
@@ -35,6 +35,38 @@ def epoch_us(at: str) -> int:
     """Convert `Mark.at` to microseconds since 1970."""
     when = datetime.strptime(at[:26], "%Y-%m-%d %H:%M:%S.%f").replace(tzinfo=UTC)
     return (when - _EPOCH_DATETIME) // timedelta(microseconds=1)
+
+
+class ServedQueues(NamedTuple):
+    """The queues that a supervisor takes jobs from. `*` among the *names* stands for all that are not *excluded*."""
+
+    names: Collection[str] = ("*",)
+    excluded: Collection[str] = ()
+
+    @classmethod
+    def reported(cls, report: Mapping[str, Any]) -> "ServedQueues":
+        """Read them from a supervisor's *report*. One of release 0.4 or earlier names none, and may serve all."""
+        names, excluded = report.get("queues"), report.get("excluded_queues")
+        return cls(
+            tuple(map(str, names)) if isinstance(names, list) else ("*",),
+            tuple(map(str, excluded)) if isinstance(excluded, list) else (),
+        )
+
+    def include(self, queue: str) -> bool:
+        """Whether *queue* is one of them."""
+        return queue in self.names or ("*" in self.names and queue not in self.excluded)
+
+    @property
+    def words(self) -> str:
+        """A description for people."""
+        if "*" not in self.names:
+            return ", ".join(self.names)
+        return f"all queues except {', '.join(self.excluded)}" if self.excluded else "all queues"
+
+
+def unserved_queues(queues: Collection[str], supervisors: Collection[ServedQueues]) -> list[str]:
+    """Those of *queues* that none of the running *supervisors* serves, in order. Empty if no supervisor runs."""
+    return sorted(queue for queue in queues if supervisors and not any(one.include(queue) for one in supervisors))
 
 
 class Lane(NamedTuple):

@@ -22,6 +22,7 @@ class RunOptions(NamedTuple):
     concurrency: int = 1
     queues: Sequence[str] = ("*",)
     log_format: str = "auto"
+    excluded_queues: Sequence[str] = ()
 
 
 class Integration(Protocol):

@@ -30,6 +30,7 @@ from supervisor.settings.quoting import parse_in_field_unit
 from supervisor.settings.values import (
     ALL_QUEUES,
     QueueWeight,
+    check_excluded_queues,
     parse_queues,
     parse_topics,
     read_names,
@@ -226,6 +227,9 @@ class Fields(BaseSettings):
         "queues that are not listed.",
         (QueueWeight(ALL_QUEUES, 1),),
     )
+    exclude_queues: Annotated[
+        tuple[str, ...], NoDecode, BeforeValidator(read_names), AfterValidator(check_excluded_queues)
+    ] = _setting("Queues that `*` in `SUPERVISOR_QUEUES` does not match: `video,reports`.", (), default_text="none")
     processes: int = _computed_setting(
         "Number of worker processes.", usable_cpus, "the number of CPUs available to the process", ge=1, le=1024
     )

@@ -29,9 +29,10 @@ _MISTAKES: Final = {
     "queue": (
         _SEPARATOR,
         (r"[:=]\d{1,3}$|^\d+\*", "a weight is written as in critical*4"),
-        (r"^[-!^]", "a queue cannot be excluded, so list the others"),
+        (r"^[-!^]", "a queue cannot be excluded in this way, so name it in SUPERVISOR_EXCLUDE_QUEUES"),
         _PATTERN,
     ),
+    "excluded queue": (_SEPARATOR, (r"^[-!^]", "write only the name"), _PATTERN),
     "rule": (_TWO_RULES, _SEPARATOR, _PATTERN),
     "topic": (_SEPARATOR,),
     "kind": (_TWO_RULES, _SEPARATOR),
@@ -61,6 +62,7 @@ def list_setting_warnings(settings: Fields, texts: Mapping[str, Any]) -> Iterato
 def _names(settings: Fields) -> Iterator[tuple[str, str, str]]:
     """The field, the sort and the text of each name in a list."""
     yield from (("queues", "queue", queue.name) for queue in settings.queues if queue.name != ALL_QUEUES)
+    yield from (("exclude_queues", "excluded queue", name) for name in settings.exclude_queues)
     for field in ("keep_history_by", "keep_dead_by"):
         yield from ((field, "rule", selector.partition(":")[2]) for selector, _ in getattr(settings, field))
     for topic, kind in settings.consume:

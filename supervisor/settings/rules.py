@@ -20,6 +20,7 @@ from pydantic import PrivateAttr, SecretStr, ValidationError, field_validator, m
 
 from supervisor import patches
 from supervisor.errors import InvalidJob, SettingsInvalid
+from supervisor.model.claims import ServedQueues
 from supervisor.model.payload import check_name
 from supervisor.runtime import direct_hosts, encryption, secrets
 from supervisor.runtime.id_ranges import check_database_name
@@ -98,6 +99,11 @@ class Settings(Fields):
         if self.celery is None:
             return self.handlers
         return (f"celery:{self.celery}", *(self.handlers if "handlers" in self.model_fields_set else ()))
+
+    @property
+    def served_queues(self) -> ServedQueues:
+        """The queues that `queues` and `exclude_queues` choose."""
+        return ServedQueues(tuple(queue.name for queue in self.queues), self.exclude_queues)
 
     @field_validator(*DATABASE_URL_FIELDS, mode="after")
     @classmethod
@@ -210,6 +216,8 @@ class Settings(Fields):
                 f"restart_backoff_s={self.restart_backoff_s:g} must not be above "
                 f"restart_backoff_cap_s={self.restart_backoff_cap_s:g}"
             )
+        if both := [queue.name for queue in self.queues if queue.name in self.exclude_queues]:
+            raise ValueError(f"queues and exclude_queues both name the queue {both[0]!r}: remove it from one of them")
         if bool(self.consume_url) != bool(self.consume):
             raise ValueError("consume_url and consume belong together: set both or neither")
         if bool(self.dashboard_user) != bool(self.dashboard_password):

@@ -67,6 +67,18 @@ def read_names(value: object) -> object:
     return tuple(part for part in split_list(value) if part) if isinstance(value, str) else value
 
 
+def check_excluded_queues(names: tuple[str, ...]) -> tuple[str, ...]:
+    """*names* without repetitions, if each is the name of a queue."""
+    for name in names:
+        if name == ALL_QUEUES:
+            raise ValueError("cannot exclude all queues: to serve only some, list those in SUPERVISOR_QUEUES")
+        try:
+            check_name("queue", name)
+        except InvalidJob as error:
+            raise ValueError(f"a queue's name {error.reason}") from None
+    return tuple(dict.fromkeys(names))
+
+
 def parse_topics(text: str) -> tuple[tuple[str, str], ...]:
     """The topics and kinds in `orders.created=order.created,payments.*=payment`."""
     topics: list[tuple[str, str]] = []

@@ -188,3 +188,16 @@ def test_old_workers_answer_too_and_their_queues_are_purged_at_the_old_broker(db
     down = application(broker_url="redis://127.0.0.1:1", broker_transport_options=options)
     with advised("old broker were not asked"):
         assert down.control.ping(timeout=FOR_EVER_S) == [{"celery@new": {"ok": "pong"}}]
+
+
+def test_an_excluded_queue_is_not_active_and_gets_no_failure_handler(db, service):
+    def queue_of_failure_handler(queue):
+        return db.value(
+            """select supervisor.celery_follow_up('{"kind": "celery.ended.celery"}', %s) ->> 'queue'""", [queue]
+        )
+
+    service(name="short", celery=APP, handlers="", processes=1, queues="celery,*", exclude_queues="feeds")
+    wait_until(inspect(timeout=0.01).ping, PATIENCE_S)
+    names = {one["name"] for one in inspect().active_queues()["celery@short"]}
+    assert ("mail" in names, "feeds" in names) == (True, False)
+    assert [queue_of_failure_handler(queue) for queue in ("mail", "feeds")] == ["mail", None]

@@ -5,10 +5,12 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
 import pytest
+from kombu import Queue
 from kombu.exceptions import OperationalError
 
 from bench.tools.redis_server import redis_server
 from supervisor.celery.worker_stand_in import WorkerStandIn
+from supervisor.runtime import this_worker
 from tests.celery import shop
 from tests.celery.helpers import PATIENCE_S
 from tests.celery.test_sending import application
@@ -91,3 +93,12 @@ def test_an_error_names_the_replacement(channel):
             getattr(owner, name)
     with pytest.raises(NotImplementedError, match="list_jobs"):
         channel.basic_get("celery")
+
+
+def test_the_worker_knows_its_excluded_queues(monkeypatch):
+    monkeypatch.setattr(this_worker, "run_options", this_worker.RunOptions(excluded_queues=["feeds"]))
+    worker = WorkerStandIn(application(task_queues=[Queue("feeds"), Queue("mail")]))
+    worker.select_queues()
+    assert [worker.task_consumer.consuming_from(name) for name in ("feeds", "mail", "new")] == [False, True, True]
+    assert "feeds" not in [queue.name for queue in worker.task_consumer.queues]
+    assert "feeds" in worker.app.amqp.queues  # tasks can still be routed there

@@ -30,6 +30,12 @@ def test_the_cause_is_what_most_of_the_queues_workers_report():
     assert name_of(supervisor("slots", queues=["video"]), supervisor("slots", alive=False)) == "unserved"
 
 
+def test_a_supervisor_that_excludes_the_queue_does_not_serve_it():
+    excluding = {**supervisor("slots"), "excluded_queues": ["mail"]}
+    assert cause_of(BEHIND, None, [excluding], 0)[:2] == ("unserved", "SUPERVISOR_EXCLUDE_QUEUES")
+    assert name_of(excluding, supervisor("processor", queues=["mail"])) == "processor"
+
+
 def test_no_cause_is_named_without_evidence_or_without_a_backlog():
     assert name_of(supervisor("none", "none", "slots")) is None
     assert name_of(supervisor()) is None

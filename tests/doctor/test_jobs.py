@@ -41,6 +41,22 @@ def test_queues_that_these_settings_leave_to_others(patient: Patient, service: S
     patient.sees_nothing("presence", NOTE, limits=SOON, queues="mail,*")
 
 
+def test_an_excluded_queue_is_reported_only_while_nobody_serves_it(patient: Patient, service: Start) -> None:
+    service(processes=1, exclude_queues="bulk")
+    enqueue(patient.db.connect(), kind="t.noop", queue="bulk")
+    patient.db.wait_for("select count(*)::int from supervisor.lane where queue = 'bulk'", 1)
+    patient.finds("served", NOTE, "jobs are due in bulk, which no running supervisor serves", limits=SOON)
+    finding = patient.finds("presence", NOTE, "jobs are due in bulk", limits=SOON, exclude_queues="bulk")
+    assert "SUPERVISOR_EXCLUDE_QUEUES" in finding.remedy
+    patient.sees_nothing("served", NOTE, limits=SOON, exclude_queues="bulk")
+    patient.db.execute(
+        "insert into supervisor.parent (id, name, host, pid, version, state, detail, expires_at)"
+        """ values (1, 'busy', 'a', 1, '0.9.0', 'ready', '{"queues": ["bulk"]}', now() + interval '1 hour')"""
+    )
+    patient.sees_nothing("served", NOTE, limits=SOON)
+    patient.sees_nothing("presence", NOTE, limits=SOON, exclude_queues="bulk")
+
+
 @pytest.mark.parametrize("fate", ["unknown", "ended", "lapsed"])
 def test_jobs_and_leases_of_workers_that_are_gone(patient: Patient, service: Start, fate: str) -> None:
     """Three cases: a worker's row was deleted, a session ended while it held a job, an expired lease was not reaped."""

@@ -108,7 +108,7 @@ def test_a_family_that_shares_one_permit_is_reversed_from_the_inside(db):
     assert tenant.work() == ["charge", "create", "undo create", "undo charge"]
 
 
-@pytest.mark.parametrize("obstacle", ["backoff", "snooze", "dead", "paused", "no worker"])
+@pytest.mark.parametrize("obstacle", ["backoff", "snooze", "dead", "paused", "no worker", "excluded"])
 def test_a_refund_stops_waiting_for_a_compensation_that_cannot_proceed(db, obstacle):
     errors = {"backoff": Retry(after=600), "snooze": Snooze(600), "dead": Cancel("gone")}
     tenant = Tenant(db, errors.get(obstacle), queue="databases")
@@ -121,6 +121,10 @@ def test_a_refund_stops_waiting_for_a_compensation_that_cannot_proceed(db, obsta
     elif obstacle == "no worker":
         db.execute("""insert into supervisor.parent (id, name, host, pid, version, state, detail, expires_at)
                       values (1, 'a', 'a', 1, '0.8.0', 'ready', '{"queues": ["default"]}', 'infinity')""")
+    elif obstacle == "excluded":
+        db.execute("""insert into supervisor.parent (id, name, host, pid, version, state, detail, expires_at)
+                      values (1, 'a', 'a', 1, '0.10.0', 'ready', '{"queues": ["*"], "excluded_queues": ["databases"]}',
+                              'infinity')""")
     assert (tenant.work() if obstacle in errors else tenant.work(queue="default", ahead=5)) == ["undo charge"]
 
 

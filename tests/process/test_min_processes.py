@@ -133,6 +133,11 @@ def test_a_supervisor_of_other_queues_loads_nothing(start, tmp_path):
     assert loads(tmp_path) == []
 
 
+def test_a_supervisor_that_excludes_the_queue_loads_nothing(start, tmp_path):
+    start("raise", exclude_queues="models").wait_ready()
+    assert loads(tmp_path) == []
+
+
 def test_a_job_that_has_no_other_way_to_get_memory_evicts_the_model_which_then_returns(db, start, tmp_path):
     supervisor = start(container=CONTAINER)
     supervisor.wait_ready()

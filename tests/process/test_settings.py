@@ -35,6 +35,7 @@ VALUES: Final[Mapping[str, tuple[object, object]]] = {
     "direct_hosts": (None, "127.0.0.1,db.example:6432"),
     "handlers": ("tests.support.handlers", "tests.support.handlers,tests.support.observe_handlers"),
     "queues": ("*", "default*1000,*"),
+    "exclude_queues": (None, "video,reports"),
     "outbox_url": ("nats://127.0.0.1:1", "nats://127.0.0.1:1"),  # away: jobs do not wait for a broker
     "outbox_source": ("a", "/" + "a" * 200),
     "consume_url": ("nats://127.0.0.1:1", "nats://127.0.0.1:1"),

@@ -195,6 +195,7 @@ def test_a_value_of_nothing_but_quotes_is_none(monkeypatch: pytest.MonkeyPatch, 
 
 LISTS = {  # each setting that is a list, and items for it
     "queues": ("a", "b"),
+    "exclude_queues": ("a", "b"),
     "handlers": ("a", "b.c"),
     "dashboard_allowed_hosts": ("a.example", "b.example"),
     "consume": ("a=k", "b=l"),

@@ -319,6 +319,31 @@ tests:
       - eval_time: 30m
         alertname: SupervisorJobsWaiting
         exp_alerts: []
+  - name: SupervisorQueueUnserved fires
+    interval: 1m
+    input_series:
+      - series: 'supervisor_queue_unserved{job="s",instance="a",queue="video"}'
+        values: '1x20'
+      - series: 'supervisor_queue_unserved{job="s",instance="b",queue="video"}'
+        values: '1x20'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: SupervisorQueueUnserved
+        exp_alerts:
+          - exp_labels: {job: s, queue: video, severity: info}
+            exp_annotations:
+              summary: 'No supervisor serves queue video.'
+              description: 'Jobs are due in the queue, but every running supervisor leaves it out. Run `supervisor status` to see who serves which queues.'
+              runbook: 'docs/operations.md#supervisorqueueunserved'
+  - name: SupervisorQueueUnserved is silent
+    interval: 1m
+    input_series:
+      - series: 'supervisor_queue_unserved{job="s",instance="a",queue="video"}'
+        values: '0x5 1x3 0x12'
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: SupervisorQueueUnserved
+        exp_alerts: []
   - name: SupervisorQueuePaused fires
     interval: 1m
     input_series:

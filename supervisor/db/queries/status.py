@@ -20,6 +20,7 @@ from supervisor.db.queries import figures
 from supervisor.db.queries.depths import MAX_COUNTED, MAX_COUNTED_TOTAL, PLANS, Depth, depths_sync
 from supervisor.db.statements import statement
 from supervisor.features.queue_limits import queries as queues_sql
+from supervisor.model.claims import ServedQueues
 
 
 @dataclass(slots=True)
@@ -79,6 +80,11 @@ class ParentRow(NamedTuple):
     expires_in_s: float
     id: int
     slots_set: int | None = None
+
+    @property
+    def served_queues(self) -> ServedQueues:
+        """The queues that it takes jobs from."""
+        return ServedQueues.reported(self.detail)
 
     @property
     def beat_problem(self) -> tuple[str, float] | None:

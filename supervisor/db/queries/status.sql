@@ -22,6 +22,15 @@ select d.id, d.kind, d.queue, d.reason, d.attempts, d.crashes, d.finished_at, {s
  limit %(limit)s
 
 
+-- served_queues: read which queues the running supervisors serve.
+--
+-- Returns  each different choice once, as JSON with the keys queues and excluded_queues.
+-- Locks    none. It reads one row per supervisor.
+select distinct jsonb_build_object('queues', p.detail -> 'queues', 'excluded_queues', p.detail -> 'excluded_queues')
+  from {schema}.parent p
+ where p.expires_at > clock_timestamp()
+
+
 -- parents: list the supervisors that run, and those whose last report expired within the last hour.
 --
 -- Returns  name, host, pid, version, state, detail (JSON: its workers), started_at, alive, seconds until its report

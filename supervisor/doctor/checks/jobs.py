@@ -5,8 +5,8 @@ from collections.abc import Iterable
 from supervisor.db.queries.doctor import identifier
 from supervisor.doctor.context import Context
 from supervisor.doctor.report import Verdict, note, ok, problem, warning
+from supervisor.model.claims import unserved_queues
 from supervisor.runtime.formatting import count_with_noun, format_duration
-from supervisor.settings import ALL_QUEUES
 
 _MAX_NAMES = 10
 
@@ -15,14 +15,8 @@ async def presence(context: Context) -> Iterable[Verdict]:
     """Checks that a supervisor runs if jobs are due, and that nothing is left of stopped ones."""
     limits = context.limits
     facts = await context.db.supervisor_presence(late_s=context.limits.late_s)
-    due_s_by_queue = await context.db.oldest_due_s_by_queue()
+    late_queues = await _late_queues(context)
     verdicts = []
-    paused = {queue.name for queue in await context.db.queues() if queue.paused_s is not None}
-    late_queues = {
-        queue: waited_s
-        for queue, waited_s in due_s_by_queue.items()
-        if waited_s > limits.waited_s and queue not in paused
-    }
     if not facts.live_supervisors and late_queues:
         verdicts.append(
             problem(
@@ -54,15 +48,18 @@ async def presence(context: Context) -> Iterable[Verdict]:
                 f"(select from {identifier(context.schema)}.parent p where p.id = w.parent and p.expires_at > now())`",
             )
         )
-    own_queues = {queue.name for queue in context.settings.queues}
-    other_queues = (
-        sorted(queue for queue in late_queues if queue not in own_queues) if ALL_QUEUES not in own_queues else []
-    )
+    other_queues = unserved_queues(late_queues, [context.settings.served_queues])
+    if other_queues and facts.live_supervisors:
+        supervisors = await context.db.supervisors()
+        known = [one.served_queues for one in supervisors if one.alive and "queues" in one.detail]  # from 0.5.0 on
+        other_queues = [queue for queue in other_queues if not any(served.include(queue) for served in known)]
     if other_queues and facts.live_supervisors:
         verdicts.append(
             note(
                 f"jobs are due in {_format_names(other_queues)}, which a supervisor with these settings does not run",
-                "if no other supervisor runs these queues, add them, or *, to SUPERVISOR_QUEUES",
+                "start a supervisor that serves these queues, or remove them from SUPERVISOR_EXCLUDE_QUEUES"
+                if set(other_queues) & set(context.settings.exclude_queues)
+                else "if no other supervisor runs these queues, add them, or *, to SUPERVISOR_QUEUES",
             )
         )
     return verdicts or [
@@ -71,6 +68,27 @@ async def presence(context: Context) -> Iterable[Verdict]:
             f"{_format_names(facts.names)}"
         )
     ]
+
+
+async def served(context: Context) -> Iterable[Verdict]:
+    """Finds late queues that no running supervisor serves, although these settings do. `presence` has the others."""
+    own_queues = [queue for queue in await _late_queues(context) if context.settings.served_queues.include(queue)]
+    running = [one.served_queues for one in await context.db.supervisors() if one.alive]
+    if queues := unserved_queues(own_queues, running):
+        remedy = "start a supervisor that serves these queues: `supervisor status` shows who serves which"
+        return [note(f"jobs are due in {_format_names(queues)}, which no running supervisor serves", remedy)]
+    return [ok("no job is late because the running supervisors leave out its queue")]
+
+
+async def _late_queues(context: Context) -> dict[str, float]:
+    """The open queues whose oldest due job has waited too long, each with that time."""
+    due_s_by_queue = await context.db.oldest_due_s_by_queue()
+    paused = {queue.name for queue in await context.db.queues() if queue.paused_s is not None}
+    return {
+        queue: waited_s
+        for queue, waited_s in due_s_by_queue.items()
+        if waited_s > context.limits.waited_s and queue not in paused
+    }
 
 
 async def leases(context: Context) -> Iterable[Verdict]:

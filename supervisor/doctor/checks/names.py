@@ -39,6 +39,7 @@ async def names(context: Context) -> Iterable[Verdict]:
 def _configured_names(settings: Settings) -> Iterator[tuple[str, str, str]]:
     """For each name in the settings: its field, "queue" or "kind", and the name."""
     yield from (("queues", "queue", queue.name) for queue in settings.queues if queue.name != ALL_QUEUES)
+    yield from (("exclude_queues", "queue", name) for name in settings.exclude_queues)
     for field in ("keep_history_by", "keep_dead_by"):
         for selector, _ in getattr(settings, field):
             category, _, name = selector.partition(":")

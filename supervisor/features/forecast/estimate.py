@@ -3,9 +3,10 @@
     work ahead of the job  /  available slots  =  its wait  -->  a range for its start
     run times of its kind                                   -->  a range for its end
 
-The available slots are all slots minus those kept busy by other queues and more urgent priorities, but at least as many
-as the job's own lane has recently used. Some kinds can use fewer slots, or share one in a batch. If the job's kind has
-a backlog that moves more slowly than all this suggests, the range is extended to match.
+The available slots are those of the supervisors that serve its queue, minus those kept busy by other queues and more
+urgent priorities, but at least as many as the job's own lane has recently used. Some kinds can use fewer slots, or
+share one in a batch. If the job's kind has a backlog that moves more slowly than all this suggests, the range is
+extended to match.
 
 Always true: the result is a range, or the reason why there is none. The ranges aim to be right nine times out of ten.
 
@@ -62,7 +63,8 @@ class ForecastFacts:
         held: Why the job cannot start, such as a paused queue.
         before: The number of jobs ahead of it, by kind.
         uncounted: Whether more jobs are ahead of it than were counted.
-        slots: The total number of slots of the running supervisors.
+        slots: The total number of slots of the running supervisors that serve its queue.
+        shares: For each queue, the share of its work that uses these slots, if not all of it does.
         most_running: The queue's max_running.
         rate: How many jobs of the queue may start in a second.
         seen_s: The period that `load` covers.
@@ -95,6 +97,7 @@ class ForecastFacts:
     capacities: dict[str, KindCapacity] = field(default_factory=dict)
     is_paced: bool = False
     backlog_s: float = 0.0
+    shares: dict[str, float] = field(default_factory=dict)
 
 
 def forecast(facts: ForecastFacts) -> Forecast:
@@ -139,7 +142,9 @@ def _wait_range(facts: ForecastFacts) -> tuple[float, float]:
         by_kind[load.kind] = count + load.runs, took_s + load.took_s
     mean_s_by_kind = {kind: took_s / count for kind, (count, took_s) in by_kind.items()}
 
-    other_slots = sum(load.took_s for load in facts.load if _is_competing_load(load, facts)) / max(facts.seen_s, 1.0)
+    shared = [(load, share) for load in facts.load if (share := facts.shares.get(load.queue, 1.0))]
+    other_s = sum(share * load.took_s for load, share in shared if _is_competing_load(load, facts))
+    other_slots = other_s / max(facts.seen_s, 1.0)
     own_slots = sum(load.took_s for load in facts.load if not _is_competing_load(load, facts)) / max(facts.seen_s, 1.0)
     free_slots = max(facts.slots - other_slots, min(own_slots, facts.slots), _MIN_SLOT_SHARE * facts.slots)
     usable_slots = min(free_slots, facts.most_running or free_slots)
@@ -165,7 +170,8 @@ def _wait_range(facts: ForecastFacts) -> tuple[float, float]:
         rate_limited_s = sum(facts.before.values()) / facts.rate
         early_s, late_s = max(early_s, _EARLY_FACTOR * rate_limited_s), max(late_s, _LATE_FACTOR * rate_limited_s)
     utilization = (other_slots + own_slots) / facts.slots  # if all slots are busy, the job must wait for one
-    late_s += _WAKE_S + _SLOT_WAIT_FACTOR * utilization * max(mean_s_by_kind.values(), default=0.0)
+    longest_s = max((mean_s_by_kind[load.kind] for load, _ in shared), default=0.0)
+    late_s += _WAKE_S + _SLOT_WAIT_FACTOR * utilization * longest_s
     due_s = max(0.0, facts.run_at - facts.now)
     return max(due_s, early_s), max(due_s + _WAKE_S, late_s)
 

@@ -15,6 +15,7 @@ from supervisor.db.queries.lookups import look_up
 from supervisor.db.sending import ask
 from supervisor.features.forecast.estimate import ForecastFacts, KindCapacity, Load, forecast
 from supervisor.features.queue_limits import queries as queues_sql
+from supervisor.model.claims import ServedQueues
 from supervisor.model.forecast import Forecast
 
 if TYPE_CHECKING:
@@ -63,8 +64,9 @@ def of_job(schema: str, job_id: int) -> Operation[Forecast]:
     rows = yield from look_up(schema, "forecast_job", id=job_id)
     if not rows:
         return Forecast(unknown=f"there is no job {job_id}")
-    now, status, queue, priority, kind, run_at, started_at, finished_at, waits_for, suspect, slots, reports = rows[0]
-    supervisors = json.loads(reports)
+    now, status, queue, priority, kind, run_at, started_at, finished_at, waits_for, suspect, reports = rows[0]
+    fleet = json.loads(reports)
+    supervisors = [report for report in fleet if ServedQueues.reported(report).include(queue)]
     job = ForecastFacts(now, status, queue, priority, kind, run_at, started_at, finished_at)
     if status not in ("queued", "running"):
         return forecast(job)
@@ -87,9 +89,11 @@ def of_job(schema: str, job_id: int) -> Operation[Forecast]:
                     if settings.rate_limit and settings.rate_period_s
                     else None
                 )
-    if supervisors and all(cause == "failed_starts" for *_, cause in supervisors):
+    if fleet and not supervisors:
+        blocked_reason = blocked_reason or f"no running supervisor serves queue {queue}"
+    if supervisors and all(report["kind_waits_for"] == "failed_starts" for report in supervisors):
         blocked_reason = "the processes for its kind fail to start"
-    if suspect:
+    if suspect and (supervisors or not fleet):
         blocked_reason = "the job will run in isolation, when a worker is idle"
     return forecast(
         ForecastFacts(
@@ -104,18 +108,28 @@ def of_job(schema: str, job_id: int) -> Operation[Forecast]:
             held=blocked_reason,
             before=jobs_ahead,
             uncounted=sum(jobs_ahead.values()) >= _MAX_JOBS_AHEAD,
-            slots=slots,
+            slots=sum(report["slots"] for report in supervisors),
+            shares={name: _share(name, supervisors, fleet) for name in {load.queue for load in stats.load}},
             most_running=max_running,
             rate=rate,
             seen_s=stats.seen_s,
             load=stats.load,
             runs_s=[] if typical_index is None else stats.times[typical_index],
             runs=0 if typical_index is None else stats.load[typical_index].runs,
-            capacities=_sum_capacities([capacities or {} for capacities, *_ in supervisors]),
-            is_paced=any(_PACING_BOTTLENECKS.intersection(bottlenecks or ()) for _, bottlenecks, _ in supervisors),
+            capacities=_sum_capacities([report["capacities"] or {} for report in supervisors]),
+            is_paced=any(_PACING_BOTTLENECKS.intersection(report["bottlenecks"] or ()) for report in supervisors),
             backlog_s=backlog_s,
         )
     )
+
+
+def _share(queue: str, supervisors: list[dict[str, Any]], fleet: list[dict[str, Any]]) -> float:
+    """The share of the work of *queue* that these *supervisors* do, of all in the *fleet*, judged by their slots."""
+    own, total = (
+        sum(report["slots"] for report in reports if ServedQueues.reported(report).include(queue))
+        for reports in (supervisors, fleet)
+    )
+    return own / total if total else 0.0
 
 
 def _sum_capacities(reports: list[dict[str, dict[str, Any]]]) -> dict[str, KindCapacity]:

@@ -31,19 +31,20 @@ select r.queue, r.priority, r.kind, count(*), sum(r.took_s),
 --
 -- Params   id.
 -- Returns  the time, status, queue, priority, kind, run_at, started_at, finished_at, what it waits for, whether it runs
---          alone next, how many jobs all services can run at a time, and as JSON their capacities, bottlenecks and
---          what its kind waits for. Times are seconds since 1970. No row: there is no such job.
+--          alone next, and as JSON each supervisor's slots, queues, capacities, bottlenecks and what the job's kind
+--          waits for there. Times are seconds since 1970. No row: there is no such job.
 -- Locks    none.
 -- Index    job_pkey, dead_letter_pkey, history_id.
 select extract(epoch from clock_timestamp())::float8, v.status, v.queue, v.priority, v.kind,
        extract(epoch from v.run_at)::float8, extract(epoch from v.started_at)::float8, extract(epoch from v.finished_at)::float8,
        v.waits_for, v.suspect,
-       (select coalesce(sum(case when jsonb_typeof(p.detail -> 'slots') = 'number' and jsonb_typeof(p.detail -> 'workers') = 'array'
+       (select coalesce(jsonb_agg(jsonb_build_object(
+                   'slots', case when jsonb_typeof(p.detail -> 'slots') = 'number' and jsonb_typeof(p.detail -> 'workers') = 'array'
                                  then (p.detail -> 'slots')::integer * coalesce(  -- a dead worker is soon replaced
-                                      (p.detail ->> 'processes')::integer, jsonb_array_length(p.detail -> 'workers')) end), 0)::integer
-          from {schema}.parent p
-         where p.expires_at > clock_timestamp() and p.state not like 'drain%%'),
-       (select coalesce(jsonb_agg(jsonb_build_array(p.detail -> 'capacities', p.detail -> 'bottlenecks', p.detail -> 'kinds_wait' -> v.kind)), '[]')::text
+                                      (p.detail ->> 'processes')::integer, jsonb_array_length(p.detail -> 'workers')) else 0 end,
+                   'queues', p.detail -> 'queues', 'excluded_queues', p.detail -> 'excluded_queues',
+                   'capacities', p.detail -> 'capacities', 'bottlenecks', p.detail -> 'bottlenecks',
+                   'kind_waits_for', p.detail -> 'kinds_wait' -> v.kind)), '[]')::text
           from {schema}.parent p
          where p.expires_at > clock_timestamp() and p.state not like 'drain%%')
   from {schema}.jobs_of(array[%(id)s::bigint]) v

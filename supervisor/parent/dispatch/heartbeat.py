@@ -161,6 +161,7 @@ class Heartbeat:
                         "keys": ring.ids if (ring := keyring()) else (),
                         "handlers": self._handlers_digest,
                         "queues": [queue.name for queue in settings.queues],
+                        "excluded_queues": settings.exclude_queues,
                         "threads": self._slots.count if settings.celery_threads else 1,  # Celery tasks per worker
                     }
                 ),

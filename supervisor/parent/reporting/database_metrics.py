@@ -66,6 +66,12 @@ def queue_gauges(depths: Depths, paused: Collection[str] = ()) -> GaugeValues:
     }
 
 
+def unserved_gauges(unserved: Iterable[str]) -> GaugeValues:
+    """Return the gauge that is 1 for the *unserved* queues."""
+    gauge: dict[tuple[str, ...], float] = {(queue,): 0.0 for queue in (*known_labels("queue"), OTHER_LABEL)}
+    return {"queue_unserved": gauge | {(bounded_label("queue", queue),): 1.0 for queue in unserved}}
+
+
 def recent_event_gauges(counts: Iterable[RecentCount]) -> GaugeValues:
     """Return the gauges of rare events. Each has a series "other", so it exists even if nothing has happened."""
     gauges = {

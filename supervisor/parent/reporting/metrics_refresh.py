@@ -35,6 +35,7 @@ from supervisor.db.queries.figures import DEPTHS, FAILURES, GATES, OUTBOX, Cache
 from supervisor.db.queries.held import MAX_HELD, HeldCompensations
 from supervisor.metrics import Gauges
 from supervisor.metrics.gauges import GaugeValues
+from supervisor.model.claims import ServedQueues, unserved_queues
 from supervisor.outbox.outbox_metrics import outbox_gauges
 from supervisor.parent.idle_backoff import IdleBackoff
 from supervisor.parent.periodic import Periodic
@@ -47,6 +48,7 @@ from supervisor.parent.reporting.database_metrics import (
     set_aside_gauges,
     stuck_job_gauges,
     table_gauges,
+    unserved_gauges,
 )
 from supervisor.parent.reporting.throughput import Throughput
 from supervisor.runtime.log import LogThrottle, get_logger
@@ -84,6 +86,7 @@ class MetricsRefresh:
     ) -> None:
         self._link = link
         self._schema = settings.schema_
+        self._served_queues = settings.served_queues
         self._every_s = settings.watch_every_s
         self._costly_depths = depths_for_supervisor(self._every_s)
         self._periodic = periodic
@@ -163,7 +166,16 @@ class MetricsRefresh:
         of_features, paused = ({}, set()) if self._feature_gauges is None else await self._feature_gauges(depths)
         values = {**queue_gauges(depths, paused), **outbox_gauges(outbox), **of_features}
         values |= recent_event_gauges(await self._link.call(lambda conn: run_stats.recent_events(conn, self._schema)))
+        values |= unserved_gauges(await self._read_unserved(depths, paused))
         self._publish("queues", values, self._every_s, age_s)
+
+    async def _read_unserved(self, depths: Depths, paused: set[str]) -> list[str]:
+        """Return the open queues with due jobs that nobody serves. It reads nothing if this supervisor serves them."""
+        due = [depth.queue for depth in depths.queues if depth.due and depth.queue not in paused]
+        if not (others := unserved_queues(due, [self._served_queues])):
+            return []
+        reports = await self._link.call(lambda conn: rows(conn, self._schema, "served_queues"))
+        return unserved_queues(others, [self._served_queues, *(ServedQueues.reported(report) for [report] in reports)])
 
     async def _refresh_tables(self) -> None:
         health = await self._link.call(lambda conn: health_sql.table_health(conn, self._schema))

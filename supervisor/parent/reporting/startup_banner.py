@@ -32,6 +32,8 @@ def log_banner(settings: Settings, fleet: Fleet, health_port: int | None) -> Non
     )
     if "queues" in explicit_settings:
         _log_line("queues", redacted["queues"])
+    if settings.exclude_queues:
+        _log_line("excluded", ",".join(settings.exclude_queues))
     if health_port is not None and "health_port" in explicit_settings:
         _log_line("metrics", f"port {health_port}")
     if settings.dashboard_port is None:

@@ -80,6 +80,7 @@ class Workers:
                 settings.processes * (settings.celery_threads or 1),
                 [queue.name for queue in settings.queues],
                 settings.log_format,
+                settings.exclude_queues,
             ),
         )
         self.fleet = Fleet(

@@ -36,7 +36,7 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
-from supervisor.model.claims import Lane, Mark, UnfinishedLane, WorkAnswer, mark_at
+from supervisor.model.claims import Lane, Mark, ServedQueues, UnfinishedLane, WorkAnswer, mark_at
 from supervisor.runtime.clock import jitter
 from supervisor.worker.claiming.queue_turns import QueueTurns
 
@@ -53,14 +53,21 @@ class LaneMarks:
     Args:
         weights: The weight of each queue, with "*" for all unlisted queues. A queue with twice the weight is read
             first twice as often.
+        excluded: The queues that "*" does not match.
         workers: The supervisor's number of workers. A restart rescans everything that they have claimed meanwhile.
         ageing_s: In every tenth claim, jobs that have waited longer than this go first. 0 disables ageing.
     """
 
     def __init__(
-        self, weights: dict[str, int], rng: random.Random | None = None, *, ageing_s: float = 0.0, workers: int = 1
+        self,
+        weights: dict[str, int],
+        rng: random.Random | None = None,
+        *,
+        ageing_s: float = 0.0,
+        workers: int = 1,
+        excluded: Sequence[str] = (),
     ) -> None:
-        self._weights = weights
+        self._served = ServedQueues(weights, excluded)
         self.turns = QueueTurns(weights)
         self._ageing_s = ageing_s
         self._plan_count = 0
@@ -86,7 +93,7 @@ class LaneMarks:
 
     def serves(self, queue: str) -> bool:
         """Whether this worker takes jobs of *queue*."""
-        return queue in self._weights or "*" in self._weights
+        return self._served.include(queue)
 
     def publish(self, lanes: Iterable[tuple[Lane, Mark]], removed: Iterable[Lane] = ()) -> None:
         """Apply the published marks of *lanes*, which may include new lanes, and forget the lanes in *removed*."""

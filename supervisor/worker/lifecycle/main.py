@@ -149,6 +149,7 @@ class Worker:
         self._traces = tracing.start(settings, f"{config.name}/{config.number}")
         metrics.register_labels("kind", self._handlers)
         metrics.register_labels("queue", [q.name for q in settings.queues if q.name != "*"])
+        metrics.register_labels("queue", settings.exclude_queues)
         metrics.register_labels("queue", sorted({h.queue for h in self._handlers.values()}))
         counts = self._counts = RunMetrics(metrics.metrics(), self._board)
         if config.number == 0:
@@ -167,7 +168,13 @@ class Worker:
             read_limits = partial(worker_sql.connection_limits, schema=settings.schema_)
             pools.size_automatically(lambda: self._jobs.slots, partial(link.call, read_limits), settings.pool_max)
         weights = {queue.name: queue.weight for queue in settings.queues}
-        self._marks = LaneMarks(weights, random.Random(), ageing_s=settings.ageing_s, workers=settings.processes)
+        self._marks = LaneMarks(
+            weights,
+            random.Random(),
+            ageing_s=settings.ageing_s,
+            workers=settings.processes,
+            excluded=settings.exclude_queues,
+        )
         self._session = Session(
             link,
             settings.schema_,

@@ -60,7 +60,7 @@ PLAIN = """
     settled_pauses sweep_state low_water_of_all named_jobs need_of_job needs next_lapse open_need open_stack_questions
     outbox_parked outbox_pending outbox_relays outbox_state parent_gone parents pause_queue pause_schedule
     queue_names queue_settings rebuilds relay_gone remove_schedule replay_events resume_queue resume_schedule
-    run_schedule set_schedule set_slots stream_names sweep_ended unset_schedule version waiting_messages
+    run_schedule served_queues set_schedule set_slots stream_names sweep_ended unset_schedule version waiting_messages
     work workers add_schedule call_back tidy_outbox gates compact_partition figure
     lane_depths waiting_depths later_at_gates dead_depths lacks_index index_day connection_limits
     doctor_published_partitions doctor_read_only_source needs_of_jobs

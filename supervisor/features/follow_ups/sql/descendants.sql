@@ -71,7 +71,7 @@ begin
                                      where h.concurrency_key = g.concurrency_key and (h.gate is null or h.gate = {rate_gate})
                                        and not exists (select from {schema}.job x where x.id = h.job_id and x.headers ? {follows_header} offset 0)) end
                              offset 0)
-                         and (select bool_or(coalesce(p.detail -> 'queues' ?| array['*', j.queue], true))
+                         and (select bool_or(coalesce(p.detail -> 'queues' ?| array['*', j.queue], true) and (p.detail -> 'excluded_queues' ? j.queue) is not true)
                                 from {schema}.parent p where p.expires_at > clock_timestamp()) is not false end);
 end
 $fn$;

@@ -16,7 +16,6 @@ from supervisor.model.claims import Lane, Mark
 from supervisor.parent.common import Common
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.pauses import wait_at_most
-from supervisor.settings import ALL_QUEUES
 
 _PAUSE_S: Final = (0.1, 0.5)  # between two reads, with and without a hand-over
 _MAX_ROWS: Final = 1000  # for each lane
@@ -70,8 +69,8 @@ class WaitingLine:
 
     async def _read(self) -> None:
         common, started_at = self._common, time.monotonic()
-        served_queues = {queue.name for queue in common.settings.queues}
-        lanes = {lane: mark for lane, mark in self.lanes().items() if {lane.queue, ALL_QUEUES} & served_queues}
+        served_queues = common.settings.served_queues
+        lanes = {lane: mark for lane, mark in self.lanes().items() if served_queues.include(lane.queue)}
         kinds = set(self._watched_kinds).difference(common.kinds.skipped)
         self.kinds = await common.links.call(
             lambda conn: isolation_sql.list_waiting_kinds(

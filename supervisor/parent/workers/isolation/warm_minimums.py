@@ -19,7 +19,7 @@ from supervisor.parent.workers.processes.restart_backoff import RestartBudget
 from supervisor.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.log import get_logger
-from supervisor.settings import ALL_QUEUES, Settings
+from supervisor.settings import Settings
 from supervisor.wire.hand_over_messages import ProcessNeeds
 
 _YIELDS_FOR_S: Final = 10.0  # after an eviction, so that the replacement does not take the room back at once
@@ -55,8 +55,8 @@ class WarmMinimums:
 
     def declare(self, isolated: Collection[ProcessNeeds]) -> None:
         """Take the minimums from the *isolated* handlers that a worker has reported."""
-        queues = {queue.name for queue in self._settings.queues}
-        served = [needs for needs in isolated if needs.kind == needs.handler and {needs.queue, ALL_QUEUES} & queues]
+        queues = self._settings.served_queues
+        served = [needs for needs in isolated if needs.kind == needs.handler and queues.include(needs.queue)]
         if problem := _lack_of_places(served, self._settings.isolated_workers):
             self.on_impossible(SettingsInvalid([problem]))
             return
