@@ -14,6 +14,7 @@ import sys
 from typing import Any, Final
 
 from supervisor.errors import SupervisorError
+from supervisor.runtime.causes import with_causes
 from supervisor.runtime.platform import sandbox
 
 outside_calls: Final[list[str]] = []
@@ -42,6 +43,12 @@ def refuse_outside_calls(remedy: str = "Use --rehearse on Linux, or retry with -
 def is_blocked_network_error(error: str) -> bool:
     """Whether *error* is what a library says if it cannot connect."""
     return _REFUSAL_TEXTS.search(error) is not None
+
+
+def comes_from_blocked_call(error: BaseException | None) -> bool:
+    """Whether the kernel's refusal has led to *error*. A library may hide it behind its own text, like httpx."""
+    causes = () if error is None else with_causes(error, lambda one: one.__cause__ or one.__context__, members=True)
+    return any(isinstance(cause, OSError) and cause.errno == errno.ENETUNREACH for cause in causes)
 
 
 def _record_address(event: str, arguments: tuple[Any, ...]) -> None:

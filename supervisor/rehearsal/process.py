@@ -43,7 +43,12 @@ from supervisor.rehearsal.file_changes import (
     note_file_changes,
     refuse_file_changes,
 )
-from supervisor.rehearsal.outside_calls import is_blocked_network_error, outside_calls, refuse_outside_calls
+from supervisor.rehearsal.outside_calls import (
+    comes_from_blocked_call,
+    is_blocked_network_error,
+    outside_calls,
+    refuse_outside_calls,
+)
 from supervisor.rehearsal.unseen import SideEffectWatcher
 from supervisor.worker.lifecycle.patch_probes import probe
 from supervisor.worker.starting.handler_import import import_handlers
@@ -109,7 +114,7 @@ def _classify_outcome(ran: Ran, error: str, watch: SideEffectWatcher, *, paused:
         if watch.subprocesses():
             return "unknown"
         return "done" if ran.status == "done" else "waits"
-    if not may_call and (outside_calls or is_blocked_network_error(error)):
+    if not may_call and (outside_calls or is_blocked_network_error(error) or comes_from_blocked_call(ran.exception)):
         return "outside"
     if file_changes:
         return "files"

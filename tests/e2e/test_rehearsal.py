@@ -122,6 +122,11 @@ def test_the_command_groups_its_output_and_a_canary_stops(
     assert (good.code, good.out) == (0, "6 of 6 retried: 6 succeeded, 0 failed again\n")
 
 
+def test_a_blocked_call_is_recognized_behind_a_librarys_own_error(db: Database) -> None:
+    [found] = run(db, [dead(db, "r.httpx")]).values()
+    assert (found.end, "All connection attempts failed" in found.why) == ("outside", True)
+
+
 def test_only_a_run_that_gets_through_counts(db: Database) -> None:
     found = run(db, [dead(db, "r.later", json.dumps({"how": how})) for how in ("pause", "snooze", "sleep")])
     assert [(one.end, one.end in GOOD) for one in found.values()] == [

@@ -56,6 +56,14 @@ def connects(n: int = 0) -> None:
         conn.execute("insert into writes (n) values (%s)", [n])
 
 
+@handler("r.httpx")
+async def calls_with_httpx() -> None:
+    import httpx
+
+    async with httpx.AsyncClient(trust_env=False) as client:
+        await client.get("http://127.0.0.1:1/")
+
+
 @handler("r.connects_if_possible")
 def connects_if_possible() -> None:
     with contextlib.suppress(psycopg.Error):
