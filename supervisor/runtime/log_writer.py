@@ -32,6 +32,7 @@ _FILE_BYTES: Final = 256 * 1024
 # Each wake-up of the thread takes the GIL from the handlers, so under load it pauses to let lines accumulate.
 _FLOOD_LINES: Final = 5
 _FLOOD_PAUSE_S: Final = 0.01
+_FAILURE_PAUSE_S: Final = 0.1
 
 
 def _plain_notice(lines: int) -> str:
@@ -104,7 +105,18 @@ class LogWriter:
         self._closed = True
 
     def _run(self) -> None:
-        lines: list[bytes] = []
+        while True:
+            lines: list[bytes] = []
+            try:
+                self._write_queued(lines)
+            except Exception as error:  # such as a MemoryError; the lines in hand are lost, but the log must go on
+                self.dropped += len(lines) or 1
+                self._notice = _plain_notice  # the other one may be what has failed
+                self.put(json.dumps({"event": "log.failed", "level": "error", "error": type(error).__name__}))
+                time.sleep(_FAILURE_PAUSE_S)
+
+    def _write_queued(self, lines: list[bytes]) -> None:
+        """Write for ever. *lines* has those that were taken from the queue, and are not written yet."""
         size = 0
         while True:
             item = self._queue.get()
@@ -114,7 +126,8 @@ class LogWriter:
                 item = (self._notice(unreported_drops) + "\n").encode() + item
             if lines and (isinstance(item, threading.Event) or size + len(item) > self._max_write_bytes):
                 self._write(lines)
-                lines, size = [], 0
+                lines.clear()
+                size = 0
             if isinstance(item, threading.Event):
                 item.set()
                 continue
@@ -124,7 +137,8 @@ class LogWriter:
                 self._write(lines)
                 if len(lines) >= _FLOOD_LINES:
                     time.sleep(_FLOOD_PAUSE_S)
-                lines, size = [], 0
+                lines.clear()
+                size = 0
 
     def _write(self, lines: list[bytes]) -> None:
         view = memoryview(b"".join(lines))

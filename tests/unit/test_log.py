@@ -400,6 +400,27 @@ def test_a_line_for_which_no_thread_can_be_started_hurts_nobody_and_comes_later(
     os.close(writing)
 
 
+def test_the_log_goes_on_after_an_unexpected_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    reading, writing = os.pipe()
+    writer = LogWriter(writing)
+    write, errors = writer._write, [MemoryError()]
+
+    def fail_once(lines: list[bytes]) -> None:
+        if errors:
+            raise errors.pop()
+        write(lines)
+
+    monkeypatch.setattr(writer, "_write", fail_once)
+    writer.put("lost")
+    assert select.select([reading], [], [], 30)[0]
+    writer.put("next")
+    assert writer.flush(5)
+    dropped, failed, line = os.read(reading, 1000).splitlines()
+    assert (json.loads(dropped)["lines"], json.loads(failed)["error"], line) == (1, "MemoryError", b"next")
+    os.close(reading)
+    os.close(writing)
+
+
 def test_a_reused_file_descriptor_gets_no_log_line() -> None:
     """A handler may close fd 2; the next database connection gets its number, and must not get the log."""
     reading, writing = os.pipe()

@@ -41,6 +41,7 @@ from supervisor.errors import BrokerRefused
 from supervisor.outbox.debezium import unpack_headers
 from supervisor.outbox.driver import Address, Delivery, split_headers
 from supervisor.outbox.event import BrokerDown, Event, EventRefused
+from supervisor.runtime.log_throttle import LogThrottle
 from supervisor.runtime.version import VERSION
 
 _TOPIC: Final = re.compile(r"[A-Za-z0-9._-]{1,249}")
@@ -226,6 +227,22 @@ def _resolve_future(answer: asyncio.Future[KafkaError | None], error: KafkaError
         answer.set_result(error)
 
 
+class _OnceAMinute(logging.Filter):
+    """Limits each of aiokafka's errors to one a minute. Without a broker, it logs one for every attempt to connect."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._throttle = LogThrottle(60.0)
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        """Whether the message is logged."""
+        return record.levelno < logging.WARNING or self._throttle.allow(str(record.msg)) is not None
+
+
+_CONSUMER_LOGGERS: Final = ("aiokafka", "aiokafka.consumer.fetcher", "aiokafka.consumer.group_coordinator")
+_LOG_LIMIT: Final = _OnceAMinute()
+
+
 class KafkaSubscriber:
     """A member of the consumer group; `ack` commits the offsets."""
 
@@ -258,6 +275,8 @@ class KafkaSubscriber:
         self._group = consumer
         self._consumer: Any = None
         self._received_at = 0.0
+        for name in _CONSUMER_LOGGERS:
+            logging.getLogger(name).addFilter(_LOG_LIMIT)  # does nothing if the logger has the filter
 
     async def connect(self) -> None:
         """See Subscriber."""
