@@ -201,8 +201,8 @@ def warn_of_change(name: str, kind: str | None, reason: str) -> None:
     if is_release_unknown():
         previous_release = RELEASES[RELEASES.index(POINTS[name].since) - 1]
         remedy = (
-            f"if your code was written for release {previous_release}, set {VARIABLE}={previous_release}. "
-            f"Otherwise {VARIABLE}={LATEST} turns this warning off"
+            f"a new application needs no change, and {VARIABLE}={LATEST} turns this warning off. "
+            f"Only code that was written for release {previous_release} needs {VARIABLE}={previous_release}"
         )
         _warn_once("compatibility.changed", name, kind, reason, remedy)
 

@@ -113,7 +113,7 @@ def _selected_jobs(command_class: type[JobCommand], options: Mapping[str, Any]) 
 
 def _run_command(form: CommandForm, jobs: Selection | list[int], run_options: BulkOptions) -> None:
     from supervisor.cli import output
-    from supervisor.cli.common import load_settings
+    from supervisor.cli.common import DRY_RUN_NOTICE, load_settings
 
     unplanned_ids = set[int]()
     if run_options.plan is not None and not run_options.dry_run:
@@ -151,7 +151,7 @@ def _run_command(form: CommandForm, jobs: Selection | list[int], run_options: Bu
         if run_options.dry_run and sys.stdout.isatty():  # scripts may parse the summary, so in a pipe it has no prefix
             output.console().print("a real run would report: ", style="yellow", end="")
         elif run_options.dry_run and answer.done + answer.asked_to_stop:
-            print_notice("nothing was changed; a real run would report:")
+            print_notice("a real run would report:")
         form.print_result(output.console(), answer)
         if answer.skipped:
             print_notice(f"skipped: {_format_ids(answer.skipped)}: {job_command.skip_reason}")
@@ -160,8 +160,10 @@ def _run_command(form: CommandForm, jobs: Selection | list[int], run_options: Bu
                 f"{job_command.ineligible_phrase}{', or not in the plan' if unplanned_ids else ''}: "
                 f"{_format_ids(ineligible_ids)}{form.wrong_status_hint}"
             )
-        if run_options.dry_run and answer.done + answer.asked_to_stop:
-            print_notice("DRY RUN: the lines above show what would happen. To do it, run the command without --dry-run")
+    if run_options.dry_run and not run_options.as_json and answer.done + answer.asked_to_stop:
+        print_notice("DRY RUN: nothing was changed. To do it, run the command without --dry-run")
+    elif run_options.dry_run:
+        print_notice(DRY_RUN_NOTICE)
     if answer.enqueued_meanwhile:
         print_notice(
             f"enqueued while the command ran, possibly as failure handlers: {_format_ids(answer.enqueued_meanwhile)}: "

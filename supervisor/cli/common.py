@@ -13,7 +13,7 @@ import tempfile
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from supervisor.cli import env_files
 from supervisor.db.configured_database import database
@@ -27,6 +27,9 @@ if TYPE_CHECKING:
     from supervisor.settings import Settings
 
     Watch = Callable[[Parent], AbstractContextManager[object]]
+
+
+DRY_RUN_NOTICE: Final = "this was a dry run: nothing was changed"
 
 
 def load_settings(
@@ -62,11 +65,12 @@ def set_up_log(settings: Settings) -> None:
 
 
 @contextmanager
-def connection(settings: Settings, *, dry_run: bool = False) -> Iterator[SyncConn]:
+def connection(settings: Settings, *, dry_run: bool = False, quiet: bool = False) -> Iterator[SyncConn]:
     """A connection for one command. It raises what db.queries.operator.connect raises.
 
     Args:
         dry_run: Do all in one transaction, and roll it back at the end.
+        quiet: Leave it to the caller to say that this was a dry run.
     """
     from supervisor.cli.error_report import print_notice
     from supervisor.db.queries import operator as operator_sql
@@ -86,7 +90,8 @@ def connection(settings: Settings, *, dry_run: bool = False) -> Iterator[SyncCon
             return
         with conn.transaction(force_rollback=True):
             yield conn
-        print_notice("this was a dry run: nothing was changed")
+        if not quiet:
+            print_notice(DRY_RUN_NOTICE)
 
 
 def serve(settings: Settings, *, migrate_first: bool = False, reload: bool = False) -> int:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import sys
 from enum import StrEnum
+from functools import partial
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -50,6 +52,9 @@ def doctor(
         float, typer.Option(min=0.0, help="Report transactions that have been open for this many seconds.")
     ] = 300.0,
     quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Hide the checks that passed.")] = False,
+    verbose: Annotated[
+        bool, typer.Option("--verbose", help="On a terminal, list the checks that passed instead of counting them.")
+    ] = False,
     database_url: DatabaseUrl = None,
     schema: Schema = None,
     as_json: Json = False,
@@ -70,11 +75,12 @@ def doctor(
     from supervisor.doctor import Finding, Level, Report
     from supervisor.errors import SettingsInvalid
 
+    show = partial(_show, quiet=quiet, count_passed=sys.stdout.isatty() and not verbose)
     try:
         settings = _load_settings(database_url, schema)
         examine = _examiner(settings, role, long_s)
         if settings.database_names:
-            _exit_if_severe(_examine_each(settings, examine, quiet=quiet, as_json=as_json), fail_on)
+            _exit_if_severe(_examine_each(settings, examine, show, as_json=as_json), fail_on)
             return
         report = examine(settings)
     except SettingsInvalid as error:
@@ -84,7 +90,7 @@ def doctor(
     if as_json:
         output.print_json(report.document())
     else:
-        _show(report, quiet=quiet)
+        show(report)
     _exit_if_severe(report.worst, fail_on)
 
 
@@ -96,14 +102,16 @@ def _exit_if_severe(worst: Level, fail_on: FailOn) -> None:
         raise typer.Exit(exit_codes.PROBLEMS if worst is Level.PROBLEM else exit_codes.WARNINGS)
 
 
-def _examine_each(settings: Settings, examine: Callable[[Settings], Report], *, quiet: bool, as_json: bool) -> Level:
+def _examine_each(
+    settings: Settings, examine: Callable[[Settings], Report], show: Callable[[Report], None], *, as_json: bool
+) -> Level:
     """Print the report of each database, and return the worst level. One that cannot be examined is a problem."""
     from supervisor.cli import output
     from supervisor.cli.each_database import MultiDatabaseCommand
     from supervisor.doctor import Level, Report
 
     databases = MultiDatabaseCommand(settings, examine)  # each check has its own time limit
-    databases.run(None if as_json else lambda report: _show(report, quiet=quiet))
+    databases.run(None if as_json else show)
     levels = {
         name: databases.results[name].worst if name in databases.results else Level.PROBLEM for name in databases.names
     }
@@ -186,7 +194,7 @@ async def _connect_and_examine(
         return await examine(None, settings, kinds=known_kinds, limits=thresholds, unreachable=error.reason)
 
 
-def _show(report: Report, *, quiet: bool) -> None:
+def _show(report: Report, *, quiet: bool, count_passed: bool) -> None:
     from rich.text import Text
 
     from supervisor.cli import output
@@ -202,7 +210,7 @@ def _show(report: Report, *, quiet: bool) -> None:
         )
 
     for finding in report.findings:
-        if quiet and finding.level is Level.OK:
+        if (quiet or count_passed) and finding.level is Level.OK:
             continue
         line = Text.assemble(
             (f"{finding.level:<8}", STYLES[finding.level]),
@@ -213,6 +221,14 @@ def _show(report: Report, *, quiet: bool) -> None:
         if finding.remedy:
             out.print(
                 Text.assemble(" " * 23, ("do: ", "bold"), wrap(output.as_typed(finding.remedy), 27)), soft_wrap=True
+            )
+    if count_passed and not quiet:
+        failed = {finding.check for finding in report.findings if finding.level is not Level.OK}
+        passed = {finding.check for finding in report.findings} - failed
+        if passed:
+            out.print(
+                f"{len(passed)} {'check' if len(passed) == 1 else 'checks'} passed: --verbose lists them",
+                style=STYLES["ok"],
             )
     counts = report.counts()
     totals = [f"{counts[level]} {level}{'s' if counts[level] != 1 else ''}" for level in ("problem", "warning", "note")]

@@ -143,7 +143,7 @@ def confirm_and_run(
         changed_count = answer.done + answer.asked_to_stop
         progress.advance(bar, size)
 
-    with connection(settings, dry_run=dry_run) as conn:
+    with connection(settings, dry_run=dry_run, quiet=True) as conn:
         adapter = PsycopgAdapter(conn)
         start = None
         if isinstance(jobs, list):

@@ -23,6 +23,8 @@ _SET_DRAIN_TIMEOUT: Final = (
     "set it above the duration of your longest task, and your platform's grace period above that"
 )
 _KEEP_CLIENT: Final = "follow the advice above, unless the application only sends tasks to another service"
+_ABOUT_RESULT_TYPE: Final = "Change the type back"
+_KEEP_RESULT_TYPE: Final = "make the return annotation accept the recorded results until these jobs are done"
 _WRONG_VALUE: Final = "make the parameter's type accept the stored values until these jobs are done"
 
 
@@ -218,6 +220,8 @@ class Group:
             return _WRONG_VALUE
         if self.rule in ("step", "order") and _ABOUT_AGENT.search(self.detail):
             return _KEEP_AGENT
+        if self.rule == "step" and _ABOUT_RESULT_TYPE in self.detail:
+            return _KEEP_RESULT_TYPE
         if self.is_unmoved_application:
             return _KEEP_CLIENT
         return _SET_DRAIN_TIMEOUT if self.is_drain_timeout else RULES[self.rule].remedy

@@ -69,10 +69,10 @@ class Keyring:
             try:
                 fernet = Fernet(key.rstrip("=") + "=")  # older releases of cryptography need the padding
             except ValueError:
-                raise ValueError(
-                    f"key {number} of {len(keys)} is not 32 bytes in URL-safe base64: make one with "
-                    "`openssl rand -base64 32 | tr +/ -_`"
-                ) from None
+                remedy = "make one with `openssl rand -base64 32 | tr +/ -_`"
+                if "#" in key:
+                    remedy = "remove the comment, and keep the keys as they are"
+                raise ValueError(f"key {number} of {len(keys)} is not 32 bytes in URL-safe base64: {remedy}") from None
             # The id is made from the key's text, and another program may have the key with or without its padding.
             self._keys |= {_id_of(spelling): fernet for spelling in (key, key.rstrip("="), key.rstrip("=") + "=")}
         if not keys:

@@ -47,3 +47,9 @@ def test_no_remedy_creates_a_partition_that_a_subscriber_lacks(db: Database, pat
     db.server.execute("create publication queue for tables in schema supervisor", db.name)
     patient.finds("ddl", Level.WARNING, "publication queue", "new partition")
     patient.sees_nothing("history", Level.WARNING)
+
+
+def test_a_restart_is_advised_only_where_a_slot_does_not_raise_the_wal_level(each_server, db, patient):
+    db.execute(publication_statement(db.schema, "cdc"))
+    remedy = patient.finds("debezium", Level.WARNING, "wal_level is replica").remedy
+    assert ("restart" in remedy) == (db.value("select current_setting('server_version_num')::int") < 190000)

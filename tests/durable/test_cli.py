@@ -230,6 +230,7 @@ def test_a_retry_says_why_it_will_not_help(cli, db):
     would = cli("jobs", "retry", str(job_id), "--dry-run")
     assert would.out == "1 queued again\n"
     assert "DRY RUN" in would.err.splitlines()[-1]
+    assert would.err.count("nothing was changed") == 1
     said = cli("jobs", "retry", str(job_id)).err
     assert f"is dead or cancelled. Fix the cause, then run `supervisor jobs retry {undo}`" in said
     assert f"`supervisor jobs retry {job_id} --dry-run --from STEP`" in said

@@ -474,3 +474,18 @@ def test_the_check_explains_a_renamed_step_and_a_lambda_in_a_workflow(db, shop):
     assert found["step"]["detail"].endswith("get the time and random values from `job`"), found
     assert "add formerly=" in found["step"]["remedy"]
     assert "@workflow does not allow" in found["unsupported"]["what"]
+
+
+def test_a_result_that_no_longer_fits_is_not_called_a_renamed_step(db, shop):
+    source = (
+        "from supervisor import Job, workflow\n"
+        "async def charge() -> str: return 'receipt'\n"
+        "@workflow('order')\nasync def order(job: Job):\n"
+        "    await job.step('charge', charge)\n    await job.wait_for('go')\n"
+    )
+    shop.write(source)
+    enqueue(db.connect(), "order")
+    shop.until_all_wait(1)
+    shop.write(source.replace("-> str", "-> int"))
+    [found] = shop.found()["findings"]
+    assert (found["check"], found["remedy"].startswith("make the return annotation accept")) == ("step", True), found

@@ -51,3 +51,14 @@ def test_an_id_of_another_database_is_not_called_deleted(cli: Cli) -> None:  # n
 def test_the_event_history_shows_the_offset_of_local_times(cli: Cli, db: Database, tmp_path: Path) -> None:  # noqa: F811
     with Terminal(["jobs", "story", str(*bury(db, 1))], tmp_path, {**cli.env, "TZ": "JST-9"}) as terminal:
         terminal.shows("+09:00")
+
+
+def test_on_a_terminal_the_doctor_only_counts_the_checks_that_passed(db: Database, tmp_path: Path) -> None:
+    def shown(*words: str) -> str:
+        with Terminal(["doctor", *words], tmp_path, {"SUPERVISOR_DATABASE_URL": db.conninfo}) as terminal:
+            terminal.ends()
+            return terminal.text
+
+    short, long = shown(), shown("--verbose")
+    assert ("checks passed" in short, "\nok " in short, "no supervisor runs" in short) == (True, False, True)
+    assert ("checks passed" in long, "\nok " in long) == (False, True)

@@ -134,3 +134,10 @@ def test_keys_come_from_the_environment_or_a_file(monkeypatch: pytest.MonkeyPatc
         assert OLD not in str(refused.value)
     monkeypatch.setenv("SUPERVISOR_PAYLOAD_KEYS", f"{NEW},{OLD}")
     assert OLD not in json.dumps(Settings.load().redacted())
+
+
+@pytest.mark.parametrize("text", ["# rotated in May, by Ann\n{key}", "{key}  # the old one"])
+def test_a_comment_among_the_keys_is_not_answered_with_a_new_key(text: str) -> None:
+    with pytest.raises(ValueError, match="remove the comment") as refused:
+        encryption.Keyring(text.format(key=OLD))
+    assert ("openssl" in str(refused.value), OLD in str(refused.value)) == (False, False)

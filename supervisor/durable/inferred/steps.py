@@ -141,7 +141,7 @@ class InferredSteps(WorkerSteps):
                     kind=handler.kind,
                     reason="the handler uses steps but has no Job parameter, so this run has missed its asyncio "
                     "timeouts. If one fires, the job cannot be replayed",
-                    remedy="add steps=True to its @handler, or set SUPERVISOR_AS_RELEASE=0.3 for code of that release",
+                    remedy="add steps=True to its @handler",
                 )
 
     def _stranger(self, name: str, key: object) -> Branch:
