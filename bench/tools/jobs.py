@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 
 from bench.peers.shell import LONG_S, LONG_STEPS, MARKS, STEPS
 from bench.tools.workload import EFFECT
-from supervisor import Job, handler
+from supervisor import Job, handler, workflow
 
 SOCKET = "BENCH_SOCKET"
 _socket: socket.socket | None = None
@@ -67,32 +67,32 @@ async def step(n: int, number: int) -> int:
     return number
 
 
-@handler("bench.steps")
+@workflow("bench.steps")
 async def steps(job: Job, n: int, note: str) -> None:
     """Steps, one after the other."""
     for number in range(LONG_STEPS if SOCKET in os.environ else STEPS):
         await job.step("step", step, n, number)
 
 
-@handler("bench.step")
+@workflow("bench.step")
 async def one_step(job: Job, n: int, account: int, note: str) -> None:
     """One step."""
     await job.step("step", step, n, 0)
 
 
-@handler("bench.gather")
+@workflow("bench.gather")
 async def gather(job: Job, members: int) -> None:
     """Start jobs that do nothing, and wait for them."""
     await job.gather("all", [noop.new_job(n, "") for n in range(members)])
 
 
-@handler("bench.wait")
+@workflow("bench.wait")
 async def wait(job: Job, n: int) -> None:
     """Wait for a signal that never comes."""
     await job.wait_for(f"bench:{n}")
 
 
-@handler("bench.approved")
+@workflow("bench.approved")
 async def approved(job: Job, n: int) -> None:
     """Two steps, and then a wait for a signal that never comes."""
     await job.step("reserve", step, n, 0)
@@ -100,7 +100,7 @@ async def approved(job: Job, n: int) -> None:
     await job.wait_for(f"bench:{n}")
 
 
-@handler("bench.woken")
+@workflow("bench.woken")
 async def woken(job: Job, n: int, until: float | None) -> None:
     """Wait for a signal or a time, then send the bench the time at which the job resumed."""
     if until is None:

@@ -5,6 +5,8 @@ Any `Job` object can start a step, so creating a `Job` requires the engine. A wo
     after importing the handlers   if `is_needed`. This is usually before the fork, so workers share the engine's memory
     at the first `Job`             otherwise: a running job has declared a handler or a hook that gets one
 
+With SUPERVISOR_REPLAY=strict, inferred replay (durable/inferred/) is imported only for a handler that asks for it.
+
 Always true: a worker never runs the engine of another release. If a deploy has replaced the engine's files since the
 worker's own code was imported, `load` raises instead of importing them.
 
@@ -23,7 +25,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from supervisor.model.finders import finders
+from supervisor.model.handler import registry
 from supervisor.model.hooks import hooks
+from supervisor.runtime import this_worker
 
 if TYPE_CHECKING:
     from supervisor.db.connections.link import Link
@@ -75,17 +79,24 @@ def is_needed(handlers: Mapping[str, Handler[...]]) -> bool:
 def load() -> None:
     """Import the engine, unless this process has done so. Raises RuntimeError if its files have been replaced."""
     global _loaded
-    if _loaded:
-        return
+    if not _loaded:
+        _refuse_replaced_files()
+        import supervisor.durable.worker.step_store  # noqa: F401
+    from supervisor.worker.services import job_services
+
+    if this_worker.run_options.replay != "strict" or any(one.replay == "inferred" for one in registry().values()):
+        job_services.inferred_root()
+    if not _loaded:
+        job_services.before_import.append(_refuse_replaced_files)
+    _loaded = True
+
+
+def _refuse_replaced_files() -> None:
     if _checksum() != _CHECKSUM_AT_START:
         raise RuntimeError(
             "this worker needs the workflow engine, but pg-supervisor's files were replaced after the supervisor had "
             "started. Restart the supervisor"
         )
-    import supervisor.durable.worker.step_store
-    import supervisor.worker.services.job_services  # noqa: F401
-
-    _loaded = True
 
 
 def run_services() -> type[WorkerRunServices]:
@@ -98,7 +109,7 @@ def run_services() -> type[WorkerRunServices]:
 
 def around_start_hooks(handlers: Mapping[str, Handler[...]]) -> AbstractContextManager[None]:
     """A block around the application's start hooks, which installs the engine's patches if *handlers* need them."""
-    if not _loaded:
+    if not _loaded or (this_worker.run_options.replay == "strict" and all(one.is_strict for one in handlers.values())):
         return nullcontext()
     from supervisor.durable.inferred import watch
 
