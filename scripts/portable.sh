@@ -21,7 +21,7 @@ part -n 0 tests/process/test_kills.py "$@"
 part -n 3 --dist loadfile --no-loadscope-reorder \
     tests/process/test_drain.py tests/process/test_leases.py tests/process/test_poison.py \
     tests/process/test_subprocesses.py tests/process/test_restarts.py tests/process/test_suspects.py \
-    tests/e2e/test_demo.py::test_every_figure_is_as_the_article_says \
+    tests/e2e/test_demo.py::test_the_demo_reports_the_right_figures \
     --deselect "tests/process/test_subprocesses.py::test_subprocesses_end_with_their_worker_unless_they_opt_out[pg${TEST_PG:-18}-all killed]" \
     "$@"
 exit "$status"

@@ -11,7 +11,8 @@ loop last recorded, and how old that is.
     /metrics  the metrics of all processes
 
 Always true: the server has at most `MAX_CONNECTIONS` clients. It drops a slow client after `CLIENT_TIMEOUT_S`, or
-earlier to make room for a new one. No response contains a name, an address or any external text.
+earlier to make room for a new one. No response contains a name, an address or any external text, except in
+`start_errors`.
 
 Elsewhere: the metrics (metrics/); what counts as healthy (parent/health.py, outbox/standalone.py).
 """

@@ -76,7 +76,7 @@ def nothing_left(db: Database) -> None:
 
 
 @pytest.mark.slow
-def test_every_figure_is_as_the_article_says(db: Database, demo: Start, tmp_path: Path) -> None:
+def test_the_demo_reports_the_right_figures(db: Database, demo: Start, tmp_path: Path) -> None:
     """From a wheel, in a project with handlers of its own."""
     (tmp_path / "handlers").mkdir()
     (tmp_path / "handlers" / "lab.py").write_text("raise SystemExit('not for the demo')")
