@@ -129,7 +129,7 @@ def test_each_tick_is_fired_once_with_kills_and_a_frozen_supervisor(db: Database
 
 @pytest.mark.slow
 def test_ticks_missed_during_downtime_follow_each_entrys_policy(db: Database, service: Start) -> None:
-    """B32: ten minutes of an entry for each second: one late run by default, at most n with n, then the rhythm."""
+    """Ten minutes of an entry for each second: one late run by default, at most n with n, then the rhythm."""
     policies = {"skip": "skip", "once": "once", "three": 3}
     env = entries(k=[{"cron": "* * * * * *", "missed": missed, "name": name} for name, missed in policies.items()])
     one = service(**QUICK, env=env)
@@ -301,7 +301,7 @@ def test_a_removed_schedule_stops_when_its_last_supervisor_exits(db: Database, s
 
 @pytest.mark.slow
 def test_a_wrong_host_clock_fires_no_tick_twice_early_or_late(db: Database, service: Start, tmp_path: Path) -> None:
-    """B33: one host is 90 s behind, the other jumps by an hour; ticks are those of the database's clock."""
+    """One host is 90 s behind, the other jumps by an hour; ticks are those of the database's clock."""
     if not FAKETIME.exists():
         missing("libfaketime (apt install faketime)")
     behind, jumping = tmp_path / "behind", tmp_path / "jumping"

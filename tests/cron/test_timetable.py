@@ -215,7 +215,7 @@ def test_of_missed_ticks_the_newest_are_fired(most: int, late_s: float, fired: i
 
 
 def test_ten_minutes_of_an_entry_of_each_second() -> None:
-    """B32: by default one missed tick runs late. A limit of n runs at most n. With skip, only the due tick runs."""
+    """By default one missed tick runs late. A limit of n runs at most n. With skip, only the due tick runs."""
     first, now = at("2026-01-01T00:00"), at("2026-01-01T00:10:00.5")
     table = Timetable("* * * * * *")
     following = at("2026-01-01T00:10:01")

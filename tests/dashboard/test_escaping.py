@@ -1,4 +1,4 @@
-"""B39: job data, names and addresses are shown as text and never run as script."""
+"""Job data, names and addresses are shown as text and never run as script."""
 
 import json
 from collections.abc import Callable, Sequence

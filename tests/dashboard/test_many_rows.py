@@ -1,4 +1,4 @@
-"""B38: a page costs the same whatever the queue holds: few pages of the database, under a second, five at a time.
+"""A page costs the same whatever the queue holds: few pages of the database, under a second, five at a time.
 
 With TEST_FULL=1 there are 5,000,000 rows and the time is asserted; else a hundredth of them, and what is asserted
 is what a page reads: it must not grow with the rows. That does not depend on the machine.

@@ -26,7 +26,7 @@ def delays(db: Database, attempts: int, base: float, cap: float, times: int = 30
 @pytest.mark.pg("15", "16", "18")
 @pytest.mark.parametrize("attempts", [15, 47, 400, 4000, 2**30])
 def test_a_job_that_failed_often_waits_for_the_cap_and_is_kept(db: Database, attempts: int) -> None:
-    """B36: limit of attempts 5,000, cap 1 h: queued again, within the cap and its jitter, the error recorded."""
+    """Limit of attempts 5,000, cap 1 h: queued again, within the cap and its jitter, the error recorded."""
     [job] = enqueue(db.connect(), max_attempts=min(2**31 - 1, max(5000, attempts)))
     db.execute("update supervisor.job set attempts = %s", [attempts - 2])
     holder = Holder(db)
@@ -51,7 +51,7 @@ def test_a_job_that_failed_often_waits_for_the_cap_and_is_kept(db: Database, att
 def test_no_base_and_no_cap_makes_a_delay_that_cannot_be_stored(
     db: Database, base: float, cap: float, most: float, attempts: int
 ) -> None:
-    """B36. A base of 1e308 overflows if it is multiplied before the cap applies."""
+    """A base of 1e308 overflows if it is multiplied before the cap applies."""
     least, longest = delays(db, attempts, base, cap)
     assert 0 <= least <= longest <= 1.5 * most
 
@@ -77,7 +77,7 @@ def test_the_delay_is_spread_over_half_to_one_and_a_half_of_what_the_library_say
 def test_a_delay_of_any_size_leaves_the_job_queued_and_its_batch_settled(
     db: Database, event: str, delay: float
 ) -> None:
-    """B36: a handler's own function may return any number. It must not make the whole batch fail."""
+    """A handler's own function may return any number. It must not make the whole batch fail."""
     job, mate = enqueue(db.connect(), 2)
     holder = Holder(db)
     jobs = holder.claim(2).jobs

@@ -72,7 +72,7 @@ def set_statistics(db: Database, state: str, fill_it: Any) -> None:
 @pytest.mark.parametrize("planner", ["as it is", "no hash, merge, material"])
 @pytest.mark.parametrize("statistics", STATISTICS)
 def test_a_claim_never_takes_more_than_its_limit(db: Database, statistics: str, planner: str) -> None:
-    """B12: 5,000 jobs, limit 7, 4 claimers, 200 rounds each at full size."""
+    """5,000 jobs, limit 7, 4 claimers, 200 rounds each at full size."""
     rounds = 200 if FULL else 12
     if planner != "as it is":
         for name in ("enable_hashjoin", "enable_mergejoin", "enable_material"):
@@ -231,7 +231,7 @@ def test_a_released_job_keeps_its_place_and_a_mark_set_back_by_its_wake_finds_it
 
 
 def test_marks_ahead_of_the_clock_hide_no_job(db: Database) -> None:
-    """B33: the database's clock was set back: marks made before lie in its future."""
+    """The database's clock was set back: marks made before lie in its future."""
     future = mark_text(db, "now() + make_interval(hours => %s)", 1)
     holder = Holder(db)
     [job] = enqueue(db.connect())
@@ -410,7 +410,6 @@ def test_no_index_covers_a_column_that_a_claim_writes(db: Database) -> None:
 @pytest.mark.pg("15", "16", "18")
 @pytest.mark.parametrize("first", [3_000_000_000, 2**63 - 200])
 def test_ids_above_two_to_the_31_go_through_every_statement(db: Database, first: int) -> None:
-    """B11."""
     db.execute(f"alter sequence supervisor.job_id_seq restart with {first}")
     conn, holder = db.connect(), Holder(db)
     ids = enqueue(conn, 6, max_crashes=0)

@@ -312,7 +312,7 @@ REFUSED: list[dict[str, Any]] = [
 
 
 def test_odd_payloads_read_back_equal_or_leave_the_transaction_alone(business: Database) -> None:
-    """B20, for one, many and COPY."""
+    """For one, many and COPY."""
     conn = business.connect(autocommit=False)
     for payload in ODD_PAYLOADS:
         ways: list[Callable[[], list[Enqueued]]] = [
@@ -348,7 +348,6 @@ ODD_NAMES = [
 
 
 def test_odd_names_work_or_are_refused_and_nothing_else_happens(db: Database) -> None:
-    """B40."""
     db.execute("create table canary (id int)")
     conn = db.connect(autocommit=False)
     for name in ODD_NAMES:
@@ -392,7 +391,6 @@ def test_another_schema_is_another_queue(db: Database, monkeypatch: pytest.Monke
 
 
 def test_ids_above_two_to_the_31_work_everywhere(db: Database, mail: Handler[...]) -> None:
-    """B11."""
     db.execute("select setval(pg_get_serial_sequence('supervisor.job', 'id'), 3000000000)")
     conn = db.connect()
     ids = [
@@ -466,7 +464,7 @@ async def test_a_raised_conflict_on_an_idle_async_connection_commits_nothing(db:
 
 @pytest.mark.parametrize("other_commits", [True, False])
 def test_a_key_waits_for_the_transaction_that_has_it(db: Database, mail: Handler[...], other_commits: bool) -> None:
-    """B34: an enqueue never answers "exists already" for a job that is then rolled back."""
+    """An enqueue never answers "exists already" for a job that is then rolled back."""
     unique = mail.at(unique_key="k")
     a, b = db.connect(autocommit=False), db.connect()
     of_a = unique.enqueue(a, 1)
@@ -481,7 +479,7 @@ def test_a_key_waits_for_the_transaction_that_has_it(db: Database, mail: Handler
 
 
 def test_fifty_clients_of_a_thousand_keys_leave_one_job_for_each_key_that_was_committed(db: Database) -> None:
-    """B34: each client asks for some of the keys, one transaction each; half of them roll back.
+    """Each client asks for some of the keys, one transaction each; half of them roll back.
 
     All go through the keys by hundreds, so that their transactions often meet.
     """
@@ -531,7 +529,6 @@ def _mixed_bulk(db: Database) -> list[NewJob]:
 
 @pytest.mark.parametrize("on_conflict", ["skip", "replace"])
 def test_a_bulk_enqueue_makes_the_jobs_that_single_calls_would(db: Database, on_conflict: Any) -> None:
-    """B35."""
     jobs = _mixed_bulk(db)
     assert len(jobs) == 1000
     question = "select unique_key, kind, payload ->> 'n', lease from supervisor.job order by 1, 2, 3"
@@ -605,7 +602,7 @@ def callers(business: Database) -> Iterator[subprocess.Popen[str]]:
 def test_killed_callers_leave_a_job_exactly_where_they_left_a_row(
     business: Database, callers: subprocess.Popen[str]
 ) -> None:
-    """B49: SIGKILLs at random points, sync and async, with nested savepoints."""
+    """SIGKILLs at random points, sync and async, with nested savepoints."""
     assert callers.stdin is not None
     assert callers.stdout is not None
     rng = random.Random(49)

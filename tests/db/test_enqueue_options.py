@@ -155,7 +155,7 @@ REFUSED: list[tuple[dict[str, Any], str, str]] = [
 async def test_an_invalid_option_is_named_and_the_transaction_stays_usable(
     db: Database, bad: dict[str, Any], field: str, text: str
 ) -> None:
-    """B20, for SQL, single and bulk, and for Python, sync and async."""
+    """For SQL, single and bulk, and for Python, sync and async."""
     conn = db.connect(autocommit=False)
     conn.execute("select 1")  # the caller's transaction has begun
     lengths = dict.fromkeys(("rate_period", "unique_for", "start_within"), "interval")

@@ -101,7 +101,7 @@ REFUSED = [
 def test_the_error_for_an_invalid_job_quotes_no_payload(
     db: Database, conn: Conn, bad: dict[str, Any], text: str
 ) -> None:
-    """B20: single and bulk refuse the same, with the field named; the caller's savepoint survives."""
+    """Single and bulk refuse the same, with the field named; the caller's savepoint survives."""
     job = {"kind": "k", "payload": {"secret": "s3cret"}, **bad}
     casts = {
         "payload": "jsonb",
@@ -150,7 +150,7 @@ def test_a_bulk_enqueue_that_is_no_array_of_objects_is_refused(conn: Conn) -> No
     ids=["empty", "2^63", "float", "four-byte text", "10 MB", "quotes", "empty keys", "100 deep"],
 )  # fmt: skip
 def test_a_job_is_claimed_as_it_was_stored(db: Database, conn: Conn, payload: dict[str, Any]) -> None:
-    """B20, B26: any JSON value, while a supervisor waits for notifications."""
+    """Any JSON value, while a supervisor waits for notifications."""
     db.execute("insert into supervisor.waiting values (1)")
     [one] = enqueue(conn, payload=json.dumps(payload))
     [(two, _)] = many(conn, [{"kind": "k", "payload": payload}])
@@ -202,7 +202,7 @@ def test_raise_names_the_job_that_has_the_key(conn: Conn) -> None:
 @pytest.mark.pg("15", "16", "18")
 @pytest.mark.parametrize("on_conflict", ["skip", "replace"])
 def test_a_bulk_enqueue_equals_single_calls(db: Database, conn: Conn, on_conflict: str) -> None:
-    """B35, with keys repeated in the bulk, taken by queued and running jobs, and different options."""
+    """With keys repeated in the bulk, taken by queued and running jobs, and different options."""
     running = call(conn, "'old', unique_key => 'k-running'")[0]
     assert Holder(db).claim(1).ids == [running]
     call(conn, "'old', unique_key => 'k-queued'")
@@ -356,7 +356,7 @@ def test_a_statement_notifies_each_queue_once(db: Database, conn: Conn) -> None:
 @pytest.mark.pg(*(("15", "16", "18") if FULL else ("18",)))
 @pytest.mark.parametrize("keys", ["none", "new", "taken"])
 def test_a_bulk_enqueue_of_thousands_notifies_each_queue_once(db: Database, conn: Conn, keys: str) -> None:
-    """B23, B26: 5,000 jobs in 500 queues with 60-byte names. A unique_key adds no notification."""
+    """5,000 jobs in 500 queues with 60-byte names. A unique_key adds no notification."""
     key = None if keys == "none" else "u"
     jobs = [
         {"kind": "k", "queue": f"{n % 500:060}", "unique_key": key and f"{key}{n}", "on_conflict": "replace"}

@@ -206,7 +206,7 @@ WAYS: dict[str, dict[str, Any]] = {
 @pytest.mark.parametrize("of_b", WAYS)
 @pytest.mark.parametrize("of_a", ["for", "queued"])
 def test_a_key_waits_for_the_transaction_that_has_it(db: Database, of_a: str, of_b: str, other_commits: bool) -> None:
-    """B34, with any options: an enqueue never answers "exists already" for a job that is then rolled back."""
+    """With any options: an enqueue never answers "exists already" for a job that is then rolled back."""
     a, b = db.connect(autocommit=False), db.connect()
     first = enqueue(a, "a", unique_key="k", **WAYS[of_a])
     with ThreadPoolExecutor(1) as pool:
@@ -234,7 +234,7 @@ def test_an_old_snapshot_does_not_see_past_a_key(db: Database, of_b: str, level:
 
 @pytest.mark.parametrize("way", ["for", "queued"])
 def test_many_clients_leave_one_job_for_each_key_that_was_committed(db: Database, way: str) -> None:
-    """B34 with unique_for and unique_states: 20 clients, 200 keys, half of the transactions roll back.
+    """With unique_for and unique_states: 20 clients, 200 keys, half of the transactions roll back.
 
     All go through the keys by tens, so that their transactions often meet.
     """
@@ -343,7 +343,7 @@ def test_a_bulk_command_and_a_bulk_replacement_cannot_deadlock(
 
 @pytest.mark.parametrize("on_conflict", ["skip", "replace"])
 def test_a_bulk_enqueue_makes_the_jobs_that_single_calls_would(db: Database, on_conflict: Any) -> None:
-    """B35: 400 jobs that repeat keys of the bulk and meet keys of jobs in every state, of every way."""
+    """400 jobs that repeat keys of the bulk and meet keys of jobs in every state, of every way."""
     conn, rng = db.connect(autocommit=False), random.Random(35)
     for way, options in WAYS.items():
         for state in ALL:

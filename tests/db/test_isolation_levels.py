@@ -1,4 +1,4 @@
-"""Roles whose transactions are serializable or repeatable read by default (B19)."""
+"""Roles whose transactions are serializable or repeatable read by default."""
 
 import asyncio
 from functools import partial
@@ -66,7 +66,7 @@ def test_work_and_settle_refuse_another_level_before_they_touch_anything(db: Dat
 
 
 async def test_a_thousand_jobs_run_once_each_for_a_role_that_is_strict_by_default(strict: Database) -> None:
-    """B19: four workers with links of their own; nothing is refused, nothing is left for the reaper."""
+    """Four workers with links of their own; nothing is refused, nothing is left for the reaper."""
     with psycopg.connect(strict.conninfo) as conn:
         conn.execute("insert into supervisor.job (kind) select 'k' from generate_series(1, 1000)")
     claimed: list[int] = []

@@ -116,7 +116,6 @@ REFUSED = [
 @pytest.mark.slow
 @pytest.mark.parametrize("schema", ODD)
 def test_any_plain_name_works_reserved_words_too(canary: Database, schema: str) -> None:
-    """B40."""
     migrate(canary.conninfo, schema)
     assert migrate(canary.conninfo, schema).applied == ()
     conn = canary.connect()
@@ -139,7 +138,7 @@ def test_any_plain_name_works_reserved_words_too(canary: Database, schema: str) 
 @pytest.mark.slow
 @pytest.mark.parametrize("schema", REFUSED)
 def test_an_unsafe_schema_name_is_refused_before_anything_is_sent(canary: Database, schema: str) -> None:
-    """B40: with a text, not with an error of the server."""
+    """With a text, not with an error of the server."""
     before = canary.rows("select nspname from pg_namespace order by 1")
     with pytest.raises(InvalidJob, match="SUPERVISOR_SCHEMA"):
         migrate(canary.conninfo, schema)
@@ -154,7 +153,7 @@ def test_an_unsafe_schema_name_is_refused_before_anything_is_sent(canary: Databa
 )
 @shares_db
 def test_any_name_of_queue_and_kind_goes_through_every_statement(db: Database, name: str) -> None:
-    """B40: names are values, in arrays, notifications and registries alike."""
+    """Names are values, in arrays, notifications and registries alike."""
     from supervisor.model.claims import Lane
 
     lane = Lane(name, 0)

@@ -1,4 +1,4 @@
-"""An old snapshot elsewhere keeps every dead row; claims must not walk over them (B22, in small)."""
+"""An old snapshot elsewhere keeps every dead row; claims must not walk over them."""
 
 import pytest
 

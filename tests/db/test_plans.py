@@ -3,7 +3,7 @@
 PostgreSQL 15 is Debian's and has auto_explain, so there the plans inside the functions are read; on 16 and
 18 the pages that a call touches and the table's counter of sequential scans say the same.
 
-TEST_FULL=1 takes the stated sizes of B13: 3,000,000 finished jobs, 1,000,000 scheduled, 200,000 in a queue that no
+TEST_FULL=1 takes the full sizes: 3,000,000 finished jobs, 1,000,000 scheduled, 200,000 in a queue that no
 worker serves, 2,000 claims. The default is 10,000 finished jobs, a fiftieth of the others, and 100 claims. An index
 of that size has few pages, so the test also counts the rows and index entries that a claim reads.
 """
@@ -175,7 +175,7 @@ class Explained:
 @pytest.mark.pg("15")
 @pytest.mark.parametrize("statistics", STATISTICS)
 def test_no_hot_statement_scans_or_sorts_jobs(db: Database, statistics: str) -> None:
-    """B13: on a large table, with plans cached while the table was empty and with fresh ones."""
+    """On a large table, with plans cached while the table was empty and with fresh ones."""
     cached = Explained(db)
     prepared(db, statistics, [cached.conn], ready=2000, ahead=AHEAD)
     fresh = Explained(db)
@@ -305,7 +305,7 @@ class Answered(Exception):
 @pytest.mark.parametrize("statistics", STATISTICS)
 @pytest.mark.timeout(1200 if FULL else 180)
 def test_a_claim_touches_few_pages_however_big_the_table(db: Database, statistics: str) -> None:
-    """B13: under 500 pages per claim and no sequential scan; at full size under 20 ms in 99 of 100, not counting
+    """Under 500 pages per claim and no sequential scan; at full size under 20 ms in 99 of 100, not counting
     the time in which this machine ran something else."""
     conn = db.connect()
     prepared(

@@ -1,4 +1,4 @@
-"""What is kept and for how long. Cleaning up blocks no other work (B37)."""
+"""What is kept and for how long. Cleaning up blocks no other work."""
 
 import threading
 from concurrent.futures import ThreadPoolExecutor

@@ -152,7 +152,7 @@ def test_jobs_of_an_ended_session_are_requeued_unchanged_where_workers_find_them
 
 @pytest.mark.parametrize("gone", ["reaped", "missing"])
 def test_a_job_of_lost_sessions_runs_alone_before_it_is_dead(db: Database, gone: str) -> None:
-    """Recovery does not depend on the session's row (B15)."""
+    """Recovery does not depend on the session's row."""
     [job] = enqueue(db.connect(), max_crashes=3)
     became = [("crashed", "queued"), ("crashed", "queued"), ("suspect", "queued"), ("crashed", "dead")]
     for number, what in enumerate(became):
@@ -423,7 +423,7 @@ def test_a_supervisor_never_reaps_its_own_living_workers(db: Database) -> None:
 
 
 def test_a_clock_that_was_set_back_makes_no_lease_longer(db: Database) -> None:
-    """B33: a worker that died before would keep its jobs for as long as the clock went back."""
+    """A worker that died before would keep its jobs for as long as the clock went back."""
     dead = Holder(db, lease_s=30)
     stand_still(db, -3600)
     reap(dead.conn)

@@ -162,7 +162,7 @@ async def test_many_jobs_below_a_mark_lower_the_mark(db: Database) -> None:
 
 
 async def test_a_clock_that_was_set_back_sends_no_job_into_the_future(db: Database) -> None:
-    """B33: an earlier mark now lies an hour ahead. Jobs that were moved up to it would wait for an hour."""
+    """An earlier mark now lies an hour ahead. Jobs that were moved up to it would wait for an hour."""
     set_mark(db, "-1 hour")
     due = insert_at(db, "30 s", 3)
     [later] = enqueue(db.connect(), delay="30 min")
@@ -224,7 +224,7 @@ async def test_a_supervisor_that_is_stopped_in_mid_tick_loses_the_lock(db: Datab
 
 
 async def test_a_reader_of_the_history_delays_the_drop_and_nothing_else(db: Database) -> None:
-    """B37: the tick goes through; the old partition goes when the reader has."""
+    """The tick goes through; the old partition goes when the reader has."""
     db.execute("create table supervisor.history_20200101 partition of supervisor.history"
                " for values from ('2020-01-01+00') to ('2020-01-02+00')")  # fmt: skip
     exists = "select count(*)::int from pg_class where relname = 'history_20200101'"
@@ -241,7 +241,7 @@ async def test_a_reader_of_the_history_delays_the_drop_and_nothing_else(db: Data
 
 
 async def test_lanes_long_out_of_use_are_forgotten_and_found_again(db: Database) -> None:
-    """B37: every helper table has an age limit."""
+    """Every helper table has an age limit."""
     for queue in ("used", "left"):
         insert_at(db, "1 s", queue=queue)
     async with tending(db) as sweeper:

@@ -188,7 +188,7 @@ def test_a_cancelled_job_of_a_lost_worker_never_goes_back_to_the_queue(db: Datab
 
 @pytest.mark.parametrize("event", sorted(RUN_ENDS))
 def test_a_stale_token_or_another_session_changes_nothing(db: Database, event: JobEvent) -> None:
-    """A result counts once: neither an earlier run of the job nor another worker may write it (B14)."""
+    """A result counts once: neither an earlier run of the job nor another worker may write it."""
     job_id, holder, held = make(db, Status.RUNNING, event)
     assert held is not None
     before = stored(db, job_id)
@@ -435,7 +435,7 @@ class Life(RuleBasedStateMachine):
 
 
 def test_random_event_sequences_follow_the_transition_table(db: Database) -> None:
-    """Any sequence of claims, reports, repeats, zombies, cancels, retries and lost workers (B14, B15)."""
+    """Any sequence of claims, reports, repeats, zombies, cancels, retries and lost workers."""
     Life.db, Life.conn, Life.workers = db, db.connect(), [Holder(db) for _ in range(WORKERS)]
     run_state_machine_as_test(
         Life,

@@ -272,7 +272,6 @@ def test_the_chart_works_as_a_subchart_and_without_its_optional_parts(tmp_path: 
 
 @pytest.mark.parametrize("drain_s", [100.5, 100.6])
 def test_the_shortest_grace_that_passes_is_that_of_the_service(drain_s: float) -> None:
-    """B07."""
     settings, least = {"SUPERVISOR_DRAIN_TIMEOUT_S": drain_s}, math.ceil(needed_s(drain_s))
     stop = shipped.stop_of_manifests("chart", chart(settings=settings, terminationGracePeriodSeconds=least))
     assert (stop.grace_s, list(stop.problems())) == (least, [])

@@ -186,7 +186,7 @@ def test_the_service_is_process_1_and_neither_root_nor_able_to_write_nor_to_buil
 
 
 def test_the_container_is_healthy_once_it_was_ready_and_while_its_loop_turns(stack: Stack) -> None:
-    """B44: with the database away the service is not ready, and yet there is no reason to replace it."""
+    """With the database away the service is not ready, and yet there is no reason to replace it."""
     container = stack.containers("supervisor")[0]
     look = ("python", "-IS", "/opt/supervisor/livez.py")
     [network] = stack.inspect(container)["NetworkSettings"]["Networks"].values()
@@ -335,7 +335,7 @@ def test_the_documented_connection_string_names_the_published_port(stack: Stack)
 def test_a_stop_lets_running_jobs_finish_and_leaves_the_rest_untouched(
     stack: Stack, report: Callable[[str], None]
 ) -> None:
-    """B06: 3 jobs of 4 s running and 30 claimed but not started, a grace of 30 s and more."""
+    """3 jobs of 4 s running and 30 claimed but not started, a grace of 30 s and more."""
     stack.change(replicas=1, concurrency=3, prefetch=30)
     [container] = stack.containers("supervisor")
     ids = stack.enqueue("d.sleep", {"seconds": 4}, count=33)
@@ -351,7 +351,7 @@ def test_a_stop_lets_running_jobs_finish_and_leaves_the_rest_untouched(
     )
     assert untouched == 30
     assert took < within(10, busy_s=25)
-    report(f"B06: stopped after {took:.1f} s, code 0: 3 done, 30 queued and untouched")
+    report(f"Stopped after {took:.1f} s, code 0: 3 done, 30 queued and untouched")
 
 
 def test_a_deploy_that_replaces_the_database_too_cuts_no_job(stack: Stack) -> None:
@@ -370,7 +370,7 @@ def test_a_deploy_that_replaces_the_database_too_cuts_no_job(stack: Stack) -> No
 
 
 def test_no_zombie_stays_when_jobs_leave_subprocesses_behind(stack: Stack) -> None:
-    """B06: orphans come to process 1, which reaps what it never started."""
+    """Orphans come to process 1, which reaps what it never started."""
     stack.change(**SHARED_FLEET)
     [container] = stack.containers("supervisor")
     ids = stack.enqueue("d.litter", {"count": 5, "seconds": 0.5}, count=10)
@@ -384,7 +384,7 @@ def test_no_zombie_stays_when_jobs_leave_subprocesses_behind(stack: Stack) -> No
 
 
 def test_a_service_with_too_short_a_grace_period_warns_in_the_container(stack: Stack) -> None:
-    """B07: a drain limit of 60 s, and the shipped grace of 45 s."""
+    """A drain limit of 60 s, and the shipped grace of 45 s."""
     stack.change(**SHARED_FLEET)
     [container] = stack.containers("supervisor")
     wait_until(lambda: "grace.short" in stack.log(container), 30.0, "the warning is in the log")
@@ -411,7 +411,7 @@ def test_a_job_that_takes_all_memory_is_charged_alone_and_the_container_goes_on(
 
 
 def test_a_job_that_does_not_stop_is_given_up_at_the_drain_limit(stack: Stack, report: Callable[[str], None]) -> None:
-    """B07: drain limit 5 s, a job that ignores its cancellation for 60 s."""
+    """Drain limit 5 s, a job that ignores its cancellation for 60 s."""
     stack.change(replicas=1, processes=2, concurrency=4, prefetch=0, drain_timeout_s=5)
     [container] = stack.containers("supervisor")
     stubborn = stack.enqueue("d.stubborn", {"seconds": 60})
@@ -425,11 +425,11 @@ def test_a_job_that_does_not_stop_is_given_up_at_the_drain_limit(stack: Stack, r
     [row] = stack.rows("select status, attempts, crashes from supervisor.jobs where id = any(%s)", stubborn)
     assert row == ("queued", 0, 0)
     assert took < within(5 + 5, busy_s=25)
-    report(f"B07: stopped after {took:.1f} s with a drain limit of 5 s; the job that ignored it is queued, uncharged")
+    report(f"Stopped after {took:.1f} s with a drain limit of 5 s; the job that ignored it is queued, uncharged")
 
 
 def test_a_stop_during_startup_is_handled(stack: Stack) -> None:
-    """B06: process 1 has no default for SIGTERM; without a handler from the start it would wait for the kill."""
+    """Process 1 has no default for SIGTERM; without a handler from the start it would wait for the kill."""
     for pause in (0.3, 0.6, 1.0):
         container = stack.docker("run", "--detach", "--env", "SUPERVISOR_DATABASE_URL=host=127.0.0.1", IMAGE).strip()
         try:

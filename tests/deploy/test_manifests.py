@@ -100,7 +100,7 @@ def test_the_manifests_contain_no_secret(manifests: list[Manifest]) -> None:
 
 
 def test_each_probe_uses_the_right_endpoint(manifests: list[Manifest]) -> None:
-    """B44: a database that is away makes pods unready, and restarts none of them."""
+    """A database that is away makes pods unready, and restarts none of them."""
     [container] = of_kind(manifests, "Deployment", "supervisor")["spec"]["template"]["spec"]["containers"]
     assert container["livenessProbe"]["httpGet"]["path"] == "/livez"
     assert container["startupProbe"]["httpGet"]["path"] == "/livez"
@@ -121,7 +121,7 @@ def test_the_relay_is_off_until_its_component_turns_it_on() -> None:
 
 
 def test_a_relay_is_probed_as_its_page_answers_and_given_the_time_of_its_drain(manifests: list[Manifest]) -> None:
-    """B44 for relays: a broker or a database that is away restarts none."""
+    """For relays: a broker or a database that is away restarts none."""
     pod = of_kind(manifests, "Deployment", RELAY)["spec"]["template"]["spec"]
     [container] = pod["containers"]
     probes = {kind: container[f"{kind}Probe"]["httpGet"]["path"] for kind in ("startup", "liveness", "readiness")}
@@ -190,12 +190,11 @@ def test_each_variable_that_is_set_is_a_setting(manifests: list[Manifest]) -> No
 
 
 def test_the_grace_of_each_overlay_covers_hook_drain_and_putting_back(manifests: list[Manifest]) -> None:
-    """B07: the pod's grace period equals the service's setting and is long enough for a drain."""
+    """The pod's grace period equals the service's setting and is long enough for a drain."""
     assert list(shipped.stop_of_manifests("rendered", manifests).problems()) == []
 
 
 def test_the_grace_of_the_compose_file_covers_the_drain() -> None:
-    """B07."""
     assert list(shipped.stop_of_compose(shipped.compose()).problems()) == []
     drain = variable("drain_timeout_s")
     [problem] = shipped.stop_of_compose(shipped.compose({drain: "60"})).problems()
@@ -204,7 +203,7 @@ def test_the_grace_of_the_compose_file_covers_the_drain() -> None:
 
 @pytest.mark.parametrize("overlay", OVERLAYS)
 def test_a_drain_limit_above_the_grace_does_not_pass_the_check(overlay: str, tmp_path: Path) -> None:
-    """B07: if only the drain limit is raised, the check fails and gives the numbers."""
+    """If only the drain limit is raised, the check fails and gives the numbers."""
     shutil.copytree(ROOT / KUBERNETES, tmp_path / "kubernetes")
     place = tmp_path / "kubernetes" / "overlays" / overlay
     settings = place / "settings.env"

@@ -80,7 +80,7 @@ def test_without_a_database_the_doctor_reports_its_other_checks() -> None:
 
 @pytest.mark.parametrize("form", ["{0}", "{0}&application_name=x"])
 def test_a_wrong_password_is_never_shown(db: Database, form: str) -> None:
-    """B41, with every character that breaks hand-made addresses."""
+    """With every character that breaks hand-made addresses."""
     address = form.format(db.conninfo.replace("p%40ss", "wrong%40ss"))
     for words in ("", "--json"):
         done = run_command(f"supervisor doctor {words}".strip(), address)
@@ -117,7 +117,7 @@ def test_settings_that_do_not_fit_together(db: Database) -> None:
 
 
 def test_a_drain_longer_than_the_platforms_grace_period(db: Database) -> None:
-    """B07, by the same sum as the shipped manifests."""
+    """By the same sum as the shipped manifests."""
     needed = stop_budget.needed_s(25)
     _, report = document(db.conninfo, SUPERVISOR_TERMINATION_GRACE_S="30")
     [told] = found(report, "drain", "warning")

@@ -114,7 +114,8 @@ INFERRED = """
 @handler("loaded", max_attempts=1)
 async def loaded(job: Job) -> None:
     assert await job.step("add", sum, [1, 2]) == 3
-    found = {when: any(".inferred" in name for name in names) for when, names in [("fork", at_fork), ("job", engine_modules())]}
+    modules = {"fork": at_fork, "job": engine_modules()}
+    found = {when: any(".inferred" in name for name in names) for when, names in modules.items()}
     (HERE / "loaded").write_text(json.dumps(found))
 
 async def old(job: Job) -> None:

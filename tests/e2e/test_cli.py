@@ -469,7 +469,7 @@ def test_an_unreachable_database_gives_a_one_line_error(bare: Cli, words: str) -
     assert "Traceback" not in ran.err
 
 
-# -- secrets (B41) ----------------------------------------------------------------------
+# -- secrets ----------------------------------------------------------------------
 
 SECRET: Final = "s3kr1t@#%/?: x"
 CODED: Final = quote(SECRET, safe="")

@@ -1,4 +1,4 @@
-"""B41 for each command and for the dashboard: an address that does not work is shown without its password.
+"""In each command and in the dashboard, an address that does not work is shown without its password.
 
 Elsewhere: the ways to give an address, and its forms (test_cli.py); the service, its logs, pages and process titles
 (process/test_logs.py).

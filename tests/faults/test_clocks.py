@@ -33,7 +33,7 @@ open(os.path.join(os.path.dirname(__file__), f"shifted-{os.getpid()}"), "w").clo
 def test_a_wrong_host_clock_changes_nothing(
     db: Database, service: Start, tmp_path: Path, shift_s: int, jump_s: int
 ) -> None:
-    """B33 in small: delays and retries as the server measures them, leases kept, no second run, no negative age."""
+    """Delays and retries as the server measures them, leases kept, no second run, no negative age."""
     (tmp_path / "sitecustomize.py").write_text(_SHIFT)
     one = service(
         handlers=MODULES, processes=1, concurrency=10, lease_s=3, retry_base_s=1, poll_every_s=60,

@@ -46,7 +46,7 @@ def kill_everything(service: Service) -> None:
 def test_jobs_of_a_dead_node_are_taken_up_within_lease_and_reaper_interval(
     db: Database, service: Start, rows_too: bool
 ) -> None:
-    """B15: a pod comes back under its own name; also when every row about workers was cleaned away before."""
+    """A pod comes back under its own name; also when every row about workers was cleaned away before."""
     first = service(**SETTINGS)
     conn = db.connect()
     jobs = [enqueue(conn, "t.sleep", {"seconds": 0.0 if n % 2 else 3600.0}).id for n in range(10)]
@@ -101,7 +101,7 @@ def test_a_service_that_is_restarted_where_it_was_killed_takes_its_jobs_up_at_on
 
 
 def test_a_living_service_whose_rows_are_deleted_goes_on(db: Database, service: Start, tmp_path: Path) -> None:
-    """B15: if an operator deletes the rows of workers, the running jobs run again. No job is lost."""
+    """If an operator deletes the rows of workers, the running jobs run again. No job is lost."""
     one = service(**{**SETTINGS, "processes": 1})
     conn = db.connect()
     jobs = [enqueue(conn, "t.wait", {"file": str(tmp_path / "end")}).id for _ in range(5)]

@@ -94,7 +94,7 @@ def test_a_job_that_runs_during_a_failover_runs_once_and_the_next_one_follows(tm
 
 @pytest.mark.timeout(240)
 def test_a_failover_loses_no_acknowledged_job_and_needs_no_operator(tmp_path: Any) -> None:
-    """B28: the service leaves dead and read-only servers, and works again within 10 s of the promotion.
+    """The service leaves dead and read-only servers, and works again within 10 s of the promotion.
 
     Then the old primary returns as a standby. It is first in the address, but no new connection stays on it.
     """
@@ -222,7 +222,7 @@ REFUSED_S = 20.0 if FULL else 3.0
 @pytest.mark.slow
 @pytest.mark.timeout(180)
 def test_a_server_that_refuses_writes_is_left_and_found_again(db: Database, server: Server, service: Any) -> None:
-    """B28: it is up and healthy, LISTEN works, and every write is refused, as by an operator before a switchover.
+    """It is up and healthy, LISTEN works, and every write is refused, as by an operator before a switchover.
     Nothing is overruled, lost or charged; when it writes again, so do all parts, without a restart."""
     one = service(
         handlers=MODULES, processes=2, concurrency=10, pool_size=2, lease_s=60, renew_every_s=1, poll_every_s=60,

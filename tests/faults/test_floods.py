@@ -62,7 +62,7 @@ def command(one: Service, *words: str) -> Any:
 
 @pytest.mark.timeout(180)
 def test_payloads_of_10_mb_run_beside_small_ones(db: Database, service: Start) -> None:
-    """B20, B26: several of them, by the client and by plain SQL; memory is given back, or at least bounded."""
+    """Several of them, by the client and by plain SQL; memory is given back, or at least bounded."""
     one = service(handlers=MODULES, processes=1, concurrency=4, prefetch=0)
     [worker] = one.worker_pids()
     before = rss_mb(worker)
@@ -126,7 +126,7 @@ def test_thousands_of_queues_all_run_and_cost_little_afterwards(db: Database, se
 
 @pytest.mark.timeout(600)
 def test_a_flood_of_an_unknown_kind_does_not_hold_up_the_known_ones(db: Database, service: Start) -> None:
-    """B21: put back ever more rarely, uncharged, counted; known jobs behind all of them start soon."""
+    """Put back ever more rarely, uncharged, counted; known jobs behind all of them start soon."""
     one = service(handlers=MODULES, processes=2, concurrency=10)
     pids = one.worker_pids()
     db.execute(f"insert into supervisor.job (kind) select 'f.nobody' from generate_series(1, {UNKNOWN})")

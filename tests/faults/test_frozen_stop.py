@@ -15,7 +15,7 @@ from tests.support.sizes import within
 def test_a_stop_with_a_silent_database_keeps_within_the_grace(
     db: Database, proxy: Proxy, service: Callable[..., Service]
 ) -> None:
-    """B07: the database neither answers nor hangs up. The service exits before the platform would kill it."""
+    """The database neither answers nor hangs up. The service exits before the platform would kill it."""
     one = service(processes=2, drain_timeout_s=2, lease_s=60, env={"SUPERVISOR_DATABASE_URL": proxy.conninfo})
     enqueue(db, "t.stubborn", {"seconds": 60}, count=2)
     db.wait_for("select count(*)::int from effects where note = 'start'", 2)

@@ -61,7 +61,7 @@ def wait_prompt(db: Database, deadline_s: float) -> float:
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_a_terminated_listener_is_back_within_seconds(db: Database, service: Start) -> None:
-    """B24: its session is ended on the server, again and again; the gauge and readiness tell of it meanwhile."""
+    """Its session is ended on the server, again and again; the gauge and readiness tell of it meanwhile."""
     one = service(handlers=MODULES, processes=1, poll_every_s=30)
     assert listening(one)
     cpu = sum(process.cpu_s for process in one.processes())
@@ -82,7 +82,7 @@ def test_a_terminated_listener_is_back_within_seconds(db: Database, service: Sta
 @pytest.mark.slow
 @pytest.mark.timeout(180)
 def test_the_listener_reconnects_after_a_server_restart(db: Database, server: Server, service: Start) -> None:
-    """B24: twice, once with a crash. While it is away: readiness says polling. Afterwards it uses next to no CPU."""
+    """Twice, once with a crash. While it is away: readiness says polling. Afterwards it uses next to no CPU."""
     one = service(handlers=MODULES, processes=1, poll_every_s=30)
     for mode in ("fast", "immediate"):
         server.stop(mode)
@@ -106,7 +106,7 @@ def test_the_listener_reconnects_after_a_server_restart(db: Database, server: Se
 @pytest.mark.slow
 @pytest.mark.timeout(1200 if FULL else 200)
 def test_jobs_added_while_nobody_listens_do_not_wait_for_the_poll(db: Database, service: Start) -> None:
-    """B25: the poll is a minute away; jobs fall into the gap of a reconnect, or just before or after it."""
+    """The poll is a minute away; jobs fall into the gap of a reconnect, or just before or after it."""
     one = service(handlers=MODULES, processes=1, poll_every_s=60, poll_without_listen_s=60)
     rng, conn = random.Random(25), db.connect()
     slowest = 0.0
@@ -150,7 +150,7 @@ def test_the_first_job_of_a_queue_is_found_after_a_reconnect_although_searches_a
 @pytest.mark.slow
 @pytest.mark.timeout(1200 if FULL else 200)
 def test_a_job_added_while_a_claim_comes_back_empty_starts_at_once(db: Database, service: Start) -> None:
-    """B25: the wake-up arrives while the only worker ends a claim that saw nothing; it must look again."""
+    """The wake-up arrives while the only worker ends a claim that saw nothing; it must look again."""
     one = service(handlers=MODULES, processes=1, concurrency=1, prefetch=0, poll_every_s=60)
     rng, conn = random.Random(26), db.connect()
     took = []
@@ -170,7 +170,7 @@ def test_a_job_added_while_a_claim_comes_back_empty_starts_at_once(db: Database,
 @pytest.mark.slow
 @pytest.mark.timeout(120)
 def test_a_frozen_listener_is_found_by_its_probe(db: Database, service: Start) -> None:
-    """B24: its server process is stopped, as behind a half-open connection: nothing arrives and no error does."""
+    """Its server process is stopped, as behind a half-open connection: nothing arrives and no error does."""
     one = service(handlers=MODULES, processes=1, poll_every_s=60)
     [(pid, *_)] = db.server_sessions(LISTEN)
     proc.kill(pid, signal.SIGSTOP)
@@ -185,7 +185,7 @@ def test_a_frozen_listener_is_found_by_its_probe(db: Database, service: Start) -
 
 @pytest.mark.timeout(120)
 def test_behind_a_transaction_pooler_the_listener_warns_and_polls(db: Database, server: Server, service: Start) -> None:
-    """B27 in small: LISTEN is accepted there and nothing ever arrives; the self-test finds it, and jobs run."""
+    """LISTEN is accepted there and nothing ever arrives; the self-test finds it, and jobs run."""
     with PgBouncer(server) as pooler:
         one = service(
             handlers=MODULES, processes=2, concurrency=5, poll_without_listen_s=0.5,
@@ -241,7 +241,7 @@ async def test_a_listener_that_hears_nothing_leaves_no_listen_in_the_pooler(db: 
 def test_a_direct_url_for_listening_makes_wake_ups_work_behind_a_pooler(
     db: Database, server: Server, service: Start
 ) -> None:
-    """B27 in small: everything else goes through the pooler, and one direct connection is enough."""
+    """Everything else goes through the pooler, and one direct connection is enough."""
     with PgBouncer(server) as pooler:
         one = service(
             handlers=MODULES, processes=1, poll_every_s=60,

@@ -1,4 +1,4 @@
-"""A long transaction elsewhere in the database keeps every dead row alive: the queue goes on at its rate (B22).
+"""A long transaction elsewhere in the database keeps every dead row alive: the queue goes on at its rate.
 
 the rate of a backlog --pin for minutes of steady load--> the rate again --pin ends--> figures as before
 """

@@ -34,7 +34,7 @@ def through(proxy: Proxy, **settings: Any) -> dict[str, Any]:
 
 @pytest.mark.timeout(180)
 def test_lost_answers_cost_no_job_and_no_second_run(db: Database, service: Start, proxy: Proxy) -> None:
-    """B18, promise 2: answers to claims, results, commits, and openings and moves of sessions are lost.
+    """Answers to claims, results, commits, and openings and moves of sessions are lost.
 
     No lease expires, so no job runs twice or is charged, and the service reports no lost lease.
     """
@@ -86,7 +86,7 @@ def test_lost_answers_cost_no_job_and_no_second_run(db: Database, service: Start
 
 
 def test_jobs_of_a_lost_claim_are_back_within_seconds_untouched(db: Database, service: Start, proxy: Proxy) -> None:
-    """B18: only the database knows of the claim. The worker moves to a new session, and the jobs are queued again."""
+    """Only the database knows of the claim. The worker moves to a new session, and the jobs are queued again."""
     one = service(**through(proxy, processes=1, concurrency=4))
     conn = db.connect()
     for _ in range(5):
@@ -116,7 +116,7 @@ def test_jobs_of_a_lost_claim_come_back_while_every_slot_is_busy(db: Database, s
 
 
 def test_a_half_open_connection_costs_no_lease(db: Database, service: Start, proxy: Proxy) -> None:
-    """B18, B24: open connections get no more answers, but new ones work. Leases are renewed in time.
+    """Open connections get no more answers, but new ones work. Leases are renewed in time.
 
     The lease would expire if the driver waited for the server to cancel the unanswered renewal.
     """

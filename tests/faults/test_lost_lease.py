@@ -43,7 +43,7 @@ def thaw(pids: list[int]) -> None:
 
 @pytest.mark.parametrize("kind", ["f.slow", "f.slow_sync"])
 def test_a_run_that_lost_its_lease_is_stopped_and_changes_nothing(db: Database, service: Start, kind: str) -> None:
-    """B14: A is frozen until B has taken over its job. Then A goes on under a new session.
+    """A is frozen until B has taken over its job. Then A goes on under a new session.
 
     A has no free slot, so it sends no claim. It must still notice the loss before its handler ends.
     """
@@ -81,7 +81,7 @@ def test_a_run_that_lost_its_lease_is_stopped_and_changes_nothing(db: Database, 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["f.slow", "t.stubborn", "t.block", "f.fail_late"])
 def test_a_result_that_comes_after_the_lease_is_dropped(db: Database, service: Start, kind: str) -> None:
-    """B14: the first run's completion or failure arrives while the second one is under way: it changes nothing."""
+    """The first run's completion or failure arrives while the second one is under way: it changes nothing."""
     settings = {"handlers": MODULES, "processes": 1, "concurrency": 2, "lease_s": 2, "retry_base_s": 0.1}
     first = service(**settings)
     conn = db.connect()
@@ -104,7 +104,7 @@ def test_a_result_that_comes_after_the_lease_is_dropped(db: Database, service: S
 
 @pytest.mark.slow
 def test_a_release_after_the_lease_changes_nothing(db: Database, service: Start) -> None:
-    """B14: A gets SIGTERM while it is frozen. All its jobs run in B, whether A had started them or not."""
+    """A gets SIGTERM while it is frozen. All its jobs run in B, whether A had started them or not."""
     settings = {"handlers": MODULES, "processes": 1, "concurrency": 1, "lease_s": 2, "retry_base_s": 0.1}
     first = service(**settings, prefetch=4, drain_timeout_s=0.5)
     conn = db.connect()

@@ -31,12 +31,12 @@ from tests.support.waiting import wait_until
 Start = Callable[..., Service]
 MEMORY_MB, MEMORY_EVERY_S = 50, 0.25 if FULL else 2.0
 WARM_UP = 300 if FULL else 50  # jobs that are done before a fault begins
-# B18: 4 workers at 500 jobs/s, frozen for 30 s, then for 3 leases. A lease that outlives a freeze must do so with a
+# 4 workers at 500 jobs/s, frozen for 30 s, then for 3 leases. A lease that outlives a freeze must do so with a
 # renewal that was due just when it began, and before the service fences itself at 0.7 of it.
 WORKERS, PER_S = (4, 500) if FULL else (2, 200)
 FREEZE_S, LONG_LEASE_S = (30.0, 60.0) if FULL else (6.0, 15.0)
 SHORT_LEASE_S = 10.0 if FULL else 3.0
-# B29: the database is down for so long when the service starts, and for so long under load.
+# The database is down for so long when the service starts, and for so long under load.
 DOWN_AT_START_S, AWAY_S = (60.0, 90.0) if FULL else (4.0, 8.0)
 BACK_S = within(10, busy_s=30)  # until a supervisor works again
 ERRORS = ("warning", "error", "critical")
@@ -131,7 +131,7 @@ def all_done(db: Database, jobs: list[int], deadline_s: float = 30) -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(300 if FULL else 150)
 def test_a_freeze_shorter_than_the_lease_costs_no_second_run(db: Database, server: Server, service: Start) -> None:
-    """B18: frozen longer than every statement limit, shorter than the lease: each job done once."""
+    """Frozen longer than every statement limit, shorter than the lease: each job done once."""
     one = service(
         handlers=MODULES, processes=WORKERS, concurrency=10, lease_s=LONG_LEASE_S, renew_every_s=2,
         statement_timeout_s=1, connect_timeout_s=1,
@@ -170,7 +170,7 @@ def test_a_freeze_shorter_than_the_lease_costs_no_second_run(db: Database, serve
 def test_after_three_leases_of_silence_second_runs_are_lost_leases(
     db: Database, service: Start, proxy: Proxy, fence: bool
 ) -> None:
-    """B18: A hears nothing for 3 leases while B works on. Runs minus jobs are the lost leases; nothing is stuck."""
+    """A hears nothing for 3 leases while B works on. Runs minus jobs are the lost leases; nothing is stuck."""
     first = service(
         handlers=MODULES, processes=WORKERS, concurrency=5, prefetch=0, lease_s=SHORT_LEASE_S, statement_timeout_s=1,
         fence=fence, retry_base_s=0.05, env={"SUPERVISOR_DATABASE_URL": proxy.conninfo},
@@ -222,7 +222,7 @@ def test_after_three_leases_of_silence_second_runs_are_lost_leases(
 def test_a_frozen_server_that_comes_back_finds_its_supervisor_before_its_reaper(
     db: Database, server: Server, service: Start
 ) -> None:
-    """B18: no supervisor could renew its leases, so none counts as dead. No job is charged or runs twice."""
+    """No supervisor could renew its leases, so none counts as dead. No job is charged or runs twice."""
     one = service(
         handlers=MODULES, processes=2, concurrency=5, lease_s=3, reap_every_s=0.05, statement_timeout_s=1, fence=False
     )
@@ -241,7 +241,7 @@ def test_a_frozen_server_that_comes_back_finds_its_supervisor_before_its_reaper(
 @pytest.mark.slow
 @pytest.mark.timeout(150)
 def test_claims_stop_while_results_wait_at_their_limit(db: Database, service: Start, proxy: Proxy) -> None:
-    """B18: a worker stops claiming while it cannot store results, so its memory is bounded.
+    """A worker stops claiming while it cannot store results, so its memory is bounded.
 
     Later it stores all of them at once, and must then claim again without a wake-up.
     """
@@ -283,7 +283,7 @@ def wait_settled(db: Database) -> int:
 @pytest.mark.slow
 @pytest.mark.timeout(150)
 def test_a_service_starts_while_the_database_is_down(db: Database, server: Server, service: Start) -> None:
-    """B29, B44: it waits with growing pauses, alive and not ready, and works as soon as there is a database."""
+    """It waits with growing pauses, alive and not ready, and works as soon as there is a database."""
     db.grant_roles(db.schema)
     server.stop("immediate")
     one = Service(
@@ -314,7 +314,7 @@ def test_a_service_starts_while_the_database_is_down(db: Database, server: Serve
 
 @pytest.mark.timeout(300 if FULL else 180)
 def test_an_outage_under_load_ends_when_the_database_is_back(db: Database, server: Server, service: Start) -> None:
-    """B29, B44: the server crashes and restarts. Within 10 s every part works again and the backlog is gone."""
+    """The server crashes and restarts. Within 10 s every part works again and the backlog is gone."""
     one = service(handlers=MODULES, processes=2, concurrency=10, renew_every_s=2, retry_base_s=0.1, poll_every_s=60)
     workers = one.worker_pids()
     load = Load(db, 100)
@@ -380,7 +380,7 @@ def assert_every_part_works(db: Database, service: Service) -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(150)
 def test_half_of_all_connects_fail(db: Database, service: Start, proxy: Proxy, server: Server) -> None:
-    """B29: connections are cut and every other attempt to connect is refused, then the server has no slots left."""
+    """Connections are cut and every other attempt to connect is refused, then the server has no slots left."""
     one = service(
         handlers=MODULES, processes=2, concurrency=10, retry_base_s=0.1, lease_s=30, renew_every_s=2,
         env={"SUPERVISOR_DATABASE_URL": proxy.conninfo},

@@ -31,7 +31,7 @@ def insert(db: Database, kind: str, payload: object, **columns: object) -> int:
 
 
 def test_an_unknown_kind_is_put_back_and_done_by_a_service_that_knows_it(db: Database, service: Start) -> None:
-    """B21: an older service meets a newer one's job; its batch mates run, it loses no attempt, and it is counted."""
+    """An older service meets a newer one's job; its batch mates run, it loses no attempt, and it is counted."""
     older = service(handlers=OLDER, processes=1)
     workers = older.worker_pids()
     job = insert(db, "f.newer", {})
@@ -51,7 +51,7 @@ def test_an_unknown_kind_is_put_back_and_done_by_a_service_that_knows_it(db: Dat
 
 
 def test_an_unknown_kind_is_dead_after_the_limit(db: Database, service: Start) -> None:
-    """B21: a job does not wait for ever for a worker that knows its kind."""
+    """A job does not wait for ever for a worker that knows its kind."""
     service(handlers=OLDER, processes=1, unknown_kind_limit_s=1)
     job = insert(db, "f.newer", {})
     db.wait_for("select status from supervisor.jobs where id = %s", "dead", 15, [job])
@@ -93,7 +93,7 @@ UNREADABLE: dict[str, tuple[Any, str]] = {
 
 
 def test_unreadable_payloads_are_dead_at_once_with_a_clear_text(db: Database, service: Start) -> None:
-    """B21: within 2 s, by the reason `payload`, naming the argument and quoting nothing; batch mates unaffected."""
+    """Within 2 s, by the reason `payload`, naming the argument and quoting nothing; batch mates unaffected."""
     one = service(handlers=MODULES, processes=1)
     workers = one.worker_pids()
     jobs: dict[str, int] = {}
@@ -126,7 +126,7 @@ def test_unreadable_payloads_are_dead_at_once_with_a_clear_text(db: Database, se
 
 
 def test_a_queue_full_of_unreadable_jobs_blocks_no_other_job(db: Database, service: Start) -> None:
-    """B21: a faulty release has added thousands of jobs that no worker can run."""
+    """A faulty release has added thousands of jobs that no worker can run."""
     service(handlers=MODULES, processes=2)
     db.execute(
         "insert into supervisor.job (kind, payload) select case when n % 2 = 0 then 'f.typed' else 'f.nobody' end,"
@@ -139,7 +139,7 @@ def test_a_queue_full_of_unreadable_jobs_blocks_no_other_job(db: Database, servi
 
 
 def test_any_json_value_reaches_the_handler_unchanged(db: Database, service: Start) -> None:
-    """B20, B26: 1 MB, 2,000 four-byte characters, controls, quotes; through enqueue and through plain SQL."""
+    """1 MB, 2,000 four-byte characters, controls, quotes; through enqueue and through plain SQL."""
     service(handlers=MODULES, processes=1)
     texts = {
         "a megabyte": "x" * 1_000_000,
@@ -161,7 +161,7 @@ def test_any_json_value_reaches_the_handler_unchanged(db: Database, service: Sta
 
 @pytest.mark.timeout(180)
 def test_5000_jobs_in_500_queues_of_one_transaction_all_run(db: Database, service: Start) -> None:
-    """B26: what a notification cannot hold (60-byte names, 500 of them) is not in it."""
+    """What a notification cannot hold (60-byte names, 500 of them) is not in it."""
     one = service(handlers=MODULES, processes=2, concurrency=10, poll_every_s=60)
     queues = [f"queue-{n:03d}-".ljust(60, "ü")[:56] for n in range(500)]
     queues = [queue.encode()[:60].decode(errors="ignore") for queue in queues]

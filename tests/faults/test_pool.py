@@ -29,7 +29,7 @@ HANDLERS = "pg-supervisor handler%"
 @pytest.mark.slow
 @pytest.mark.timeout(600 if FULL else 150)
 def test_a_pool_is_whole_after_jobs_were_cancelled_while_they_used_it(db: Database, service: Start) -> None:
-    """B30: a pool of 2 for 10 slots; each job is cut off by its time limit after 0 to 30 ms, waiting or in use."""
+    """A pool of 2 for 10 slots; each job is cut off by its time limit after 0 to 30 ms, waiting or in use."""
     one = service(handlers=MODULES, processes=1, concurrency=10, pool_size=2, kill_after_s=30)
     workers = one.worker_pids()
     rng = random.Random(30)
@@ -89,7 +89,7 @@ def shown(rates: list[float]) -> str:
 
 @pytest.mark.slow
 def test_a_pool_used_up_holds_up_no_probe_and_no_other_job(db: Database, service: Start) -> None:
-    """B44: all pooled connections are taken; liveness and readiness stay, acks and claims do not need the pool."""
+    """All pooled connections are taken; liveness and readiness stay, acks and claims do not need the pool."""
     one = service(handlers=MODULES, processes=1, concurrency=10, pool_size=1)
     conn = db.connect()
     held = [enqueue(conn, "f.transaction", {"inside_s": 2.0}).id for _ in range(3)]

@@ -21,7 +21,7 @@ EACH_SECOND = {"CRON_ENTRIES": json.dumps({"tick": [{"cron": "* * * * * *", "mis
 
 @pytest.mark.timeout(300 if FULL else 150)
 def test_a_role_that_defaults_to_serializable_changes_nothing(db: Database, service: Start) -> None:
-    """B19: jobs succeed and fail on several workers. Each attempt runs once, without a crash or a lost lease.
+    """Jobs succeed and fail on several workers. Each attempt runs once, without a crash or a lost lease.
 
     A schedule fires exactly once for each second.
     """

@@ -19,7 +19,7 @@ ORDERS_EACH = 150 if FULL else 30
 
 @pytest.mark.timeout(150)
 def test_a_job_that_reads_its_row_always_finds_it(db: Database, service: Start) -> None:
-    """B49: producers commit row and job together, late or not at all, in savepoints too; no job misses its row."""
+    """Producers commit row and job together, late or not at all, in savepoints too; no job misses its row."""
     db.execute("create table orders (id bigint primary key, seen int not null default 0)")
     one = service(handlers=MODULES, processes=2, concurrency=5)
     kept: list[int] = []
@@ -70,7 +70,7 @@ def test_a_job_that_reads_its_row_always_finds_it(db: Database, service: Start) 
 
 
 def test_a_rolled_back_savepoint_wakes_nobody(db: Database, service: Start) -> None:
-    """B49: no job, no notification; and the one that stays starts by its own notification."""
+    """No job, no notification; and the one that stays starts by its own notification."""
     service(handlers=MODULES, processes=1, poll_every_s=60)
     db.wait_for("select count(*) from supervisor.waiting", 1, 10)
     hearer = db.connect()

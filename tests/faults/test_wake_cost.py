@@ -1,4 +1,4 @@
-"""What wake-ups cost those who enqueue (B23): few notifications however many jobs, none where they are turned off.
+"""What wake-ups cost those who enqueue: few notifications however many jobs, none where they are turned off.
 
 The clients are pgbench: each transaction writes an ordinary row and enqueues one job.
 """

@@ -1,4 +1,4 @@
-"""B44: while the database is away, the service is not ready, restarts no worker and shows no stale figures."""
+"""While the database is away, the service is not ready, restarts no worker and shows no stale figures."""
 
 import json
 import signal

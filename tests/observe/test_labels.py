@@ -1,4 +1,4 @@
-"""B43: the metrics page does not grow with the names, keys and errors of jobs."""
+"""The metrics page does not grow with the names, keys and errors of jobs."""
 
 import re
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""B42: hundreds of workers are replaced, half of them after kills. Files stay few, pages quick and counts exact."""
+"""Hundreds of workers are replaced, half of them after kills. Files stay few, pages quick and counts exact."""
 
 import random
 import statistics

@@ -1,4 +1,4 @@
-"""B33 for relays and consumers: their hosts' wall clocks are wrong and jump, and only the database's clock counts.
+"""For relays and consumers: their hosts' wall clocks are wrong and jump, and only the database's clock counts.
 
 Not with Kafka: its client, librdkafka, does not start under libfaketime.
 """

@@ -39,7 +39,7 @@ def park(db: Database, count: int) -> list[int]:
 
 
 def test_parked_events_are_listed_replayed_and_dropped(db: Database) -> None:
-    db.execute("alter table supervisor.outbox alter id restart with 3000000000")  # B11: above 2^31
+    db.execute("alter table supervisor.outbox alter id restart with 3000000000")  # above 2^31
     ids = park(db, 5)
     assert ids == list(range(3_000_000_000, 3_000_000_005))
     listed = answer(db, "outbox", "list")

@@ -1,4 +1,4 @@
-"""B47 at its full weight: writers that hold their transactions, some of which roll back; the relay is killed again and
+"""Writers that hold their transactions, some of which roll back; the relay is killed again and
 again, and the broker goes away twice. What was committed is what was published, in order per key, and handled once.
 """
 

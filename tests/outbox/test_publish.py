@@ -170,7 +170,7 @@ for n in itertools.count():
 
 
 def test_killed_callers_leave_an_event_exactly_where_they_left_a_row(db: Database) -> None:
-    """B49: SIGKILL at any point between the row and the event, in a nested savepoint, splits neither from the other."""
+    """SIGKILL at any point between the row and the event, in a nested savepoint, splits neither from the other."""
     rng = random.Random(49)
     for number in range(KILLS):
         caller = warm.Popen(

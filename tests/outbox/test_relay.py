@@ -82,7 +82,7 @@ async def test_an_event_arrives_as_a_cloud_event(db: Database, nats: Nats, name:
 async def test_an_event_committed_after_later_ones_went_out_is_published(
     db: Database, nats: Nats, name: str, role: Starter
 ) -> None:
-    """B47: A inserts and waits, B inserts and commits, the relay publishes B, A commits. A is not skipped."""
+    """A inserts and waits, B inserts and commits, the relay publishes B, A commits. A is not skipped."""
     await make_stream(nats.url, name)
     role("relay", outbox_url=nats.url).wait_event("broker.connected")
     slow = db.connect(autocommit=False)
@@ -128,7 +128,7 @@ async def test_an_idle_relay_sends_an_event_at_once(db: Database, nats: Nats, na
 async def test_bad_events_are_parked_and_the_good_ones_behind_them_go_out(
     db: Database, nats: Nats, name: str, role: Starter
 ) -> None:
-    """B48: batch 10, 15 events at the head that no stream takes, 1,000 of other keys behind them. B11: their ids are
+    """Batch 10, 15 events at the head that no stream takes, 1,000 of other keys behind them. Their ids are
     above 2^31."""
     await make_stream(nats.url, name)
     conn = db.connect()

@@ -28,7 +28,7 @@ CUT_S = within(8, busy_s=20)  # for an exit that does not wait for its jobs; the
 def test_a_stop_at_any_moment_loses_no_job_and_spends_no_attempt(
     db: Database, service: Start, report: Callable[[str], None]
 ) -> None:
-    """B08: 200 tiny jobs, batches of 20, SIGTERM at a random moment of the first second, again and again."""
+    """200 tiny jobs, batches of 20, SIGTERM at a random moment of the first second, again and again."""
     rng = random.Random()
     left_queued = 0
     for number in range(ROUNDS):
@@ -59,7 +59,7 @@ def test_a_stop_at_any_moment_loses_no_job_and_spends_no_attempt(
             assert changed == [], "a job that never started has spent an attempt"
             assert db.value("select count(*)::int from supervisor.session where closed_at is null") == 0
         left_queued += bool(statuses.get("queued"))
-    report(f"B08: {ROUNDS} stops, {left_queued} of them with jobs still queued")
+    report(f"{ROUNDS} stops, {left_queued} of them with jobs still queued")
 
 
 @pytest.mark.timeout(240)
@@ -89,7 +89,7 @@ def test_workers_killed_while_they_drain_leave_nothing_running(db: Database, ser
 
 
 def test_jobs_that_end_during_the_drain_are_recorded(db: Database, service: Start, tmp_path: Path) -> None:
-    """B09: 20 jobs that end at random times of a drain are done when the process has exited; none runs again."""
+    """20 jobs that end at random times of a drain are done when the process has exited; none runs again."""
     rng, end = random.Random(), tmp_path / "end"
     ids = enqueue_all(
         db,
@@ -130,7 +130,7 @@ def test_no_prefetched_job_starts_during_a_drain(db: Database) -> None:
 
 
 def test_the_metric_counts_completed_jobs(db: Database, service: Start) -> None:
-    """B09: the counter of done jobs includes those that ended during the drain."""
+    """The counter of done jobs includes those that ended during the drain."""
     enqueue(db, "t.sleep", {"seconds": 1.0}, count=20)
     one = service(processes=2, concurrency=10, health_port="auto")
     db.wait_for("select count(*)::int from effects where note = 'start'", 20)
@@ -300,7 +300,7 @@ def test_a_stopped_worker_of_a_killed_parent_loses_its_lease(db: Database, servi
 
 
 def test_a_start_with_less_grace_than_a_drain_needs_warns(service: Start) -> None:
-    """B07: the service warns at its start if a drain may take longer than the platform's grace period."""
+    """The service warns at its start if a drain may take longer than the platform's grace period."""
     one = service(processes=1, drain_timeout_s=25, termination_grace_s=30)
     assert "kills the supervisor after 30 s" in one.wait_event("grace.short")["reason"]
     one.stop()

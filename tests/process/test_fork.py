@@ -62,7 +62,7 @@ def replaced(one: Service, slot: int, pid: int, sig: signal.Signals, deadline_s:
 def test_the_listen_session_survives_the_deaths_and_births_of_workers(
     db: Database, service: Start, report: Callable[[str], None]
 ) -> None:
-    """B01: kills and ordinary exits, and jobs that make the collector find what a fork left behind."""
+    """Kills and ordinary exits, and jobs that make the collector find what a fork left behind."""
     url = db.conninfo
     tls = db.server.version == "15"  # the only one that is built with it; the other runs plain TCP
     if tls:
@@ -94,7 +94,7 @@ def test_the_listen_session_survives_the_deaths_and_births_of_workers(
     codes = Counter(event["code"] for event in one.events("worker.exited"))
     assert codes == {-9: half, 0: half}
     latencies.sort()
-    report(f"B01 {'TLS' if tls else 'TCP'}: enqueue to start right after a replacement: "
+    report(f"{'TLS' if tls else 'TCP'}: enqueue to start right after a replacement: "
            f"median {latencies[half] * 1000:.0f} ms, max {latencies[-1] * 1000:.0f} ms")  # fmt: skip
     assert latencies[half] < within(0.25)
     assert latencies[-1] < within(2, busy_s=10), "polls are 30 s apart"
@@ -107,7 +107,7 @@ def sockets_of(pid: int) -> set[str]:
 
 
 def test_no_worker_holds_a_socket_of_another(db: Database, service: Start) -> None:
-    """B02: each worker has one end of its own pair, and nothing of its siblings, its parent or the fork server."""
+    """Each worker has one end of its own pair, and nothing of its siblings, its parent or the fork server."""
     one = service(processes=6, health_port="auto")
     pids = one.worker_pids()
     assert len(pids) == 6
@@ -136,7 +136,7 @@ def test_no_worker_holds_a_socket_of_another(db: Database, service: Start) -> No
 
 @pytest.mark.timeout(300)
 def test_replacing_workers_leaks_no_descriptor(db: Database, service: Start) -> None:
-    """B02: after many rounds the parent and the fork server have as many as in the beginning."""
+    """After many rounds the parent and the fork server have as many as in the beginning."""
     one = service(processes=2, restart_budget=10_000)
     rounds = 300 if FULL else 20
     fork_server = fork_server_of(one)
@@ -203,7 +203,7 @@ class Flood:
 def test_workers_started_during_a_flood_work_normally(
     db: Database, service: Start, report: Callable[[str], None]
 ) -> None:
-    """B04: workers are replaced during a flood of notifications, signals and requests. The new ones run jobs, sleep
+    """Workers are replaced during a flood of notifications, signals and requests. The new ones run jobs, sleep
     when idle and obey SIGTERM. No page and no log line appears twice."""
     rounds = 200 if FULL else 16
     one = service(processes=2, restart_budget=10_000, health_port="auto")
@@ -238,7 +238,7 @@ def test_workers_started_during_a_flood_work_normally(
         assert first is not None
         assert last is not None
         shares.append((last.cpu_s - first.cpu_s) / window_s)
-    report(f"B04: {rounds} respawns, {len(flood.pages)} pages; CPU of idle workers "
+    report(f"{rounds} respawns, {len(flood.pages)} pages; CPU of idle workers "
            f"{', '.join(f'{share:.1%}' for share in shares)}")  # fmt: skip
     assert max(shares) < 0.02
 

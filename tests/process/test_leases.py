@@ -21,7 +21,7 @@ LEASE_S = 1.0 if FULL else 4.0  # a renewal that takes a third of the lease inte
 def test_a_handler_that_blocks_everything_keeps_its_lease_and_its_neighbours(
     kind: str, db: Database, service: Start
 ) -> None:
-    """B16: it computes for 4 leases without a break, on the loop or holding the interpreter; another supervisor
+    """It computes for 4 leases without a break, on the loop or holding the interpreter; another supervisor
     would take what lapses. One run each, and a warning that names the kind."""
     [busy] = enqueue(db, kind, {"seconds": 4 * LEASE_S}, priority=-1)
     waiting = enqueue(db, "t.effect", count=8)
@@ -47,7 +47,7 @@ def test_a_handler_that_blocks_everything_keeps_its_lease_and_its_neighbours(
 def test_supervisors_that_come_and_go_take_nothing_from_a_living_one(
     db: Database, service: Start, tmp_path: Path
 ) -> None:
-    """B46: service A runs jobs that last several leases. Other services start, stop and crash. Each job runs once."""
+    """Service A runs jobs that last several leases. Other services start, stop and crash. Each job runs once."""
     jobs, seconds, others = (50, 20.0, 3) if FULL else (20, 6.0, 2)
     end = tmp_path / "end"
     ids = enqueue(db, "t.wait", {"file": str(end), "least_s": seconds}, count=jobs)

@@ -25,7 +25,7 @@ CONCURRENCY = 2
 
 @pytest.mark.timeout(600)
 def test_data_loaded_at_import_does_not_count_and_a_leak_does(db: Database, service: Start) -> None:
-    """B10: a job leaks 1 MB per run: its worker is replaced after about `max_rss_mb` jobs, drained first, and never
+    """A job leaks 1 MB per run: its worker is replaced after about `max_rss_mb` jobs, drained first, and never
     at birth though it is far beyond the limit then. No job is lost or run twice; the tree's memory stays flat."""
     ids = enqueue(db, "t.leak", count=LEAKING)
     one = service(
@@ -101,7 +101,7 @@ def test_full_slots_with_nothing_waiting_are_no_reason_to_warn(db: Database, ser
 
 
 def test_limits_that_make_no_sense_are_reported_with_their_numbers() -> None:
-    """B10: the service warns if the kernel would kill a worker before it reaches its limit."""
+    """The service warns if the kernel would kill a worker before it reaches its limit."""
     gib = 2**30
     settings = Settings(processes=4, concurrency=10, max_rss_mb=400)
     [said] = limit_warnings(settings, initial_rss=gib, memory=2 * gib)

@@ -36,7 +36,7 @@ def workers_of(one: Service) -> list[int]:
 
 @pytest.mark.timeout(240)
 def test_a_slow_reader_of_the_log_stops_nothing(db: Database, service: Start, report: Callable[[str], None]) -> None:
-    """B05: the log is read at 1 KB/s while workers are killed as fast as they come back, some by a segfault that
+    """The log is read at 1 KB/s while workers are killed as fast as they come back, some by a segfault that
     wants to write its traceback there too, and hangups are sent in between."""
     one = service(processes=3, log_bytes_per_s=1024, restart_budget=10_000, health_port="auto", drain_timeout_s=10)
     port = one.health_port
@@ -73,7 +73,7 @@ def test_a_slow_reader_of_the_log_stops_nothing(db: Database, service: Start, re
     assert one.wait_exit() == exit_codes.OK
     dropped = sum(int(event["lines"]) for event in one.events("log.dropped"))
     report(
-        f"B05: {kills} kills, longest silence of the health page {watch.longest_silence_s:.2f} s, workers back after"
+        f"{kills} kills, longest silence of the health page {watch.longest_silence_s:.2f} s, workers back after"
         f" {back_s:.2f} s, SIGTERM to exit {stop_s:.1f} s, {dropped} lines dropped"
     )
     assert kills > 20
@@ -109,7 +109,7 @@ def hides(lines: Iterator[str], pieces: tuple[str, ...]) -> None:
 def test_a_password_with_any_character_connects_and_is_never_shown(
     form: str, db: Database, service: Start, tmp_path: Path
 ) -> None:
-    """B41: it works in each form of address, and is on no page, in no line and in no process title, crash or not."""
+    """It works in each form of address, and is on no page, in no line and in no process title, crash or not."""
     address = db.conninfo
     if form == "key-value":
         quoted = PASSWORD.replace("\\", "\\\\").replace("'", "\\'")
@@ -158,7 +158,7 @@ UNREACHABLE = {
 def test_a_url_that_does_not_connect_is_reported_without_its_password(
     case: str, way: str, db: Database, tmp_path: Path
 ) -> None:
-    """B41: the service waits for the database, says why, and hides the password in what the driver says."""
+    """The service waits for the database, says why, and hides the password in what the driver says."""
     escaped = SECRET.replace("\\", "\\\\").replace("'", "\\'")
     address = UNREACHABLE[case].format(
         role=ROLE, secret=SECRET, quoted=quote(SECRET, safe=""), escaped=escaped, port=db.server.port, name=db.name
@@ -185,7 +185,7 @@ def test_a_url_that_does_not_connect_is_reported_without_its_password(
 
 
 def test_a_listening_url_that_does_not_connect_is_reported_without_its_password(db: Database, service: Start) -> None:
-    """B41: the second address there is. The service polls meanwhile and works."""
+    """The second address there is. The service polls meanwhile and works."""
     address = f"postgresql://{ROLE}:{quote(SECRET, safe='')}@127.0.0.1:{db.server.port}/{db.name}"
     one = service(processes=1, listen_database_url=address, poll_without_listen_s=0.2, log_level="debug")
     one.wait_event("listener.lost")
@@ -207,7 +207,7 @@ MALFORMED = {
 @pytest.mark.parametrize("case", MALFORMED)
 @shares_service
 def test_a_malformed_url_is_refused_without_its_password(case: str, db: Database) -> None:
-    """B41: in one line, with the exit code for wrong settings."""
+    """In one line, with the exit code for wrong settings."""
     with Service(db, processes=1, database_url=MALFORMED[case]) as one:
         assert one.wait_exit(15) == exit_codes.CONFIG
         text = "\n".join(everything_said(one))
@@ -217,7 +217,7 @@ def test_a_malformed_url_is_refused_without_its_password(case: str, db: Database
 
 
 def test_a_url_that_handlers_log_has_its_password_hidden(db: Database, service: Start) -> None:
-    """B41: in their log lines, in uncaught errors, and in the errors that the database keeps and every view
+    """In their log lines, in uncaught errors, and in the errors that the database keeps and every view
     shows: drivers quote addresses."""
     one = service(handlers="tests.process.leaky_handlers", processes=1, env={"LEAKED_ADDRESS": db.conninfo})
     enqueue(db, "k.logs")
@@ -238,7 +238,7 @@ def test_a_url_that_handlers_log_has_its_password_hidden(db: Database, service: 
 
 
 def test_handlers_that_do_not_import_hide_the_password_they_quote(db: Database) -> None:
-    """B41: the traceback is shown as it must be, the address in it without its password."""
+    """The traceback is shown as it must be, the address in it without its password."""
     address = {"LEAKED_ADDRESS": db.conninfo}
     with Service(db, handlers="tests.process.leaky_import", processes=1, env=address) as one:
         assert one.wait_exit(20) == exit_codes.CONFIG

@@ -31,7 +31,7 @@ PROMPT_S = within(0.25, busy_s=2.0)  # polls are a minute apart
 def test_a_stopped_worker_stalls_neither_the_parent_nor_its_siblings(
     db: Database, service: Start, report: Callable[[str], None], tmp_path: Path
 ) -> None:
-    """B03: one of 4 workers is stopped while thousands of small transactions notify. Then it goes on."""
+    """One of 4 workers is stopped while thousands of small transactions notify. Then it goes on."""
     one = service(processes=4, concurrency=10, prefetch=10, health_port="auto")
     stopped = one.workers()[1]
     os.kill(stopped, signal.SIGSTOP)
@@ -54,7 +54,7 @@ def test_a_stopped_worker_stalls_neither_the_parent_nor_its_siblings(
     back_s = db.value("select extract(epoch from min(at) - %s)::float8 from effects where pid = %s", [goes_on, stopped])
     wait_done(db, WAKES + len(long), 60)
     report(
-        f"B03: {WAKES} wake-ups in {enqueued_s:.1f} s, done by three workers after {drained_s:.1f} s;"
+        f"{WAKES} wake-ups in {enqueued_s:.1f} s, done by three workers after {drained_s:.1f} s;"
         f" slowest answer of the health page {watch.slowest_s:.2f} s;"
         f" the stopped worker ran a job {back_s:.2f} s after SIGCONT"
     )

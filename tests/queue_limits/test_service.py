@@ -5,7 +5,7 @@
 From these rows the most jobs that ran at one time is known without asking the service.
 
 Elsewhere: the rules in the database (test_sql.py); fault, then claim: the bounds are lease + reaper
-interval for a lost node (B17), a second for everything else; a busy machine is allowed more.
+interval for a lost node, a second for everything else; a busy machine is allowed more.
 """
 
 import contextlib
@@ -76,7 +76,7 @@ def most_at_once(db: Database, queue: str = "q") -> int:
 
 @pytest.mark.parametrize("most", [1, 3])
 def test_jobs_of_killed_workers_run_again_and_then_the_next_one(db: Database, service: Start, most: int) -> None:
-    """B17: limit 1, SIGKILL during the job; limit 3, three of them at once."""
+    """Limit 1, SIGKILL during the job; limit 3, three of them at once."""
     service(processes=3, concurrency=1, **QUICK, **NOTIFIED)
     limit(db, most)
     first = enqueue(db, "t.sleep", {"seconds": 3600.0}, count=most, queue="q")
@@ -98,7 +98,7 @@ def test_jobs_of_killed_workers_run_again_and_then_the_next_one(db: Database, se
 def test_jobs_of_a_lost_node_free_their_places_within_lease_and_reaper_interval(
     db: Database, service: Start, most: int
 ) -> None:
-    """B17: no process of the node is left to return its permits, and another node waits for them."""
+    """No process of the node is left to return its permits, and another node waits for them."""
     lost = service(name="lost", processes=most, concurrency=1, **QUICK)
     limit(db, most)
     first = enqueue(db, "t.sleep", {"seconds": 3600.0}, count=most, queue="q")

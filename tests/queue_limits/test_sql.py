@@ -228,7 +228,7 @@ def test_no_more_run_than_the_limit_and_each_end_makes_room(db: Database) -> Non
 
 
 def test_a_crashed_job_never_keeps_its_place(db: Database) -> None:
-    """B17: limit 1, its holder is lost; the job runs again, and then the next one. Limit 3 and 3 at once: the same."""
+    """Limit 1, its holder is lost; the job runs again, and then the next one. Limit 3 and 3 at once: the same."""
     for most in (1, 3):
         queue = f"q{most}"
         lanes = [Lane(queue, 0)]

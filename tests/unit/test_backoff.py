@@ -1,4 +1,4 @@
-"""Waits stay finite and bounded, whatever the attempt and whatever a handler's own function does (B36)."""
+"""Waits stay finite and bounded, whatever the attempt and whatever a handler's own function does."""
 
 import math
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""Everything about a job is checked before the connection is touched (B20, B40)."""
+"""Everything about a job is checked before the connection is touched."""
 
 import json
 import subprocess

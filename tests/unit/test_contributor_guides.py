@@ -18,6 +18,7 @@ GUIDES = (
     "supervisor/db/README.md",
     "supervisor/durable/README.md",
     "tests/README.md",
+    "tests/behaviours.md",
 )
 FILE = r"(?:[\w.-]+/)*[\w-]+\.(?:pyi?|sql|toml|md|sh|txt|json|html|ya?ml)\b"
 FOLDER = r"(?:[\w.-]+/)+(?![\w*])"
@@ -80,7 +81,7 @@ def test_each_path_in_an_elsewhere_note_exists(known: set[str]) -> None:
 
 
 def test_each_test_that_the_guide_names_exists() -> None:
-    behaviours, file = read(TESTS / "README.md").split("## Behaviours")[1], ""
+    behaviours, file = read(TESTS / "behaviours.md"), ""
     for found, test in re.findall(r"`(\w+/test_\w+\.py|)(?:::(test_\w+))?`", behaviours):
         file = found or file
         assert not test or f"def {test}(" in read(TESTS / file), f"{file}::{test}"

@@ -360,7 +360,7 @@ def test_a_type_that_does_not_read_back_what_it_writes_is_refused_at_enqueue() -
     ],
 )
 def test_a_stored_payload_that_does_not_fit_is_reported_without_its_values(text: str, reason: str) -> None:
-    """B21: what an older release left behind must end with a clear text, and secrets stay out of it."""
+    """What an older release left behind must end with a clear text, and secrets stay out of it."""
 
     @handler("k")
     def work(user_id: int, who: Strict | None = None, counts: dict[str, int] | None = None) -> None: ...

@@ -57,7 +57,7 @@ def test_done_and_timeout() -> None:
 
 @pytest.mark.parametrize("after", [-1, math.nan, math.inf, timedelta(days=-1), timedelta(days=100_000)])
 def test_an_invalid_delay_raises_value_error(after: Any) -> None:
-    """The job then fails like any other, with the reason, and is not lost in the far future (B36)."""
+    """The job then fails like any other, with the reason, and is not lost in the far future."""
     for verb in (Retry, Snooze):
         with pytest.raises(ValueError, match="after must be"):
             verb(after)

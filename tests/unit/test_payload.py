@@ -1,4 +1,4 @@
-"""Valid payloads are stored unchanged. Others are refused with the reason, before any statement (B20)."""
+"""Valid payloads are stored unchanged. Others are refused with the reason, before any statement."""
 
 import json
 import math

@@ -60,7 +60,7 @@ async def test_jobs_that_are_announced_together_are_not_claimed_by_id() -> None:
 
 
 async def test_a_notice_that_meets_no_hungry_worker_is_kept_for_the_next() -> None:
-    """A job committed just while the only worker's empty claim was under way starts at once (B25)."""
+    """A job committed just while the only worker's empty claim was under way starts at once."""
     worker = FakeWorker(hungry=False)
     made = waker(worker)
     made.wake_for_job("q", [Lane("q", 0)], DB_NOW)
@@ -124,7 +124,7 @@ async def test_a_later_job_wakes_when_it_is_due_and_not_before() -> None:
 
 
 async def test_a_worker_that_does_not_answer_does_not_keep_the_job_waiting() -> None:
-    """A stopped worker looks hungry for ever (B03): another one is woken after 100 ms."""
+    """A stopped worker looks hungry for ever: another one is woken after 100 ms."""
     stopped, other = FakeWorker(0), FakeWorker(1)
     made = waker(stopped, other)
     made.wake_for_job("q", [Lane("q", 0)], DB_NOW)

@@ -1,4 +1,4 @@
-"""B45 for events: relays and consumers of two releases share the outbox and the inbox, before and after a migration."""
+"""For events: relays and consumers of two releases share the outbox and the inbox, before and after a migration."""
 
 import sys
 from collections import Counter

@@ -1,4 +1,4 @@
-"""B45: nothing of the old release is lost or done twice while both run, and going back works or is refused."""
+"""Nothing of the old release is lost or done twice while both run, and going back works or is refused."""
 
 from collections.abc import Callable, Iterator
 from pathlib import Path
