@@ -292,8 +292,8 @@ class InvalidStep(_KindError, ValueError):
 class WorkflowWarning(UserWarning):
     """A workflow does something that a replay would repeat or miss, such as a query outside a step.
 
-    The [test helpers](testing.md) issue this warning after the run, with the cause and the remedy. A worker logs the
-    same mistakes. To make your tests fail on them, add `error::supervisor.errors.WorkflowWarning` to pytest's
+    The test helpers (docs/testing.md) issue this warning after the run, with the cause and the remedy. A worker logs
+    the same mistakes. To make your tests fail on them, add `error::supervisor.errors.WorkflowWarning` to pytest's
     `filterwarnings`.
     """
 
