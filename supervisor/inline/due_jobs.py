@@ -136,7 +136,8 @@ def drain(
         conn: Any connection that `enqueue` accepts. With an async connection, await the call.
         queue: Run only the jobs in this queue.
         ahead: Also run jobs that become due within this time, in seconds or as a `timedelta`. Jobs that fail during
-            this call still wait for their retry.
+            this call still wait for their retry. While a dependency (`needs=`) counts as unavailable, each call runs
+            one of its jobs as a probe. Call `open_need` to release them all.
         limit: The maximum number of runs.
 
     Returns:
@@ -173,7 +174,11 @@ def _drain_actions(runs: Runs, ahead_s: float, limit: int) -> Actions[list[Ran]]
     yield from runs.declare_follow_ups()
     if ahead_s:
         yield testing_sql.bring_forward(runs.schema, ahead_s, runs.queue)
+    skips_time = bool(ahead_s)
+    unavailable_ids: list[int] = []
     while len(ran) < limit:
+        if unavailable_ids:  # neither the skipped time nor a slow handler may end their pauses in this call
+            yield testing_sql.restart_outage_pauses(runs.schema, unavailable_ids)
         result = yield from runs.next()
         if result is None and ahead_s:
             passed_s: float = yield testing_sql.pass_time(runs.schema, ahead_s, runs.queue)
@@ -184,6 +189,8 @@ def _drain_actions(runs: Runs, ahead_s: float, limit: int) -> Actions[list[Ran]]
         if result is None:
             break
         ran.append(result)
+        if skips_time and result.event == JobEvent.UNAVAILABLE:
+            unavailable_ids.append(result.id)
     yield from runs.end()
     if len(ran) == limit:
         yield from runs.check_none_left(ran)

@@ -75,13 +75,42 @@ update {schema}.gate_note n
  where n.at > clock_timestamp() and n.at <= clock_timestamp() + make_interval(secs => %s::float8)
 """
 
+# noted_at follows its timer, which _ADVANCE_GATES has moved. Otherwise pass_need would not add the next timer. A time
+# that is long past stays where it is, because `survives` skips years again and again.
 _ADVANCE_NEEDS: Final = """
-with waits as (
-    update {schema}.need_job w set since = w.since - d.time, not_before = w.not_before - d.time
-      from (select make_interval(secs => %s::float8) as time) d
-     where w.waits)
-update {schema}.need n set stage_at = n.stage_at - d.time, held_until = n.held_until - d.time
-  from (select make_interval(secs => %s::float8) as time) d
+with d as (select make_interval(secs => %s::float8) as time, clock_timestamp() - interval '1 day' as long_ago),
+waits as (
+    update {schema}.need_job w
+       set since = case when w.since > d.long_ago then w.since - d.time else w.since end,
+           not_before = case when w.not_before > d.long_ago then w.not_before - d.time else w.not_before end
+      from d where w.waits)
+update {schema}.need n
+   set stage_at = case when n.stage_at > d.long_ago then n.stage_at - d.time else n.stage_at end,
+       held_until = case when n.held_until > d.long_ago then n.held_until - d.time else n.held_until end,
+       noted_at = case when n.noted_at <= clock_timestamp() + d.time then least(n.noted_at, clock_timestamp())
+                       else n.noted_at end
+  from d
+returning n.name, n.state
+"""
+
+# The pause before the first probe is part of the time that is skipped.
+_ADVANCE_FIRST_PROBE: Final = """
+with closed as (
+    update {schema}.need n set stage_at = n.stage_at - make_interval(secs => %s::float8)
+     where n.name = any (%s::text[]) and n.state = 'closed' and n.stage = 0
+    returning n.name)
+insert into {schema}.gate_note (at, gate, key) select clock_timestamp(), {need_gate}, c.name from closed c
+"""
+
+# No pause is shorter than a second, so recent rows need no new version in the test's transaction.
+_RESTART_OUTAGE_PAUSES: Final = """
+with failed as (select w.job_id, w.need from {schema}.need_job w where w.job_id = any (%s::bigint[]) and w.waits),
+restarted as (
+    update {schema}.need_job w set since = clock_timestamp()
+     where w.job_id in (select f.job_id from failed f) and w.since < clock_timestamp() - interval '0.25 seconds')
+update {schema}.need n set stage_at = clock_timestamp()
+ where n.state <> 'watched' and n.name in (select f.need from failed f)
+   and n.stage_at < clock_timestamp() - interval '0.25 seconds'
 """
 
 # Forget earlier starts, so that jobs with a rate_key can run at once.
@@ -184,7 +213,15 @@ def bring_forward(schema: str, seconds: float, queue: str | None) -> Operation[N
     """Make jobs due now that would be due within *seconds*."""
     yield from send(schema, _ADVANCE_JOBS, seconds, queue, queue)
     yield from send(schema, _ADVANCE_GATES, seconds, seconds)
-    yield from send(schema, _ADVANCE_NEEDS, seconds, seconds)
+    needs = yield from send(schema, _ADVANCE_NEEDS, seconds)
+    if available := [name for name, state in needs if state != "closed"]:
+        yield from let_in(schema)  # this may find that a dependency is unavailable
+        yield from send(schema, _ADVANCE_FIRST_PROBE, seconds, array(available))
+
+
+def restart_outage_pauses(schema: str, ids: Sequence[int]) -> Operation[None]:
+    """Count the pauses of these jobs, which wait for dependencies, from now."""
+    yield from send(schema, _RESTART_OUTAGE_PAUSES, numbers(ids))
 
 
 def next_wait(schema: str, queue: str | None) -> Operation[float | None]:

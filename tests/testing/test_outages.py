@@ -1,0 +1,106 @@
+"""`drain(ahead=...)` skips the pauses of jobs that wait for a dependency, and runs none of them twice in one call."""
+
+import time
+from datetime import timedelta
+from typing import Any
+
+import psycopg
+import pytest
+
+from supervisor import Job, Unavailable, handler, workflow
+from supervisor.needs import close_need, open_need
+from supervisor.testing import drain, survives
+from tests.db.shared import shares_db
+from tests.support.database import Database
+
+pytestmark = shares_db
+
+DAY = timedelta(days=1)
+
+
+@pytest.fixture
+def conn(shop: Database) -> psycopg.Connection[Any]:
+    return shop.connect(autocommit=False)
+
+
+@pytest.mark.parametrize("outage", ["error", "retry_after", "closed", "step"])
+def test_each_drain_runs_a_waiting_job_once(conn: psycopg.Connection[Any], outage: str) -> None:
+    is_down = True
+
+    def call_bank() -> None:
+        if is_down:
+            raise Unavailable("bank", retry_after=600) if outage == "retry_after" else ConnectionError()
+
+    @workflow("outage.order", needs="bank")
+    def order(job: Job) -> None:
+        job.step("charge", call_bank)
+
+    charge = order if outage == "step" else handler("outage.charge", needs="bank")(call_bank)
+    if outage == "closed":
+        close_need(conn, "bank")
+    charge.enqueue(conn)
+
+    for _ in range(8):
+        assert [ran.event for ran in drain(conn, ahead=DAY)] == ["unavailable"]
+    is_down = False
+
+    assert [ran.status for ran in drain(conn, ahead=DAY)] == ["done"]
+
+
+def test_an_unavailable_dependency_gets_one_probe_in_each_call(conn: psycopg.Connection[Any]) -> None:
+    is_down = True
+
+    @handler("outage.probed", needs="bank")
+    def probed() -> None:
+        if is_down:
+            raise ConnectionError
+
+    for _ in range(4):
+        probed.enqueue(conn)
+    assert len(drain(conn, ahead=DAY)) == 4
+    # Three failures count as an outage only after a second.
+    conn.execute("update supervisor.need_job set began_at = began_at - interval '2 seconds'")
+
+    assert [len(drain(conn, ahead=DAY)) for _ in range(5)] == [1] * 5
+    is_down = False
+    open_need(conn, "bank")
+    assert [ran.status for ran in drain(conn, ahead=DAY)] == ["done"] * 4
+
+
+def test_a_failed_job_does_not_run_again_while_a_slow_one_outlasts_its_pause(conn: psycopg.Connection[Any]) -> None:
+    @handler("outage.failing", needs="bank")
+    def failing() -> None:
+        raise ConnectionError
+
+    @handler("outage.slow")
+    def slow() -> None:
+        time.sleep(1.2)  # the first pause is a second
+
+    failing.enqueue(conn)
+    slow.enqueue(conn)
+
+    assert [ran.kind for ran in drain(conn, ahead=DAY)] == ["outage.failing", "outage.slow"]
+
+
+def test_a_pause_that_the_provider_asks_for_must_be_covered_by_one_call(conn: psycopg.Connection[Any]) -> None:
+    @handler("outage.limited", needs="bank")
+    def limited() -> None:
+        raise Unavailable("bank", retry_after=5400)
+
+    limited.enqueue(conn)
+
+    assert [len(drain(conn, ahead=ahead)) for ahead in (0, 3600, 3600, 5400)] == [1, 0, 0, 1]
+
+
+def test_survives_lets_an_outage_pass(conn: psycopg.Connection[Any]) -> None:
+    calls: list[None] = []
+
+    @handler("outage.recovering", needs="bank")
+    def recovering() -> None:
+        calls.append(None)
+        if len(calls) <= 3:
+            raise ConnectionError
+
+    survives(conn, recovering.new_job(), reset=calls.clear, state=lambda: len(calls) > 3)
+
+    assert len(calls) > 3
