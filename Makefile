@@ -33,6 +33,7 @@ More tests (see tests/README.md)
   make time-limits    the times that the manual promises; needs a quiet machine (about 5 minutes)
   make chaos          half an hour of faults under load, then the mixer; ARGS='--seconds 60 --seed 7' for less
   make contract       every guarantee for every way of running a job (about 10 minutes)
+  make cancellations  500 sagas, cancelled during slow calls and with kills: is each charge refunded once?
   make ledger         2,000 random sagas under random commands: does each command do what its preview said?
   make bad-neighbours ten minutes of healthy jobs next to kinds that hang, crash and leak, here and on 0.9.0
   make mixer          half an hour of random jobs, options, commands, kills and deploys; the same ARGS
@@ -215,6 +216,11 @@ ledger:
 	@sh scripts/venv.sh dev
 	@.venv/bin/python -m tests.durable.ledger $(ARGS)
 	@$(if $(ARGS),,.venv/bin/python -m tests.durable.ledger --nested --programs 1000)
+
+.PHONY: cancellations
+cancellations:
+	@sh scripts/venv.sh dev
+	@TEST_FULL=1 .venv/bin/python -m pytest -s tests/follow_ups/test_slow_provider.py $(ARGS)
 
 .PHONY: bad-neighbours
 bad-neighbours:

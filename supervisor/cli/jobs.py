@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from supervisor.adapters.operation import Rows
     from supervisor.cli.error_report import CommandFailed
     from supervisor.control.describe import JobDescription
+    from supervisor.control.family_notices import NoticeLine
     from supervisor.control.handler_steps import HandlerStep
     from supervisor.db.queries.gates import JobGate
     from supervisor.db.queries.messages import Mailbox
@@ -111,6 +112,7 @@ def show(db: DatabaseOptions, job_id: JobId, decrypt: Decrypt = False, as_json: 
     """Show a job's details, including its payload, timestamps, steps and errors."""
     from supervisor.adapters.psycopg import PsycopgAdapter
     from supervisor.cli import output
+    from supervisor.control import lost_calls
     from supervisor.control.describe import describe
     from supervisor.db.queries import gates as gates_sql
     from supervisor.db.queries import set_aside as set_aside_sql
@@ -129,6 +131,11 @@ def show(db: DatabaseOptions, job_id: JobId, decrypt: Decrypt = False, as_json: 
         set_aside = set_aside_sql.of_job(conn, db.schema, row, (step["signal"] for step in steps if step["signal"]))
         has_children = any(step["jobs"] for step in steps)
         children = PsycopgAdapter(conn).run(child_counts(db.schema, job_id)) if has_children else []
+        notices = list(lost_calls.early_lines(job_id, steps))
+        if steps and row["follow_up"] is not None and not as_json:
+            follow_up = describe(conn, db.schema, row["follow_up"], max_bytes=0, max_chars=_MAX_VALUE_CHARS)
+            if follow_up is not None:
+                notices += lost_calls.workflow_lines(row["follow_up"], follow_up.row["status"], follow_up.steps)
     if decrypt:
         _decrypt(row, steps, mailbox)
     if as_json:
@@ -144,7 +151,7 @@ def show(db: DatabaseOptions, job_id: JobId, decrypt: Decrypt = False, as_json: 
         }
         output.print_json({**row, **details, "steps": [_document(step) for step in steps], **messages})
         return
-    _show(output.console(), job, gate, children, forecast, set_aside)
+    _show(output.console(), job, gate, children, forecast, set_aside, notices)
     if mailbox.total:
         output.console().print(_messages_table(mailbox))
 
@@ -261,6 +268,7 @@ def _show(
     children: Rows,
     forecast: Forecast | None,
     set_aside: list[SetAsideItem],
+    notices: list[NoticeLine],
 ) -> None:
     from rich.table import Table
     from rich.text import Text
@@ -308,7 +316,7 @@ def _show(
             grid.add_row("waits for", output.cell(step.text))
     if children:
         grid.add_row("child jobs", ", ".join(_child_count(*counted) for counted in children))
-    for notice in lines_of(job.notices):
+    for notice in (*lines_of(job.notices), *notices):
         grid.add_row(notice.label, output.cell(notice.text, "yellow"))
     for item in set_aside:
         reason = "maintenance has failed on it, and the log event upkeep.set_aside has the error"

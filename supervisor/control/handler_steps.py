@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, Final
 
+from supervisor.model.steps import CALL_WAIT_PREFIX, EARLY_COMPENSATION_PREFIX
 from supervisor.runtime import encryption
 from supervisor.runtime.formatting import clean, first_line
 
@@ -20,6 +21,7 @@ _TIMEOUT_TEXTS: Final = {
     "message": "timed out waiting for a message",
 }
 _MAX_LINKED_JOBS: Final = 10
+_CALL_WAIT_TEXT: Final = "a call that may still take effect (compensate_after):"
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,6 +81,11 @@ class HandlerStep:
         return self.state == "waits"
 
     @property
+    def waits_for_call(self) -> bool:
+        """Whether this is a compensation that is paused by `compensate_after`."""
+        return self.waits and self.text.startswith(_CALL_WAIT_TEXT)
+
+    @property
     def timed_out(self) -> bool:
         """Whether this is a wait, or a block with a timeout, whose time ran out."""
         return self.state == "failed" and (self.kind == "sleep" or self.text == _TIMEOUT_TEXTS.get(self.kind))
@@ -110,6 +117,8 @@ def steps_of(row: Mapping[str, Any]) -> list[HandlerStep]:
 def _handler_step(row: Mapping[str, Any], step: Mapping[str, Any]) -> HandlerStep:
     began, ended = step["began_at"], step["ended_at"]
     error, text = step["last_error"] or "", step["value"] or ""
+    if error.startswith((CALL_WAIT_PREFIX, EARLY_COMPENSATION_PREFIX)):  # a note, not a failure
+        error = ""
     if step.get("needs_answer"):
         problem = (
             "its recorded result is no longer valid" if step["state"] == "done" else "its result could not be stored"
@@ -119,6 +128,8 @@ def _handler_step(row: Mapping[str, Any], step: Mapping[str, Any]) -> HandlerSte
         state, text = "cancelled", ""
     elif step["state"] in ("waiting", "woken"):
         state, text = "waits", _wait_text(step)
+    elif (call_wait := call_wait_text(step)) and row["status"] != "running":
+        state, text = ("waits", call_wait) if row["status"] == "queued" else ("cancelled", "")
     elif step["state"] == "begun" and step["until"] and row["status"] == "queued":
         suffix = f", after {first_line(error)}" if error else ""
         state, text = "waits", f"its next attempt, until {format_utc(step['until'])}{suffix}"
@@ -163,6 +174,14 @@ def _handler_step(row: Mapping[str, Any], step: Mapping[str, Any]) -> HandlerSte
         has_child_in_doubt=(label, step.get("undone_at")) in row.get("gathers_in_doubt", ()),
         **{name: step.get(name) for name in ("item", "follow_up", "undone_at")},
     )
+
+
+def call_wait_text(step: Mapping[str, Any]) -> str | None:
+    """What the step of a compensation waits for, if it is paused by `compensate_after`."""
+    note = step["last_error"] or ""
+    if step["state"] != "begun" or not step["until"] or not note.startswith(CALL_WAIT_PREFIX):
+        return None
+    return f"{_CALL_WAIT_TEXT}{note.removeprefix(CALL_WAIT_PREFIX)}, until {format_utc(step['until'])}"
 
 
 def _wait_text(step: Mapping[str, Any]) -> str:

@@ -44,7 +44,8 @@ class ChartRow:
     def is_failing(self) -> bool:
         """Whether this is a compensation that has failed, and has not succeeded since."""
         step = self.step
-        return self.compensated_by is not None and step.state != "done" and bool(step.failures or step.text)
+        is_pending = step.state != "done" and not step.waits_for_call
+        return self.compensated_by is not None and is_pending and bool(step.failures or step.text)
 
 
 class StepChart:

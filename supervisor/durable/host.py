@@ -115,6 +115,10 @@ class Store(Protocol):
         """Return the outcomes of a step's child jobs, in order. With *ids*, return those of these jobs."""
         ...
 
+    async def now(self, run: HostedRun, name: str) -> float:
+        """Return the database's time for the step *name*, in seconds since 1970."""
+        ...
+
     def finish(self, work: Awaitable[T]) -> T:
         """Run the conductor's *work* for a synchronous handler. All such work of one run uses the same event loop."""
         ...

@@ -161,6 +161,10 @@ class InMemoryStore(InlineStore):
         """None has ended: a run without a database gets here only if it has gathered no jobs."""
         return []
 
+    async def now(self, run: HostedRun, name: str) -> float:
+        """The time of this machine."""
+        return time.time()
+
     def connection(self) -> NoReturn:
         """Fail: there is none."""
         raise RuntimeError(_NO_DATABASE)
@@ -222,6 +226,10 @@ class ConnectionStore(InlineStore):
     ) -> list[GatheredJob]:
         """How the jobs of a step have ended, in their order."""
         return await self._run_and_keep(child_job_store.child_outcomes(self.schema, run, name, number, ids))
+
+    async def now(self, run: HostedRun, name: str) -> float:
+        """The time of the database."""
+        return await self._run_and_keep(steps_sql.now(self.schema))
 
     async def write_streams(self, run: HostedRun, changes: Sequence[StreamChange]) -> None:
         """Store what *run* has written to streams. Raises LeaseLost."""

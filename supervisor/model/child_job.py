@@ -84,6 +84,8 @@ class ChildRecord(BaseModel):
     Attributes:
         failure: How the job has failed, if that may have left an effect behind.
         is_wanted: Whether the compensation took a `ChildJob` before the compensation job first ran.
+        stopped_s: When a failed job and its own child jobs had ended, in seconds since 1970.
+        is_rejected: Whether the job raised `Reject`, and none of its attempts or steps was lost before that.
         steps: The name and the identity of each recorded step of a failed job.
     """
 
@@ -93,6 +95,8 @@ class ChildRecord(BaseModel):
     restarts: int | None = None
     failure: Literal["raised", "interrupted"] | None = None
     is_wanted: bool = False
+    stopped_s: float | None = None
+    is_rejected: bool = False
     steps: list[tuple[str, dict[str, Any]]] = Field(default_factory=list, repr=False)
 
     @field_validator("payload", mode="before")

@@ -3,7 +3,8 @@
 Always true: a finished or interrupted step or child job that has a compensation is never skipped silently. A gather is
 marked as compensated only after its child jobs have been reversed.
 
-Elsewhere: calling one compensation (compensation.py); what it means for a retry (durable/calls/undo.py).
+Elsewhere: calling one compensation (compensation.py); what it means for a retry (durable/calls/undo.py); waiting for a
+call that has no result (durable/calls/lost_calls.py).
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from supervisor.model.ended import Ended, EndedJob, EndedStep
 from supervisor.model.handler import Handler, handler, registry
 from supervisor.model.job import Job
 from supervisor.model.keys import json_form
+from supervisor.model.lost_call import LostCall
 from supervisor.model.outcome import InDoubt
 from supervisor.model.steps import COMPENSATION_SUFFIX, RESOLVE_CHILD_STEP, inside_step
 from supervisor.runtime.log import get_logger
@@ -37,8 +39,10 @@ _UNDO_CHILD: Final = "reverse child job"
 _NO_RECORD: Final = ChildRecord()
 
 
-def declare_compensations(workflow: Handler[...], functions: Mapping[str, Callable[..., Any]]) -> None:
-    """Declare the handler that calls *functions*, and make it the `when_dead` of *workflow*."""
+def declare_compensations(
+    workflow: Handler[...], functions: Mapping[str, Callable[..., Any]], wait_s: float | None
+) -> None:
+    """Declare the handler that calls *functions* as the `when_dead` of *workflow*. *wait_s* is `compensate_after`."""
     if not (
         isinstance(unchecked := cast(object, functions), Mapping) and all(isinstance(name, str) for name in unchecked)
     ):
@@ -48,13 +52,13 @@ def declare_compensations(workflow: Handler[...], functions: Mapping[str, Callab
     }
 
     def plain(job: Job, ended: Ended, **hook_values: Any) -> None:
-        calls = _Rollback(by_name, job, ended, hook_values).calls()
+        calls = _Rollback(by_name, job, ended, hook_values, wait_s).calls()
         answer = None
         while (answer := _next_call(calls, answer)) is not _END:
             pass
 
     async def awaited(job: Job, ended: Ended, **hook_values: Any) -> None:
-        calls = _Rollback(by_name, job, ended, hook_values).calls()
+        calls = _Rollback(by_name, job, ended, hook_values, wait_s).calls()
         answer = None
         while (call := _next_call(calls, answer)) is not _END:
             answer = await call
@@ -77,8 +81,14 @@ class _Rollback:
     """One run of a compensation job. It yields each call of `job`, for an async handler to await."""
 
     def __init__(
-        self, by_name: Mapping[str, Compensation], job: Job, ended: Ended, hook_values: Mapping[str, Any]
+        self,
+        by_name: Mapping[str, Compensation],
+        job: Job,
+        ended: Ended,
+        hook_values: Mapping[str, Any],
+        wait_s: float | None,
     ) -> None:
+        self._wait_s = wait_s
         self._compensations = by_name
         self._job = job
         self._ended = ended
@@ -92,6 +102,7 @@ class _Rollback:
         """Make the calls that compensate the workflow. Questions for an operator come last."""
         job = self._job
         undecided: list[tuple[EndedStep, list[int]]] = []
+        unfinished = {(step.name, step.number) for step in self._ended.unfinished}
         for step, needs_answer in _steps_to_compensate(self._compensations, self._ended):
             if step.members is not None:
                 in_doubt = yield from self._compensate_failed_children(step)
@@ -100,6 +111,9 @@ class _Rollback:
                     undecided.append((step, in_doubt))
                 else:
                     yield self._finish_gather(step)
+                continue
+            if not needs_answer and (step.name, step.number) in unfinished:
+                yield self._compensate_unfinished(step)
                 continue
             value = (yield self._ask_operator(step.label)) if needs_answer else step.value
             if not needs_answer or value is not False:
@@ -111,6 +125,17 @@ class _Rollback:
                 yield job.step(f"{RESOLVE_CHILD_STEP}{job_id}", *call)
             yield self._finish_gather(gather)
 
+    def _compensate_unfinished(self, step: EndedStep) -> Any:
+        steps, call = self._job._steps(), self._call(step, step.value)
+        ended_s, is_rejected = steps.lost_calls().end_of_step(step.name, step.number)
+        lost = LostCall(f"step {step.label!r}", ended_s, step.interrupted, self._wait_s)
+        return steps.undo(step, lambda name: self._step_for_lost(name, lost, call, is_rejected=is_rejected))
+
+    def _step_for_lost(self, name: str, lost: LostCall, call: tuple[Any, ...], *, is_rejected: bool) -> Any:
+        if is_rejected or lost.wait_s == 0:
+            return self._job.step(name, *call)
+        return self._job._steps().lost_calls().step(name, lost, *call)
+
     def _failed_children(self, gather: EndedStep) -> Iterator[tuple[int, ChildRecord]]:
         for job_id in dict.fromkeys(filter(None, reversed(gather.members or ()))):
             if (record := self._records.get(job_id)) and record.failure and job_id not in self._resolved_ids:
@@ -119,13 +144,22 @@ class _Rollback:
     def _compensate_failed_children(self, gather: EndedStep) -> Generator[Any, Any, list[int]]:
         """Treat them as unfinished steps, if the compensation takes a ChildJob. Return those that need an operator."""
         compensation, in_doubt = self._compensations[gather.name], []
+        ends = (record.stopped_s for _, record in self._failed_children(gather) if not record.is_rejected)
+        last_end_s = max(filter(None, ends), default=None)  # the children of a gather share one wait
         for job_id, record in self._failed_children(gather):
             if record.is_wanted and compensation.child_name is not None:
                 self._resolved_ids.add(job_id)
                 self._reversed_ids.add(job_id)
                 if compensation.accepts_missing_result:
-                    yield self._job.step(
-                        f"{RESOLVE_CHILD_STEP}{job_id}", *self._call(gather, None, self._child(job_id))
+                    lost = LostCall(
+                        f"child job {job_id} of step {gather.label!r}",
+                        last_end_s if self._wait_s else record.stopped_s,
+                        record.failure == "interrupted",
+                        self._wait_s,
+                    )
+                    call = self._call(gather, None, self._child(job_id))
+                    yield self._step_for_lost(
+                        f"{RESOLVE_CHILD_STEP}{job_id}", lost, call, is_rejected=record.is_rejected
                     )
                 elif record.failure == "interrupted":
                     in_doubt.append(job_id)

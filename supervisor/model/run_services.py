@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from supervisor.model.ended import EndedStep
     from supervisor.model.items import Item
     from supervisor.model.job_options import Seconds
+    from supervisor.model.lost_call import LostCall
     from supervisor.model.new_job import NewJob
 
 
@@ -69,6 +70,13 @@ class TransactionInStep(ABC):
         """Record that the library that lent the connection has committed."""
 
 
+class LostCallSteps(Protocol):
+    """The steps of a compensation job for calls without a result. durable/calls/lost_calls.py describes the methods."""
+
+    def end_of_step(self, name: str, number: int) -> tuple[float | None, bool]: ...
+    def step(self, name: str, lost: LostCall, function: Callable[..., Any], *args: Any) -> Any: ...
+
+
 class Steps(Protocol):
     """What the worker does for the steps of a run. The methods of `Job` with the same names describe them."""
 
@@ -90,6 +98,7 @@ class Steps(Protocol):
     def undo(self, finished: EndedStep, as_step: Callable[[str], Any]) -> Any: ...
     def outcome_of_child(self, job_id: int) -> Any: ...
     def child_records(self) -> dict[int, ChildRecord]: ...
+    def lost_calls(self) -> LostCallSteps: ...
     def key_of_child(self, job_id: int, record: ChildRecord, name: str, item: int | str | None, number: int) -> str: ...
     def transaction(self, name: str, timeout: Seconds | None, item: Item | None) -> StepTransaction: ...
     def sleep(self, name: str, duration: Seconds, item: Item | None) -> Any: ...

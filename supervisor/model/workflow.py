@@ -9,14 +9,16 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Unpack, cast
 
-from supervisor.errors import InvalidHandler
+from supervisor.errors import InvalidHandler, InvalidJob
 from supervisor.model.handler import Handler, HandlerDecorator, HandlerOptions, handler
+from supervisor.model.job_options import MAX_DELAY_S, Seconds, check_seconds
 
 
 def workflow(
     kind: str,
     *,
     compensate: Mapping[str, Callable[..., Any]] | None = None,
+    compensate_after: Seconds | None = None,
     keep_payload: bool = True,
     pass_on_priority: bool = False,
     **options: Unpack[HandlerOptions],
@@ -47,6 +49,11 @@ def workflow(
             order. For a `gather`, the function is called once for each child job that succeeded, and with a
             `ChildJob` parameter and a result that accepts `None` also for failed ones.
             You cannot combine this with `when_dead`. See docs/endings.md.
+        compensate_after: How long a call without a result may still take effect at the other system. A compensation
+            that would get `None` for a step or a child job waits until this time has passed since the call ended,
+            unless the call's only attempt raised `Reject`. The compensations behind it wait too, and no worker is
+            occupied. By default nothing waits, and a warning is logged if a compensation gets `None` within 30 seconds
+            of an interruption. With 0, nothing waits or warns.
         keep_payload: Whether the job history keeps the arguments and step results after the workflow has finished. This
             overrides `SUPERVISOR_KEEP_PAYLOAD`.
         pass_on_priority: Give each job's priority to its child jobs (`job.gather`), and to its compensation or
@@ -67,6 +74,14 @@ def workflow(
         raise InvalidHandler(kind, 'a workflow cannot have `batch`, `steps=False` or `replay="inferred"`: use @handler')
     if compensate and handler_options.get("when_dead") is not None:
         raise InvalidHandler(kind, "give `compensate` or `when_dead`, not both. For an alert, use `on_failure`")
+    wait_s = None
+    if compensate_after is not None:
+        if not compensate:
+            raise InvalidHandler(kind, "`compensate_after` delays only the functions in `compensate`, which is missing")
+        try:
+            wait_s = check_seconds("compensate_after", compensate_after, MAX_DELAY_S, allow_zero=True)
+        except InvalidJob as error:
+            raise InvalidHandler(kind, f"compensate_after {error.reason}") from None
 
     def declare(fn: Callable[..., Any]) -> Handler[...]:
         new_handler: Handler[...] = handler(kind, **{**handler_options, "replay": "strict"})(fn)
@@ -76,7 +91,7 @@ def workflow(
         if compensate:
             from supervisor.model.rollback import declare_compensations
 
-            declare_compensations(new_handler, compensate)
+            declare_compensations(new_handler, compensate, wait_s)
         return new_handler
 
     return cast(HandlerDecorator, declare)

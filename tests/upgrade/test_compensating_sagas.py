@@ -1,8 +1,8 @@
-"""Release 0.8.0 begins a compensation, this one continues it, and 0.8.0 finishes it after a rollback."""
+"""A compensation job passes between this release and earlier ones, in an upgrade and in a rollback."""
 
 import pytest
 
-from supervisor import reschedule_jobs, retry_jobs
+from supervisor import cancel_jobs, reschedule_jobs, retry_jobs
 from supervisor.db.schema.migrate import migrate
 from tests.support.logins import OWNER
 from tests.support.service import ROOT, Service
@@ -45,3 +45,38 @@ def test_each_effect_is_reversed_once_and_before_the_retry(blank_db):
     calls, parts = db.value("select array_agg(what order by id) from effect"), ["c", "b", "a", "charge", "database"]
     assert calls[5:10] == [f"undo {part}" for part in parts]
     assert sorted(calls[10:]) == sorted([*parts, "verify"])
+
+
+@pytest.mark.timeout(300)
+def test_release_0_9_keeps_and_finishes_the_waits_of_compensate_after(blank_db):
+    db, old = blank_db, releases.of("0.9.0")
+    assert old.command(db, "migrate").returncode == 0
+    migrate(db.conninfo)
+    conn = db.connect()
+    db.execute("create table effect (id serial, what text); create table outage (what text)")
+    db.execute("insert into outage values ('slow')")
+    orders = [
+        db.value("select id from supervisor.enqueue(%s)", [kind]) for kind in ("lost_call.step", "lost_call.child")
+    ]
+    paused = "select count(*) from supervisor.job where kind like '%.compensate' and run_at > now() + interval '50 min'"
+
+    def supervisor_of(root):
+        return Service(db, handlers="tests.upgrade.lost_call_handlers", root=root, roles=OWNER, processes=1)
+
+    with supervisor_of(ROOT) as service:
+        db.wait_for("select count(*) from supervisor.job where last_error > ''", 2, 90)
+        cancel_jobs(conn, orders)
+        db.wait_for(paused, 2, 90)
+        service.stop()
+    waiting = [id_ for (id_,) in db.rows("select id from supervisor.job")]
+    cancel_jobs(conn, waiting)
+    retry_jobs(conn, waiting)  # due at once, so that the old release replays them
+    assert db.value(paused) == 0
+    with supervisor_of(old.root):
+        db.wait_for(paused, 2, 90)
+        assert db.value("select count(*) from effect where what like 'undo%'") == 0
+        assert old.command(db, "jobs", "show", str(waiting[0])).returncode == 0
+        reschedule_jobs(conn, waiting)
+        db.wait_for("select count(*) from supervisor.job", 0, 90)
+    undone = db.value("select array_agg(what order by what) from effect where what like 'undo%'")
+    assert undone == ["undo box", "undo box", "undo nothing", "undo nothing"]

@@ -10,8 +10,9 @@ from itertools import pairwise
 from typing import Any, Final
 
 from supervisor.client.signals import DEFAULT_KEEP_S
+from supervisor.control import lost_calls
 from supervisor.control.describe import JobDescription, describe
-from supervisor.control.family_notices import lines_of
+from supervisor.control.family_notices import NoticeLine, lines_of
 from supervisor.control.handler_steps import HandlerStep, steps_of
 from supervisor.control.signals import awaited_signals
 from supervisor.control.time_spent import Period, format_precise_duration, totals_by_activity
@@ -98,12 +99,13 @@ def _describe(conn: Conn, schema: str, job_id: int) -> JobDescription | None:
     return job._replace(steps=steps)
 
 
-def _compensation_steps(conn: Conn, schema: str, follow_up: int) -> list[HandlerStep]:
-    """Read the steps of a compensation job, which has two for each compensation."""
+def _compensation_steps(conn: Conn, schema: str, follow_up: int) -> tuple[list[HandlerStep], list[NoticeLine]]:
+    """Read the steps of a compensation job, which has two for each compensation, and their notices."""
     job = describe(conn, schema, follow_up, max_bytes=0, max_steps=2 * retry.MAX_STEPS, max_chars=_MAX_VALUE_CHARS)
     if job is None:
-        return []
-    return [replace(step, text=step.line) for step in steps_of({**job.row, "steps": job.steps})]
+        return [], []
+    steps = [replace(step, text=step.line) for step in steps_of({**job.row, "steps": job.steps})]
+    return steps, list(lost_calls.workflow_lines(follow_up, job.row["status"], job.steps))
 
 
 def _compensation_problem(chart: StepChart, follow_up: Mapping[str, Any] | None) -> str | None:
@@ -179,10 +181,10 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
     linked_jobs = (
         await answers.pool.run_read_only(operator_sql.job_kinds_and_statuses, linked_ids) if linked_ids else {}
     )
-    compensation_steps = (
+    compensation_steps, compensation_lines = (
         await answers.pool.run_read_only(_compensation_steps, row["follow_up"])
         if steps and row["follow_up"] in linked_jobs
-        else []
+        else ([], [])
     )
     chart = StepChart(steps, row["follow_up"], compensation_steps, datetime.now(UTC))
     headers = row["headers"] or {}
@@ -245,7 +247,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "max_runs": logs_sql.MAX_LOGGED_RUNS,
             "events": run_events,
             "chart": chart,
-            "notice_lines": list(lines_of(job.notices)),
+            "notice_lines": [*lines_of(job.notices), *compensation_lines, *lost_calls.early_lines(job_id, step_rows)],
             "is_family_cut": any(member.counts is None for member in descendants),
             "cancel_recorded": CANCEL_HEADER in headers,
             "caught_timeouts": caught_timeouts,

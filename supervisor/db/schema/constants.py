@@ -17,6 +17,7 @@ from supervisor.model.payload import MAX_DEPTH, MAX_HEADERS_BYTES, MAX_KEY_BYTES
 from supervisor.model.progress_timeout import PROGRESS_HEADER
 from supervisor.model.steps import (
     BEGUN_BY_RELEASE_HEADER,
+    CALL_WAIT_PREFIX,
     CANCEL_HEADER,
     COMPENSATED_STEPS_HEADER,
     DEPENDENT_WORK_ERROR,
@@ -238,6 +239,7 @@ PLACEHOLDERS: Final = {
     "replaced_header": f"'{REPLACED_HEADER}'",
     "started_header": f"'{STARTED_HEADER}'",
     "resolved_header": f"'{RESOLVED_HEADER}'",
+    "call_wait_prefix": f"'{CALL_WAIT_PREFIX}'",
     "resolve_child_step": f"'{RESOLVE_CHILD_STEP}'",
     "cancel_header": f"'{CANCEL_HEADER}'",
     "exact_separator": f"chr({ord(EXACT_RESULT_SEPARATOR)})",

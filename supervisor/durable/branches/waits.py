@@ -181,7 +181,7 @@ class Waits:
         return (
             bool(self.open or self.paused)
             and not self.expired()
-            and all(call.due > in_place_until for call in self.paused)
+            and all(call.due > in_place_until or call.pauses_off_worker for call in self.paused)
         )
 
     async def ensure_stored(self) -> bool:

@@ -39,6 +39,8 @@ class StepAttempt(Writes):
     """Returns a value's JSON text, and the value decoded from that text. Raises Unstorable."""
     is_find_function = False
     """Whether the function is the step's `find`."""
+    is_repeat = False
+    """Whether an earlier attempt may have had its side effect."""
     value: Any = None
     """The committed result, after a round trip through JSON."""
 

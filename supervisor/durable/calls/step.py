@@ -42,7 +42,7 @@ from supervisor.model.backoff import Backoff, BackoffFunction, evaluate_backoff
 from supervisor.model.compensation import Compensation
 from supervisor.model.hooks import Provided
 from supervisor.model.losses import PLAIN_DATA_HINT, first_loss, first_type_change, has_iterator, is_same_plain_data
-from supervisor.model.outcome import InDoubt, Outcome, is_failure
+from supervisor.model.outcome import InDoubt, Outcome, Reject, decisive_error, is_failure
 from supervisor.model.return_values import ReturnCodec, Unfit, Unstorable
 from supervisor.model.steps import Found, Waiting, inside_step
 from supervisor.runtime import encryption
@@ -69,6 +69,8 @@ class StepFunction:
     attempts: int
     backoff: Backoff | BackoffFunction | None
     timeout_s: float | None = None
+    before_attempts: Callable[[], Awaitable[None]] | None = None
+    """Awaited on the conductor's event loop before the run's first attempt. It may pause the step."""
     outlives_cancellation: bool = False
     """Whether the step was cancelled, but its function is still running."""
 
@@ -101,6 +103,8 @@ class StepFunction:
             elif call.delivered and steps.should_yield_loop(call):
                 await asyncio.sleep(0)
             value, is_replayed = None, call.delivered
+            if self.before_attempts is not None and not is_replayed:
+                await self._at_conductor(self.before_attempts())
             while not call.delivered:
                 value = await self._try()
             text = self._result_text()
@@ -180,6 +184,7 @@ class StepFunction:
         attempt = call.this_try = StepAttempt(self.steps, call)
         attempt.encode = self._encode_result
         attempt.is_find_function = self.find is not None and call.in_doubt
+        attempt.is_repeat = call.in_doubt
         began = attempt.began
         current_step_attempt.set(attempt)
         try:
@@ -355,6 +360,8 @@ class StepFunction:
         else:
             call.ends("failed", stored_errors.encode(error), ran_s, text)
             call.error, call.pause_s = error, min_pause_s or None
+            if call.compensation is not None:  # a rejection says nothing about an earlier attempt
+                _mark_rejected(call, isinstance(decisive_error(error), Reject) and not attempt.is_repeat)
             await self._at_conductor(conductor.end(call))
 
 
@@ -523,6 +530,13 @@ def is_out_of_time() -> bool:
     """Return whether the caller is inside a step whose `timeout` has expired."""
     step = inside_step.get()
     return isinstance(step, Call) and step.is_overdue()
+
+
+def _mark_rejected(call: Call, is_rejected: bool) -> None:
+    """Record whether the failed *call* cannot take effect any more, so that its compensation need not wait."""
+    identity = call.stored.identity or {}
+    if is_rejected != identity.get("rejected", False):
+        call.step = call.stored._replace(identity={**identity, "rejected": is_rejected})
 
 
 def _is_async_def(function: Callable[..., Any]) -> bool:

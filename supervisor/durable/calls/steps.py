@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import json
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from datetime import MAXYEAR, MINYEAR, UTC, datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn
@@ -55,6 +55,7 @@ from supervisor.model.steps import (
 from supervisor.runtime.encryption import unseal
 
 if TYPE_CHECKING:
+    from supervisor.durable.calls.lost_calls import LostCalls
     from supervisor.model.child_job import ChildRecord
     from supervisor.model.ended import EndedStep
     from supervisor.model.run_services import StepTransaction
@@ -69,6 +70,7 @@ class WorkerSteps(Branching, TimeAndRandom):
     final_error_translations: ErrorTranslations = ()
     """These apply even if the next attempt would repeat the failed step."""
     _compensated_steps: frozenset[str] = frozenset()
+    _lost_calls: LostCalls | None = None
 
     # ---- what a handler calls
 
@@ -85,8 +87,9 @@ class WorkerSteps(Branching, TimeAndRandom):
         item: Item | None = None,
         *,
         kind: str = "step",
+        prepare: Callable[[Call], Callable[[], Awaitable[None]]] | None = None,
     ) -> Any:
-        """Run *function* once, or return its recorded outcome."""
+        """Run *function* once, or return its recorded outcome. *prepare* returns `StepFunction.before_attempts`."""
         if not callable(function):
             self.reject(name, advice_for_uncallable(function, name))
         if type(attempts) is not int or attempts != 1:
@@ -113,7 +116,10 @@ class WorkerSteps(Branching, TimeAndRandom):
             step_function = partial(_time_out, call)
             attempts = 1
             limit_s = None
-        return StepFunction(self, call, codec, step_function, args, find, attempts, backoff, limit_s).execute()
+        before_attempts = None if prepare is None else prepare(call)
+        return StepFunction(
+            self, call, codec, step_function, args, find, attempts, backoff, limit_s, before_attempts
+        ).execute()
 
     def undo(self, finished: EndedStep, as_step: Callable[[str], Any]) -> Any:
         """Compensate a step of the job for which this failure handler runs."""
@@ -126,6 +132,14 @@ class WorkerSteps(Branching, TimeAndRandom):
     def child_records(self) -> dict[int, ChildRecord]:
         """Return what this compensation job's payload says about child jobs, by their ids."""
         return undo.child_records(self)
+
+    def lost_calls(self) -> LostCalls:
+        """Return what runs this compensation job's steps for calls without a result."""
+        if self._lost_calls is None:
+            from supervisor.durable.calls.lost_calls import LostCalls  # few jobs get here
+
+            self._lost_calls = LostCalls(self)
+        return self._lost_calls
 
     def key_of_child(self, job_id: int, record: ChildRecord, name: str, item: int | str | None, number: int) -> str:
         """Return an idempotency key of a child job of the workflow that is being compensated."""

@@ -129,6 +129,8 @@ class Call:
     records_start = False
     """Whether the start is recorded before the function runs, so `find` and failure handlers know of a lost call."""
     compensation: Compensation | None = None
+    pauses_off_worker = False
+    """Whether the job releases its worker even for a short pause of the step."""
     in_doubt = False
     """Whether an earlier call of the function may already have had its side effect."""
     has_not_happened = False

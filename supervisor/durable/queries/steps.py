@@ -32,6 +32,8 @@ class Identity(TypedDict, total=False):
     Attributes:
         key: Its `step_key`.
         compensation: Its workflow declared a compensation for it.
+        rejected: It has a compensation, and its only attempt raised `Reject`.
+        waited_until: It is a compensation that has paused until this time of the database (calls/lost_calls.py).
         bound: As `Call.bound_args_digest`.
         fields, bound_fields: The `Fields` of its arguments, and of those in `bound` (journal/arguments.py).
         item, use: The item that the step is for, and the occurrence of the step's name for that item.
@@ -48,6 +50,8 @@ class Identity(TypedDict, total=False):
 
     key: str
     compensation: bool
+    rejected: bool
+    waited_until: float
     bound: str
     fields: dict[str, str]
     bound_fields: dict[str, str]
@@ -247,6 +251,12 @@ def _stored_indexes(rows: Sequence[FetchedRow]) -> set[int]:
 def journal_of(schema: str, job_id: int) -> Operation[list[StoredStep]]:
     """The job's recorded steps in order, followed by its rows of the kind PAST."""
     return [read_step(row[1:]) for row in (yield from ask(schema, "journal_of", ids=numbers([job_id])))]
+
+
+def now(schema: str) -> Operation[float]:
+    """The database's clock, in seconds since 1970."""
+    [(seconds,)] = yield from ask(schema, "now")
+    return float(seconds)
 
 
 async def journals(conn: ServiceConnection, schema: str, ids: Collection[int]) -> dict[int, list[FetchedRow]]:

@@ -24,6 +24,7 @@ from supervisor.db.connections.link import DatabaseError, Link, first_line, in_t
 from supervisor.db.connections.refusals import is_transient_sqlstate
 from supervisor.durable.calls.gather import same_kind, with_parent_header
 from supervisor.durable.queries import gathering
+from supervisor.durable.queries import steps as steps_sql
 from supervisor.errors import DatabaseUnavailable, InvalidJob, InvalidStep, LeaseLost
 from supervisor.model.claims import SUSPECTS
 from supervisor.model.handler import registry
@@ -200,6 +201,10 @@ class WorkerChildren:
                 read_again = partial(gathering.read_outcomes, self._schema, run.job.id, [child.id])
                 [children[index]] = await self._read(run, name, read_again)
         return gathering.decrypt_results(children)
+
+    async def now(self, run: HostedRun, name: str) -> float:
+        """Read the database's clock."""
+        return await self._read(run, name, partial(steps_sql.now, self._schema))
 
     async def _read(self, run: HostedRun, name: str, operation: Callable[[], Operation[T]]) -> T:
         return await self._call_with_retries(run, name, partial(_run_operation, run, name, lambda _: operation()))

@@ -130,7 +130,7 @@ class StepStore:
         self._gives_way_until = math.inf  # for the oldest request, once it has been passed over
         self._log_throttle = LogThrottle()
         children = WorkerChildren(link, schema, session)
-        self.gather, self.gathered = children.gather, children.gathered
+        self.gather, self.gathered, self.now = children.gather, children.gathered, children.now
 
     def has_valid_leases(self) -> bool:
         """Whether the worker certainly holds its leases."""

@@ -80,6 +80,7 @@ $fn$;
 -- ended_steps: a failed workflow's steps, for its follow-up (`Ended` in model/ended.py). Internal.
 --
 -- Origins  are included for step_undone. A done step with the forgotten origin was repeated by a step that has its key.
+-- Ends     stopped_s is for `compensate_after`. A step that has recorded no end was over when its workflow ended.
 create or replace function {schema}.ended_steps(p_id bigint, p_room bigint) returns jsonb
 language plpgsql stable as $fn$
 declare
@@ -97,7 +98,10 @@ begin
                                             order by s.ended_at, s.seen, s.place)
                                   filter (where s.state = 'done' and s.kind <> 'jobs' and s.origin is distinct from {forgotten_origin}), '[]'),
                 'unfinished', coalesce(jsonb_agg(n.fields || jsonb_build_object('interrupted',
-                                           {durable.was_interrupted(s)}) order by s.place)
+                                           {durable.was_interrupted(s)})
+                                       || case when v_is_compensation then jsonb_build_object('stopped_s', extract(epoch from coalesce(
+                                                   s.ended_at, (select d.finished_at from {schema}.dead_letter d where d.id = p_id))))
+                                               else '{}' end order by s.place)
                                        filter (where s.state <> 'done' and s.kind = 'step'), '[]'),
                 'gathers', coalesce(jsonb_agg(n.fields || case when v_is_compensation and s.origin is distinct from {forgotten_origin}
                                                                    and s.name not in (select unnest({schema}.names_of_steps(p_id)))

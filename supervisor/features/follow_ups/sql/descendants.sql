@@ -51,6 +51,7 @@ $fn$;
 --
 -- Params   p_since: a cleanup that has failed since then does not count. In an outage, one of many is always due.
 -- Limits   It gets a few seconds for a rate limit, or for permits that ordinary jobs are using.
+--          A pause for `compensate_after` counts as running, unless an operator has postponed the job beyond it.
 create or replace function {schema}.can_proceed(p_id bigint, p_since timestamptz) returns boolean
 language plpgsql {pinned_scans} as $fn$
 begin
@@ -59,7 +60,10 @@ begin
          where j.id = p_id
            and case when j.errors -> -1 ->> 'event' in ('failed', 'unavailable') and (j.errors -> -1 ->> 'at')::timestamptz > p_since then false
                     when j.lease is not null then true
-                    else coalesce({schema}.due_at_gate(j.id), j.run_at) <= clock_timestamp() and j.unknown_since is null
+                    else coalesce({schema}.due_at_gate(j.id), j.run_at) <= greatest(clock_timestamp(), (
+                             select max(s.until) + interval '1 minute' from {schema}.step s
+                              where s.job_id = j.id and s.state || '' = 'begun' and s.last_error ^@ {call_wait_prefix}))
+                         and j.unknown_since is null
                          and not exists (select from {schema}.job_after l where l.child = j.id and l.failed = 'hold' offset 0)
                          and not exists (select from {schema}.queue q where q.name = j.queue and q.paused_at is not null offset 0)
                          and not {seam.is_paused(j.kind)}

@@ -70,6 +70,12 @@ begin
                (select {schema}.child_record(d.kind, d.created_at, d.headers,
                                              case when m.is_wanted then d.payload end) || jsonb_build_object(
                            'failure', {schema}.failure_of_child(d), 'is_wanted', m.is_wanted,
+                           'stopped_s', case when m.is_wanted then extract(epoch from greatest(d.finished_at, case when {follow_ups.has_gathered(d.id)} then (
+                               select max(x.finished_at) from {schema}.dead_letter x where x.id = any ({schema}.descendants_of(array[d.id]))) end)) end,
+                           'is_rejected', d.reason = 'rejected' and jsonb_array_length(d.errors) = 1 and not d.headers ? {started_header}
+                                          and not exists (select from {schema}.step s
+                                                           where s.job_id = d.id and s.state <> 'done'
+                                                             and (s.failures > 0 or s.kind = 'jobs' or {durable.was_interrupted(s)}) offset 0),
                            'steps', (select jsonb_agg(jsonb_build_array(s.name, s.identity) order by s.place) from {schema}.step s
                                       where m.is_wanted and s.job_id = d.id and s.kind in ('step', 'transaction') and s.identity is not null))
                   from {schema}.dead_letter d where d.id = m.id),

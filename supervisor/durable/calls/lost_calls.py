@@ -1,0 +1,109 @@
+"""Runs a compensation that gets None, while the call that it reverses may still be under way at the other system.
+
+    with `compensate_after`   its step pauses before the first attempt, as for `find_after`
+    without it                it runs at once, with a warning if the call was interrupted a moment ago
+
+Always true: the pause adds no step, so every release can continue the job. Times are those of the database. A pause
+that a test or an operator has ended counts as elapsed, also for the compensations behind it.
+
+Elsewhere: which calls are lost (model/rollback.py); showing the notes (control/lost_calls.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+from supervisor.model.ended import decrypt_value
+from supervisor.model.steps import CALL_WAIT_PREFIX, EARLY_COMPENSATION_PREFIX, FIND_AFTER_S
+from supervisor.runtime.encryption import unseal
+from supervisor.runtime.log import get_logger
+
+if TYPE_CHECKING:
+    from supervisor.durable.calls.steps import WorkerSteps
+    from supervisor.durable.journal.call import Call
+    from supervisor.model.lost_call import LostCall
+
+log = get_logger("worker")
+
+
+class LostCalls:
+    """The lost calls that one run of a compensation job reverses, one after the other."""
+
+    def __init__(self, steps: WorkerSteps) -> None:
+        self._steps = steps
+        # Users pass `Ended` to steps, so a new field there would change digests.
+        unfinished = json.loads(unseal(steps.run.job.payload))["ended"].get("unfinished", ())
+        self._unfinished = {(step["name"], step.get("number", 1)): step for step in unfinished}
+        self._previous: Call | None = None
+        self._now_s = 0.0  # the latest time that the database has reported
+        self._waited_until_s = 0.0
+
+    def end_of_step(self, name: str, number: int) -> tuple[float | None, bool]:
+        """Return when an unfinished step of the workflow ended, and whether its only attempt was rejected."""
+        step = self._unfinished.get((name, number), {})
+        identity = decrypt_value(step.get("identity")) or {}
+        return step.get("stopped_s"), identity.get("rejected", False) and not step.get("interrupted")
+
+    def step(self, name: str, lost: LostCall, function: Callable[..., Any], *args: Any) -> Any:
+        """Run the compensation *function* of *lost* as the step *name*."""
+
+        def prepare(call: Call) -> Any:
+            self._note_wait_of(self._previous)
+            self._previous, call.pauses_off_worker = call, bool(lost.wait_s)
+            return lambda: self._pause_or_warn(call, lost)
+
+        return self._steps.step(name, function, args, None, 1, None, 0, None, prepare=prepare)
+
+    def _note_wait_of(self, call: Call | None) -> None:
+        if call is not None and call.step is not None:
+            self._waited_until_s = max(self._waited_until_s, (call.step.identity or {}).get("waited_until", 0.0))
+
+    async def _pause_or_warn(self, call: Call, lost: LostCall) -> None:
+        self._note_wait_of(call)
+        if lost.wait_s is not None:
+            await self._pause(call, lost, lost.wait_s)
+        elif lost.interrupted and lost.ended_s is not None:
+            await self._warn(call, lost.subject, lost.ended_s)
+
+    async def _pause(self, call: Call, lost: LostCall, wait_s: float) -> None:
+        if lost.ended_s is not None:
+            until_s = lost.ended_s + wait_s
+        elif self._waited_until_s:  # every call had ended before the first pause began
+            return
+        else:
+            until_s = await self._read_clock(call) + wait_s
+        if until_s <= max(self._now_s, self._waited_until_s):
+            return
+        # A clock that was set back must not make the wait longer than the option.
+        left_s = min(wait_s, until_s - max(await self._read_clock(call), self._waited_until_s))
+        if left_s > 0:
+            call.step = call.stored._replace(identity={**(call.stored.identity or {}), "waited_until": until_s})
+            call.error_text = f"{CALL_WAIT_PREFIX} {lost.subject}"
+            log.info("compensation.delayed", call=lost.subject, wait_s=round(left_s, 1))
+            await self._steps.conductor.pause(call, left_s)
+
+    async def _warn(self, call: Call, subject: str, ended_s: float) -> None:
+        if self._now_s - ended_s >= FIND_AFTER_S or (ago_s := await self._read_clock(call) - ended_s) >= FIND_AFTER_S:
+            return
+        reason = (
+            f"the compensation of {subject} got None {max(0.0, ago_s):.1f} s after that call was interrupted, so the "
+            "call may have taken effect after its compensation"
+        )
+        remedy = "check its effect by hand. To make compensations wait, set `compensate_after=` on the workflow"
+        log.warning("compensation.early", reason=reason, remedy=remedy)
+        call.error_text = f"{EARLY_COMPENSATION_PREFIX} {reason}: {remedy}"
+        await self._steps.conductor.pause(call, 0.0)  # stores the note before the function runs
+
+    async def _read_clock(self, call: Call) -> float:
+        conductor = self._steps.conductor
+        try:
+            self._now_s = await conductor.store.now(conductor.run, call.name)
+        except asyncio.CancelledError:
+            conductor.cancel(call)
+            raise
+        except Exception as error:
+            await conductor.stop_at(call, error)
+        return self._now_s

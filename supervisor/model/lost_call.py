@@ -1,0 +1,24 @@
+"""A call of a failed workflow that has no result, and so may still take effect.
+
+Elsewhere: which compensations get one (rollback.py); the wait and the warning (durable/calls/lost_calls.py).
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+
+class LostCall(NamedTuple):
+    """A step or a child job whose compensation gets None.
+
+    Attributes:
+        subject: What messages call it, such as "step 'charge'".
+        ended_s: When it ended at the latest, by the database's clock. None if an earlier release did not record that.
+        interrupted: Whether a crash, a cancellation or a timeout ended it.
+        wait_s: The workflow's `compensate_after`, or None if it has none.
+    """
+
+    subject: str
+    ended_s: float | None
+    interrupted: bool
+    wait_s: float | None
