@@ -128,7 +128,7 @@ def _handler_step(row: Mapping[str, Any], step: Mapping[str, Any]) -> HandlerSte
         state, text = "cancelled", ""
     elif step["state"] in ("waiting", "woken"):
         state, text = "waits", _wait_text(step)
-    elif (call_wait := call_wait_text(step)) and row["status"] != "running":
+    elif (call_wait := call_wait_text(step)) and row["status"] in ("queued", "cancelled"):
         state, text = ("waits", call_wait) if row["status"] == "queued" else ("cancelled", "")
     elif step["state"] == "begun" and step["until"] and row["status"] == "queued":
         suffix = f", after {first_line(error)}" if error else ""

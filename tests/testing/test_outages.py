@@ -104,3 +104,16 @@ def test_survives_lets_an_outage_pass(conn: psycopg.Connection[Any]) -> None:
     survives(conn, recovering.new_job(), reset=calls.clear, state=lambda: len(calls) > 3)
 
     assert len(calls) > 3
+
+
+async def test_an_outage_passes_with_asyncpg(open_async: Any, shop: Database) -> None:
+    @handler("outage.asyncpg", needs="bank")
+    async def failing() -> None:
+        raise ConnectionError
+
+    async with open_async.asyncpg() as conn:
+        block = conn.transaction()
+        await block.start()
+        await failing.enqueue(conn)
+        assert [len(await drain(conn, ahead=DAY)) for _ in range(4)] == [1] * 4
+        await block.rollback()
