@@ -41,7 +41,7 @@ class StoredScheduler(Scheduler):
         self._stored_last_runs = dict(store.read(map(self._key, self.schedule)))
         for name, entry in self.schedule.items():
             if last_run := self._stored_last_runs.get(self._key(name)):
-                entry.last_run_at = _in_zone(datetime.fromisoformat(last_run), entry.default_now())
+                entry.last_run_at = in_zone(datetime.fromisoformat(last_run), entry.default_now())
         self.sync()
 
     def sync(self) -> None:
@@ -54,10 +54,15 @@ class StoredScheduler(Scheduler):
                 self._stored_last_runs[key] = last_run
 
     def _key(self, name: str) -> str:
-        return f"beat:{self.app.main}:{name}"
+        return last_run_key(self.app, name)
 
 
-def _in_zone(last_run: datetime, now: datetime) -> datetime:
+def last_run_key(app: Any, name: str) -> str:
+    """The key in `celery_state` of the last run of the entry *name*."""
+    return f"beat:{app.main}:{name}"
+
+
+def in_zone(last_run: datetime, now: datetime) -> datetime:
     """A crontab counts hours in the zone of its last run. That must be the zone of its clock, such as `nowfun`."""
     return last_run if last_run.tzinfo is None or now.tzinfo is None else last_run.astimezone(now.tzinfo)
 

@@ -53,6 +53,11 @@ def has_application() -> bool:
     return _app is not None
 
 
+def application() -> Any:
+    """The application that `declare` has chosen, or None."""
+    return _app
+
+
 def _declare_tasks() -> None:
     for name in sorted(_app.tasks.keys() - _declared_names):
         _declared_names.add(name)

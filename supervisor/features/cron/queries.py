@@ -320,6 +320,45 @@ def read_schedules(schedule_rows: Iterable[Sequence[Any]]) -> list[Schedule]:
     return schedules
 
 
+class PendingSchedule(NamedTuple):
+    """A schedule with ticks that have not fired: from *next_at* on or, if that is None, after *plan_from*."""
+
+    name: str
+    kind: str
+    revision: int
+    cron: str
+    tz: str
+    next_at: datetime | None
+    plan_from: datetime | None
+
+
+def read_clock(conn: SyncConn, schema: str) -> datetime:
+    """The time by the database's clock."""
+    now: datetime = rows_sync(conn, schema, "schedule_clock")[0][0]
+    return now
+
+
+def pending_schedules(conn: SyncConn, schema: str, until: datetime, prefix: str) -> list[PendingSchedule]:
+    """The schedules that may have ticks due up to *until*, ordered by name."""
+    return [PendingSchedule(*row) for row in rows_sync(conn, schema, "due_schedules", until=until, prefix=prefix)]
+
+
+def beat_last_runs(conn: SyncConn, schema: str, prefix: str) -> list[tuple[str, str]]:
+    """The key and the stored value of each entry of Celery's stored scheduler."""
+    return [(key, text) for key, text in rows_sync(conn, schema, "beat_last_runs", prefix=prefix)]
+
+
+def skip_ticks(conn: SyncConn, schema: str, skips: Sequence[Mapping[str, Any]], until: datetime) -> set[str]:
+    """Move schedules past *until*. Return the names of those that nobody else has changed first."""
+    document = json.dumps(skips, default=_isoformat)
+    return {name for (name,) in rows_sync(conn, schema, "skip_ticks", skips=document, until=until)}
+
+
+def skip_beat_runs(conn: SyncConn, schema: str, skips: Sequence[Mapping[str, Any]]) -> set[str]:
+    """Replace the last runs of Celery's entries. Return the keys of those that nobody else has changed first."""
+    return {key for (key,) in rows_sync(conn, schema, "skip_beat_runs", skips=json.dumps(skips))}
+
+
 def command(schema: str, name: str, /, **arguments: object) -> Operation[Row]:
     """Send the command *name*, such as `pause_schedule`, and return its row.
 

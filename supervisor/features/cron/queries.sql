@@ -152,3 +152,30 @@ select {schema}.set_schedule(
            %(name)s::text, %(cron)s::text, nullif(set_config('pg_supervisor.checked_tz', coalesce(%(tz)s::text, ''), true), ''),
            %(missed)s::integer, %(by)s::text,
            make_interval(secs => %(every_s)s::float8), make_interval(secs => %(jitter_s)s::float8))
+
+
+-- due_schedules: list the entries that may have ticks up to a time which have not fired.
+--
+-- A paused entry has none, because it resumes from its next tick. A retired one catches up if its handler returns.
+-- Params   until: that time. prefix: only entries whose names begin with this.
+-- Returns  the columns of PendingSchedule (features/cron/queries.py).
+select s.name, s.kind, s.revision, coalesce(s.set_cron, s.cron), coalesce(s.set_tz, s.tz), s.next_at, s.plan_from
+  from {schema}.schedule s
+ where s.paused_at is null and starts_with(s.name, %(prefix)s::text)
+   and (s.next_at <= %(until)s::timestamptz or s.next_at is null and s.plan_from < %(until)s::timestamptz)
+ order by s.name
+
+
+-- beat_last_runs: list the entries of Celery's stored scheduler (celery/beat.py), each with the time of its last run.
+--
+-- Params   prefix: only keys that begin with this.
+-- Returns  the key, and the text of its value, which may be encrypted.
+-- Index    celery_state_pkey.
+select s.key, s.value::text
+  from {schema}.celery_state s
+ where s.key >= 'beat:' and s.key < 'beat;' and starts_with(s.key, %(prefix)s::text) and s.value is not null
+ order by s.key
+
+
+-- schedule_clock: read the database's clock, by which ticks are due.
+select clock_timestamp()

@@ -310,6 +310,10 @@ CASES = [
     case("select enqueue('k', jsonb_build_object('a', 1), tags => array['{a}'])"),
     case("unfilled_schedules", after="", name=None, grows=ROWS),  # the same
     case("schedule_job_options"),
+    case("due_schedules", prefix="", until="2020-01-01", grows=ROWS),  # it is about all schedules
+    *each("schedule_clock beat_last_runs", prefix=""),
+    case("skip_ticks", skips='[{"name": "daily", "revision": 1, "ticks": 1}]', until="2020-01-01"),
+    case("skip_beat_runs", skips='[{"name": "beat:a:b", "old": "1", "new": "2"}]'),
 
     # Supervisors.
     case("parent_beat", id=1, state="running"),

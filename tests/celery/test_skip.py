@@ -1,0 +1,77 @@
+"""`supervisor schedules skip` covers the entries of the stored scheduler."""
+
+import json
+from datetime import datetime
+
+import psycopg
+import pytest
+from cryptography.fernet import Fernet
+
+from supervisor.celery import store
+from supervisor.runtime.encryption import Keyring
+from tests.cron.test_cli import cli  # noqa: F401
+from tests.cron.test_skip import skip
+from tests.support import logins
+
+# ruff: noqa: F811 - the fixture
+
+APP = "tests.celery.skipped_app:app"
+LAST_RUN, LOST = "2026-03-01T09:00:05+09:00", "2026-03-06T00:00:00Z"
+NAMES = ("daily", "yearly", "interval", "long", "relative", "own", "removed")
+
+
+def stored(name):
+    [(_, text)] = store.read([f"beat:skipped:{name}"])
+    return datetime.fromisoformat(text)
+
+
+def test_entries_are_skipped_by_their_timing_and_an_interval_keeps_its_rhythm(cli):
+    for name in NAMES:
+        store.put(f"beat:skipped:{name}", LAST_RUN, None)
+    store.put("beat:skipped:local", "2026-03-01T05:30:05", None)
+    assert len(skip(cli, "--celery", APP, "--dry-run", until=LOST, TZ="Asia/Kolkata")) == 6
+    assert {stored(name) for name in NAMES} == {datetime.fromisoformat(LAST_RUN)}
+
+    skipped = skip(cli, until=LOST, SUPERVISOR_CELERY=APP, TZ="Asia/Kolkata")
+    times = {name[13:]: [(one[key] or "")[8:16] for key in ("first", "next")] for name, one in skipped.items()}
+    assert times == {
+        "daily": ["02T00:00", "07T00:00"],
+        "interval": ["03T00:00", "07T00:00"],
+        "local": ["03T00:00", "07T00:00"],
+        "relative": ["02T15:00", "06T15:00"],
+        "own": ["", ""],
+        "removed": ["", ""],
+    }
+    assert stored("long") == stored("yearly") == datetime.fromisoformat(LAST_RUN)
+    assert stored("interval") == datetime.fromisoformat("2026-03-05T09:00:05+09:00")
+    assert stored("local").isoformat() == "2026-03-05T05:30:05"
+    assert stored("own") == stored("daily") == datetime.fromisoformat(LOST)
+    assert skip(cli, until=LOST, SUPERVISOR_CELERY=APP, TZ="Asia/Kolkata") == {}
+
+
+def test_without_the_application_each_entry_counts_as_having_run(cli):
+    for name, last_run in {"long": LAST_RUN, "later": "2026-03-07T00:00:00Z", "other": LAST_RUN}.items():
+        store.put(f"beat:skipped:{name}", last_run, None)
+    ran = cli("schedules", "skip", "--until", LOST, "--prefix", "beat:skipped:l")
+    assert "pass --celery APP" in ran.err
+    assert [stored(name).day for name in ("long", "later", "other")] == [6, 7, 1]
+
+
+def test_an_encrypted_entry_needs_its_key_and_keeps_it(db, cli):
+    key, newer = (Fernet.generate_key().decode() for _ in range(2))
+    sealed = Keyring(key).seal(json.dumps(LAST_RUN))
+    db.execute("select supervisor.celery_put('beat:skipped:daily', %s, false, null)", [sealed])
+    refused = cli("schedules", "skip", "--until", LOST)
+    assert (refused.code, "SUPERVISOR_PAYLOAD_KEYS" in refused.err) == (1, True), refused
+
+    assert len(skip(cli, until=LOST, SUPERVISOR_PAYLOAD_KEYS=f"{newer},{key}")) == 1
+    value = db.value("select value from supervisor.celery_state")
+    assert json.loads(Keyring(key).open_(value["key_id"], value["encrypted"])) == "2026-03-06T00:00:00+00:00"
+
+
+@pytest.mark.parametrize(("key", "changed"), [("beat:a:b", 1), ("celery-task-meta-1", 0)])
+def test_an_operator_can_change_no_other_state_of_celery(db, key, changed):
+    store.put(key, "old", None)
+    change = json.dumps([{"name": key, "old": '"old"', "new": '"new"'}])
+    with psycopg.connect(logins.as_login(db, db.conninfo, "operator")) as conn:
+        assert conn.execute("select * from supervisor.skip_beat_runs(%s)", [change]).rowcount == changed
