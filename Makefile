@@ -35,6 +35,7 @@ More tests (see tests/README.md)
   make contract       every guarantee for every way of running a job (about 10 minutes)
   make cancellations  500 sagas, cancelled during slow calls and with kills: is each charge refunded once?
   make ledger         2,000 random sagas under random commands: does each command do what its preview said?
+  make restores       restore 200 random backups by the manual: is any effect repeated? (5 to 10 minutes)
   make bad-neighbours ten minutes of healthy jobs next to kinds that hang, crash and leak, here and on 0.9.0
   make mixer          half an hour of random jobs, options, commands, kills and deploys; the same ARGS
   make chat-turns     the processor time of the chat example in turns 10 and 100 of a conversation
@@ -221,6 +222,11 @@ ledger:
 cancellations:
 	@sh scripts/venv.sh dev
 	@TEST_FULL=1 .venv/bin/python -m pytest -s tests/follow_ups/test_slow_provider.py $(ARGS)
+
+.PHONY: restores
+restores:
+	@sh scripts/venv.sh dev
+	@.venv/bin/python -m tests.restores $(ARGS)
 
 .PHONY: bad-neighbours
 bad-neighbours:

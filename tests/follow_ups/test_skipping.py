@@ -7,12 +7,13 @@ import pytest
 
 from supervisor import Ended, Retry, cancel_jobs, delete_jobs, enqueue, handler, retry_jobs, signal
 from supervisor.control.job_commands import CancelJobs, DeleteJobs
+from supervisor.schedules import add_schedule
 from tests.e2e.test_cli import cli  # noqa: F401
 from tests.follow_ups.sagas import status
 from tests.follow_ups.test_consequences import effects
 from tests.follow_ups.test_dependent_work import own_registry  # noqa: F401
 from tests.follow_ups.test_descendants import Tenant
-from tests.support.pages import examples
+from tests.restores.commands import commands_of_manual
 from tests.support.servers import find_programs, server_account
 
 # ruff: noqa: F811 - the fixtures
@@ -70,6 +71,7 @@ def test_the_procedure_for_a_restore_refunds_no_shipped_order(db, service, cli, 
     waiting, running = (enqueue(conn, "order.fulfil", {"charge": charge}).id for charge in ("fast", "slow"))
     before = service(handlers=HANDLERS, processes=1)
     db.wait_for("select count(*) from effect", 3, 60)
+    add_schedule(conn, "order.remind", "order.remind", cron="0 0 1 1 *")
     subprocess.run([programs / "pg_dump", "-Fc", "--schema=supervisor", "-f", dump, db.conninfo], check=True)
     db.execute("insert into effect values ('backup')")
     signal(conn, "shipped")
@@ -78,15 +80,16 @@ def test_the_procedure_for_a_restore_refunds_no_shipped_order(db, service, cli, 
     db.execute("drop schema supervisor cascade; delete from effect")
     subprocess.run([programs / "pg_restore", "-d", db.conninfo, dump], check=True)
     db.execute("update supervisor.session set expires_at = now(); update supervisor.job set finish_by = now()")
+    db.execute("update supervisor.schedule set next_at = '2026-01-01Z', plan_from = null")
 
-    [procedure] = examples("postgresql.md", __file__)
-    listed, previewed, cancelled = (
-        cli(*shlex.split(line, comments=True)[1:], COLUMNS="200") for line in procedure.code.splitlines()
-    )
+    procedure = commands_of_manual(lost_at=db.value("select now()"), ids=[waiting, running])
+    *skipped, listed, previewed, cancelled = (cli(*shlex.split(line)[1:], COLUMNS="200") for line in procedure)
     assert (listed.out.count("order.fulfil"), listed.out.count("parcel.book"), cancelled.code) == (2, 1, 0)
+    assert ["order.remind" in ran.out for ran in skipped] == [True, True]
     assert "step 'charge' is not reversed" in previewed.err
     service(handlers=HANDLERS, processes=1, lease_s=6)
     db.wait_for(UNFINISHED, 0, 90)
     assert db.rows("select what from effect") == []
     assert "without its compensations" in cli("jobs", "story", str(running), COLUMNS="200").out
     assert status(db, waiting) == "cancelled"
+    assert db.value("select fired from supervisor.schedule") == 0

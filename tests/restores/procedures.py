@@ -1,0 +1,125 @@
+"""Operators who restore a backup. They type the commands of a procedure, with the rights of an operator.
+
+They know the shop's code, and can read the provider's records.
+"""
+
+import io
+import json
+import shlex
+from contextlib import redirect_stderr, redirect_stdout
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from typing import Any
+
+from typer.main import get_command
+
+from supervisor.cli.app import app
+from tests.restores import shop
+from tests.restores.commands import EXAMPLE_IDS, commands_of_manual, fill
+from tests.restores.world import SAGAS
+
+_OF_0_9_0 = (
+    "supervisor jobs list --status queued --status running --limit 10000",
+    f"supervisor jobs cancel {EXAMPLE_IDS} --skip-compensation --dry-run",
+    f"supervisor jobs cancel {EXAMPLE_IDS} --skip-compensation --yes",
+)
+_COMMAND = get_command(app)
+
+
+@dataclass
+class Incident:
+    """What an operator can find out: when the database was lost, and what has happened since the backup."""
+
+    lost_at: datetime
+    calls: list[shop.Call]
+    finished: frozenset[int]
+
+
+@dataclass
+class Seen:
+    """What the commands have listed, and the jobs that the operator has cancelled."""
+
+    schedules: list[dict[str, Any]] = field(default_factory=list)
+    jobs: list[dict[str, Any]] = field(default_factory=list)
+    cancelled: list[int] = field(default_factory=list)
+
+
+class ByTheManual:
+    def __init__(self, url: str) -> None:
+        self._url = url
+        self._lines = self.lines()
+
+    def lines(self) -> list[str]:
+        return commands_of_manual()
+
+    def follow(self, incident: Incident, *, only_look: bool) -> Seen:
+        seen = Seen()
+        for line in self._lines:
+            if only_look and "--dry-run" not in line and " list " not in line:
+                continue
+            if EXAMPLE_IDS in line and not seen.cancelled:
+                continue
+            answer = self._type(fill(line, incident.lost_at, seen.cancelled))
+            if "schedules" in answer:
+                assert "--dry-run" in line or answer["schedules"] == seen.schedules, "the preview was wrong"
+                seen.schedules = answer["schedules"]
+            elif " list " in line:
+                seen.jobs = answer["jobs"]
+                seen.cancelled = [] if only_look else [job["id"] for job in seen.jobs if self.cancels(job, incident)]
+        return seen
+
+    def cancels(self, job: dict[str, Any], incident: Incident) -> bool:
+        """Steps 2 and 3 of the manual."""
+        if job["kind"] not in (*SAGAS, "restores.invoice", "restores.collect", "restores.fail"):
+            return False  # it enqueues nothing
+        shown = self._type(f"supervisor jobs show {job['id']}")
+        if job["kind"] == "restores.order" and shown["payload"]["subject"].startswith("trip"):
+            return False  # a child job: its workflow decides
+        actions = [call.action for call in incident.calls if call.subject == subject_of(shown)]
+        return bool(actions) and (self._may_enqueue(shown) or self._is_compensated(shown, actions))
+
+    def _may_enqueue(self, job: dict[str, Any]) -> bool:
+        """Whether it may still enqueue a job that uses `step_key`."""
+        if job["payload"].get("business_key") or job["kind"] == "restores.order":
+            return False
+        if job["kind"] == "restores.trip":
+            return len(self._type(f"supervisor jobs list --parent {job['id']}")["jobs"]) < shop.CHILDREN_OF_A_TRIP
+        return True
+
+    def _is_compensated(self, job: dict[str, Any], actions: list[str]) -> bool:
+        is_late = job["finish_by"] is not None and datetime.fromisoformat(job["finish_by"]) <= datetime.now(UTC)
+        return is_late or any(action.startswith("refund") for action in actions)
+
+    def _type(self, line: str) -> dict[str, Any]:
+        words = [*shlex.split(line, comments=True)[1:], "--json", "--database-url", self._url]
+        with redirect_stdout(io.StringIO()) as out, redirect_stderr(io.StringIO()) as err:
+            code = _COMMAND.main(words, "supervisor", standalone_mode=False)
+        assert not code, f"{line}: exit code {code}\n{out.getvalue()}{err.getvalue()}"
+        return json.loads(out.getvalue())
+
+
+class ByKeysAlone(ByTheManual):
+    """Leaves out the manual's rule about sagas, to show that it is needed."""
+
+    def _is_compensated(self, job: dict[str, Any], actions: list[str]) -> bool:
+        return False
+
+
+class ByRelease09(ByTheManual):
+    """The procedure of 0.9.0: list the unfinished jobs, and cancel those that have finished since the backup."""
+
+    def lines(self) -> list[str]:
+        return list(_OF_0_9_0)
+
+    def cancels(self, job: dict[str, Any], incident: Incident) -> bool:
+        return job["id"] in incident.finished
+
+
+def subject_of(job: dict[str, Any]) -> str | None:
+    """The subject of a job with this payload and these headers. A compensation has none."""
+    if "tick" in job["headers"]:
+        return shop.run_of(job["headers"]["schedule"], datetime.fromisoformat(job["headers"]["tick"]))
+    return job["payload"]["args"][0] if job["kind"] == "restores.remind" else job["payload"].get("subject")
+
+
+PROCEDURES = {"manual": ByTheManual, "keys-alone": ByKeysAlone, "0.9.0": ByRelease09}
