@@ -56,12 +56,13 @@ def skip(
     from supervisor.cli import output
     from supervisor.db.queries import status as status_sql
     from supervisor.features.cron import queries as schedules_sql
-    from supervisor.features.cron.api import check_command
+    from supervisor.features.cron.api import MAX_NAME_BYTES
     from supervisor.features.cron.skipping import find_due
+    from supervisor.model.payload import check_text
 
     given = read_option("--until", until, _parse_until)
     if prefix:
-        check_command(prefix)
+        check_text("prefix", prefix, max_bytes=MAX_NAME_BYTES)
     settings = db.load_settings(**({} if celery is None else {"celery": celery}))
     load_timings = cache(partial(_load_beat_timings, settings))
 

@@ -1,11 +1,14 @@
 """`supervisor schedules skip` covers the entries of the stored scheduler."""
 
 import json
+import subprocess
+import sys
 from datetime import datetime
 
 import psycopg
 import pytest
 from cryptography.fernet import Fernet
+from psycopg.conninfo import conninfo_to_dict
 
 from supervisor.celery import store
 from supervisor.runtime.encryption import Keyring
@@ -18,6 +21,15 @@ from tests.support import logins
 APP = "tests.celery.skipped_app:app"
 LAST_RUN, LOST = "2026-03-01T09:00:05+09:00", "2026-03-06T00:00:00Z"
 NAMES = ("daily", "yearly", "interval", "long", "relative", "own", "removed")
+PROJECT_APP = """
+from celery import Celery
+app = Celery("skipped")
+app.config_from_object("django.conf:settings", namespace="CELERY")
+
+@app.on_after_finalize.connect
+def add(sender, **_):
+    sender.add_periodic_task(2 * 86400, sender.signature("bill"), name="added")
+"""
 
 
 def stored(name):
@@ -55,6 +67,22 @@ def test_without_the_application_each_entry_counts_as_having_run(cli):
     ran = cli("schedules", "skip", "--until", LOST, "--prefix", "beat:skipped:l")
     assert "pass --celery APP" in ran.err
     assert [stored(name).day for name in ("long", "later", "other")] == [6, 7, 1]
+
+
+def test_manage_py_finds_the_application_of_its_project(db, cli, tmp_path):
+    address = conninfo_to_dict(db.conninfo)
+    database = {name.upper(): address.get(name, "") for name in ("user", "password", "host", "port")}
+    settings = {
+        "INSTALLED_APPS": ["supervisor.django"],
+        "DATABASES": {"default": {"ENGINE": "django.db.backends.postgresql", "NAME": db.name, **database}},
+        "CELERY_BROKER_TRANSPORT": "supervisor.celery:Transport",
+    }
+    (tmp_path / "settings.py").write_text(f"globals().update({settings!r})\n{PROJECT_APP}")
+    store.put("beat:skipped:added", LAST_RUN, None)
+    env = {name: value for name, value in cli.env.items() if name != "SUPERVISOR_DATABASE_URL"}
+    words = [sys.executable, "-m", "django", "supervisor", "schedules", "skip", "--until", LOST]
+    subprocess.run(words, cwd=tmp_path, env=env | {"DJANGO_SETTINGS_MODULE": "settings"}, check=True)
+    assert stored("added") == datetime.fromisoformat("2026-03-05T09:00:05+09:00")
 
 
 def test_an_encrypted_entry_needs_its_key_and_keeps_it(db, cli):

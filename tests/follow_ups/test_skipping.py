@@ -13,7 +13,7 @@ from tests.follow_ups.sagas import status
 from tests.follow_ups.test_consequences import effects
 from tests.follow_ups.test_dependent_work import own_registry  # noqa: F401
 from tests.follow_ups.test_descendants import Tenant
-from tests.restores.commands import commands_of_manual
+from tests.restores.test_ledger import commands_of_manual
 from tests.support.servers import find_programs, server_account
 
 # ruff: noqa: F811 - the fixtures

@@ -13,8 +13,7 @@ python -m tests.restores --procedure 0.9.0                    the procedure of t
 shop.py        the handlers, the schedules and the provider
 world.py       a run, and what a supervisor does in it
 backups.py     taking and restoring a backup
-commands.py    the manual's commands
-procedures.py  the operator, who types them
+procedures.py  the operator, who types the manual's commands
 books.py       what must hold after a restore
 
 To be quick, jobs run through `drain`, schedules fire by a clock that the run sets, and a backup copies the rows and
