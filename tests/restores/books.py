@@ -24,10 +24,12 @@ class Restore:
         self._lost = rng.randrange(taken, len(run.moments))
         backup, loss = run.moments[taken], run.moments[self._lost]
         self._calls = run.calls[: loss.calls]
-        self._incident = Incident(loss.now, self._calls[backup.calls :], backup.unfinished - loss.unfinished)
+        shipped = {call.subject for call in self._calls if call.action == "ship"}
+        self._incident = Incident(loss.now, self._calls[backup.calls :], backup.unfinished - loss.unfinished, shipped)
         self._restarted_at = loss.now + ROUND * rng.randrange(5)
         self._deadlines_pass = rng.random() < 0.5
         self._jobs: dict[int, dict] = {}
+        self._beat_entries: set[str] = set()
         self.totals: Counter[str] = Counter()
 
     def check(self, operator: ByTheManual) -> Iterator[Violation]:
@@ -63,6 +65,7 @@ class Restore:
         provider.now, provider.calls = self._restarted_at, list(self._calls)
         world.restore(self._run.backups[self._taken], deadlines_pass=self._deadlines_pass)
         self._jobs = dict(world.db.rows("select id, to_jsonb(job) from supervisor.job"))
+        self._beat_entries = {key for [key] in world.db.rows("select key from supervisor.celery_state")}
         seen = operator.follow(self._incident, only_look=only_look)
         for moment, job_id in self._run.cancellations:  # step 4 of the manual
             if self._taken < moment <= self._lost and job_id in self._jobs.keys() - seen.cancelled:
@@ -89,7 +92,8 @@ class Restore:
                 ticks = [tick for tick in ticks if tick <= self._restarted_at][-max(one.missed, 1) :]
                 kept = [tick for tick in ticks if one.missed or self._restarted_at - tick <= timedelta(minutes=1)]
                 runs |= {shop.run_of(one.name, tick) for tick in kept}
-        latest = {name: shop.latest_beat_run(name) for name in shop.BEAT_PERIODS}
+        # An entry that the backup lacks is new, so it has missed nothing.
+        latest = {name: shop.latest_beat_run(name) for name in self._beat_entries & shop.BEAT_PERIODS.keys()}
         return runs | {shop.run_of(name, tick) for name, tick in latest.items() if tick > lost_at}
 
 

@@ -33,6 +33,7 @@ class Incident:
     lost_at: datetime
     calls: list[shop.Call]
     finished: frozenset[int]
+    shipped: set[str]  # at any time
 
 
 @dataclass
@@ -76,7 +77,8 @@ class ByTheManual:
         if job["kind"] == "restores.order" and shown["payload"]["subject"].startswith("trip"):
             return False  # a child job: its workflow decides
         actions = [call.action for call in incident.calls if call.subject == subject_of(shown)]
-        return bool(actions) and (self._may_enqueue(shown) or self._is_compensated(shown, actions))
+        is_complete = subject_of(shown) in incident.shipped
+        return (bool(actions) and self._may_enqueue(shown)) or self._is_unsafe_saga(shown, actions, is_complete)
 
     def _may_enqueue(self, job: dict[str, Any]) -> bool:
         """Whether it may still enqueue a job that uses `step_key`."""
@@ -86,9 +88,9 @@ class ByTheManual:
             return len(self._type(f"supervisor jobs list --parent {job['id']}")["jobs"]) < shop.CHILDREN_OF_A_TRIP
         return True
 
-    def _is_compensated(self, job: dict[str, Any], actions: list[str]) -> bool:
+    def _is_unsafe_saga(self, job: dict[str, Any], actions: list[str], is_complete: bool) -> bool:
         is_late = job["finish_by"] is not None and datetime.fromisoformat(job["finish_by"]) <= datetime.now(UTC)
-        return is_late or any(action.startswith("refund") for action in actions)
+        return (is_late and (is_complete or bool(actions))) or any(action.startswith("refund") for action in actions)
 
     def _type(self, line: str) -> dict[str, Any]:
         words = [*shlex.split(line, comments=True)[1:], "--json", "--database-url", self._url]
@@ -101,7 +103,7 @@ class ByTheManual:
 class ByKeysAlone(ByTheManual):
     """Leaves out the manual's rule about sagas, to show that it is needed."""
 
-    def _is_compensated(self, job: dict[str, Any], actions: list[str]) -> bool:
+    def _is_unsafe_saga(self, job: dict[str, Any], actions: list[str], is_complete: bool) -> bool:
         return False
 
 
