@@ -1,6 +1,6 @@
 """Carries out an operator's commands.
 
-Jobs: see control/job_commands.py. Queues: pause, limit. Cron entries: pause, run. Parked events: replay, drop.
+Jobs: see control/job_commands.py. Queues: pause, limit. Schedules: pause, run, set. Parked events: replay, drop.
 
     form --check--> commands of jobs, queues, schedules, events --> back to the page, with numbers in its address
 
@@ -23,6 +23,7 @@ from supervisor.control.commands import JobCommand
 from supervisor.dashboard import parameters
 from supervisor.dashboard.correction import correct
 from supervisor.dashboard.error_pages import RequestRefused
+from supervisor.dashboard.schedule_timing import change_timing
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.dashboard.trials import Trials
 from supervisor.db.connections.dashboard_pool import Conn, acting_user
@@ -40,7 +41,7 @@ from supervisor.runtime.log import get_logger
 
 JOB_COMMANDS: Final = {command.name.partition("-")[0]: command for command in job_commands.COMMANDS}
 COMMANDS: Final = (*JOB_COMMANDS, "force", "answer", "signal", "send", "correct")
-_COUNTS: Final = ("done", "asked", "taken", "missing", "waiting", "recorded", "orphans")
+_COUNTS: Final = ("done", "asked", "taken", "missing", "waiting", "recorded", "orphans", "dropped")
 FORCE_GRACE_S: Final = 5.0
 """How long a handler may take to stop before its worker is killed, if a job is cancelled by force."""
 QUEUE_COMMANDS: Final = ("pause", "resume", "limit", "unlimit", "rate", "unrate")
@@ -64,6 +65,8 @@ _SCHEDULE_TEXTS: Final = {
     "pause_schedule": "The schedule is paused: it will not enqueue jobs.",
     "resume_schedule": "The schedule is resumed, starting with its next scheduled time.",
     "run_schedule": "Enqueued a job for the schedule.",
+    "set_schedule": "The schedule has the new timing.",
+    "unset_schedule": "The schedule was reset to its own timing.",
 }
 EVENT_COMMANDS: Final = {"replay": outbox_sql.replay, "drop": outbox_sql.drop}
 _EVENTS_TEXTS: Final = {
@@ -90,6 +93,7 @@ class ActionResult:
         waiting: Jobs that have a new time, but may wait beyond it.
         done, missing, orphans: As in `JobCommandResult`.
         asked, recorded: Its `asked_to_stop` and `cancellations_recorded`.
+        dropped: 1 if a schedule has lost runs that were due.
     """
 
     command: str
@@ -100,6 +104,7 @@ class ActionResult:
     waiting: int = 0
     recorded: int = 0
     orphans: int = 0
+    dropped: int = 0
 
     def __add__(self, other: ActionResult) -> ActionResult:
         return ActionResult(self.command, *map(sum, zip(astuple(self)[1:], astuple(other)[1:], strict=True)))
@@ -121,7 +126,7 @@ class ActionResult:
     @property
     def good(self) -> bool:
         """Whether all of it was done."""
-        return not (self.taken or self.missing)
+        return not (self.taken or self.missing or self.dropped)
 
     def text(self) -> str:
         """The result as a message for the operator."""
@@ -137,6 +142,9 @@ class ActionResult:
             if self.taken:
                 return "This signal was sent before, and only the first one counts: nothing was changed."
             return "The signal was sent to every job that waits for it."
+        if self.command in ("set_schedule", "unset_schedule"):
+            dropped = " Its runs that were due, but not enqueued yet, were dropped." * bool(self.dropped)
+            return _SCHEDULE_TEXTS[self.command] + dropped if self.done else "The schedule already had this timing."
         if self.command in _SCHEDULE_TEXTS:
             return (
                 "No job was enqueued: another job holds the unique key."
@@ -462,6 +470,18 @@ async def run_schedule_action(answers: SharedAnswers, fields: Mapping[str, str],
     record_change(command, "schedule", [name] if added else [])
     log_action("dashboard.schedule_order", order=command, name=name)
     return ActionResult(command, taken=int(not added))
+
+
+async def run_timing_action(answers: SharedAnswers, name: str, fields: Mapping[str, str], author: str) -> ActionResult:
+    """Override or reset the timing of the schedule *name*. Raises RequestRefused for what cannot be done."""
+    change = await answers.pool.run_and_commit(change_timing, name, fields, author, is_preview=False)
+    command, schedule = f"{fields['order']}_schedule", change.schedule
+    answers.invalidate()
+    if change.changed:
+        record_change(command, "schedule", [name])
+        dropped = {"dropped_run": change.dropped.isoformat()} if change.dropped else {}
+        log_action("dashboard.schedule_order", order=command, name=name, cron=schedule.cron, tz=schedule.tz, **dropped)
+    return ActionResult(command, done=int(change.changed), dropped=int(change.dropped is not None))
 
 
 async def run_event_action(answers: SharedAnswers, command: str, ids: Sequence[int]) -> ActionResult:

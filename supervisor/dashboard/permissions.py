@@ -1,7 +1,8 @@
 """Limits what one user may see and do, for a dashboard that is served by Django.
 
 A permission is an action and a subject, as in Django's admin: `view_job`, `delete_job`, `change_queue`. The first part
-of a request's path gives the subject, and its method and command give the action.
+of a request's path gives the subject, and its method and command give the action. Changing when a schedule runs
+has its own action, `override`, because `change_schedule` is given to users who may only pause or run one.
 
 Always true: a path that is not listed here needs a permission that only superusers have.
 
@@ -16,6 +17,7 @@ from starlette.requests import Request
 
 from supervisor.dashboard.actions import JOB_COMMANDS
 from supervisor.dashboard.error_pages import RequestRefused
+from supervisor.dashboard.schedule_timing import TIMING_COMMANDS
 
 PERMISSIONS_SCOPE_KEY: Final = "supervisor.permissions"
 _SUBJECTS: Final = {
@@ -26,6 +28,7 @@ _SUBJECTS: Final = {
 NAMES: Final = frozenset(
     {f"{action}_{subject}" for subject in _SUBJECTS.values() for action in ("view", "change")}
     | {f"{command.permission}_job" for command in JOB_COMMANDS.values()}
+    | {"override_schedule"}
 )
 
 
@@ -47,11 +50,11 @@ class Permissions:
 
     def may_send(self, path: str, command: str = "") -> bool:
         """Whether the user may send *command* to *path*."""
-        return self._has(_action(command), path)
+        return self._has(_action(path, command), path)
 
     def is_read_only(self, path: str) -> bool:
-        """Whether the page at *path* has no action for the user. The list of jobs offers each command separately."""
-        commands = JOB_COMMANDS if path in ("/jobs", "/jobs/all") else ("",)
+        """Whether the page at *path* has no action for the user. Some pages offer each command separately."""
+        commands = JOB_COMMANDS if path in ("/jobs", "/jobs/all") else ("", *TIMING_COMMANDS)
         return not any(self.may_send(path, command) for command in commands)
 
     def require(self, path: str, commands: Iterable[str]) -> None:
@@ -60,7 +63,7 @@ class Permissions:
             raise _refusal("view", path)
         for command in commands:
             if not self.may_send(path, command):
-                raise _refusal(_action(command), path)
+                raise _refusal(_action(path, command), path)
 
     def _has(self, action: str, path: str) -> bool:
         return self.granted is None or f"{action}_{_subject(path)}" in self.granted
@@ -70,7 +73,9 @@ def _subject(path: str) -> str | None:
     return _SUBJECTS.get(path.removeprefix("/").partition("/")[0].removesuffix(".json"))
 
 
-def _action(command: str) -> str:
+def _action(path: str, command: str) -> str:
+    if command in TIMING_COMMANDS and _subject(path) == "schedule":
+        return "override"
     job_command = JOB_COMMANDS.get(command.strip().lower())  # as `parameters.choice` reads it
     return "change" if job_command is None else job_command.permission
 

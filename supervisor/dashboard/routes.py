@@ -15,6 +15,7 @@ POST  /jobs/order                                  order=retry|cancel|force|comp
                                                    only show the steps that they would reverse or repeat, if any
 POST  /failures/order                              order=retry|rehearse|canary|stop, failure=..., ask=1 as above
 POST  /queues/order, /schedules/order, /needs/order          order=..., and the name of the queue, the entry or the need
+GET, POST  /schedules/edit?name=...                order=set, cron=..., tz=..., or order=unset; ask=1 only previews
 POST  /kinds/order                                           order=pause_kind or resume_kind, and kind
 POST  /outbox/order                                order=replay|drop, id=...
 GET, POST  /login, POST /logout                    if a token is set
@@ -56,6 +57,7 @@ from supervisor.dashboard.pages import (
     overview,
     queues,
     retry,
+    schedule,
     schedules,
     sending,
 )
@@ -64,7 +66,7 @@ from supervisor.runtime.id_ranges import DEFAULT, id_range_of
 
 PageEndpoint = Callable[[Request], Awaitable[Page]]
 Endpoint = Callable[[Request], Awaitable[Response]]
-_FILTERS = (*jobs.FILTERS, "before", "after")
+_FILTERS = (*jobs.FILTERS, "before", "after", "prefix")
 _MAX_RETURN_URL_CHARS = 4_000
 _COMMANDS_WITH_INPUT = ("correct", "answer", "signal", "send")  # a refusal shows their form again, with what was typed
 
@@ -144,7 +146,18 @@ def _database_routes(dashboard: DashboardProtocol, view: DatabaseView) -> list[B
             lambda request: failures.page(answers, view.trials, request.query_params),
         ),
         ("queues", "/queues", "/queues.json", lambda request: queues.queues(answers, request.query_params)),
-        ("schedules", "/schedules", "/schedules.json", lambda _: schedules.page(answers)),
+        (
+            "schedules",
+            "/schedules",
+            "/schedules.json",
+            lambda request: schedules.page(answers, request.query_params, data_only=wants_json(request)),
+        ),
+        (
+            "schedules",
+            "/schedules/edit",
+            "/schedules/edit.json",
+            lambda request: schedule.page(answers, request.query_params),
+        ),
         ("outbox", "/outbox", "/outbox.json", lambda _: outbox.page(answers)),
         ("health", "/health", "/health.json", lambda _: database_health.page(answers, settings)),
     ]
@@ -158,6 +171,7 @@ def _database_routes(dashboard: DashboardProtocol, view: DatabaseView) -> list[B
         Route("/kinds/order", dashboard.with_error_page(_kind_command(dashboard, view)), methods=["POST"]),
         Route("/needs/order", dashboard.with_error_page(_need_command(dashboard, view)), methods=["POST"]),
         Route("/schedules/order", dashboard.with_error_page(_schedule_command(dashboard, view)), methods=["POST"]),
+        Route("/schedules/edit", dashboard.with_error_page(_timing_command(dashboard, view)), methods=["POST"]),
         Route("/outbox/order", dashboard.with_error_page(_event_command(dashboard, view)), methods=["POST"]),
     ]
     for name, path, json_path, build_page in pages:
@@ -308,7 +322,27 @@ def _schedule_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpo
         result = await actions.run_schedule_action(view.answers, fields, actions.actor())
         if wants_json(request):
             return as_json({"text": result.text(), **result.to_query_params()})
-        return _redirect(request, "/schedules", result.to_query_params())
+        return _redirect_to_list(request, "/schedules", request.url.query, result)
+
+    return endpoint
+
+
+def _timing_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpoint:
+    async def endpoint(request: Request) -> Response:
+        fields, params = dict(await dashboard.command_form(request)), request.query_params
+        try:
+            if schedule.needs_preview(fields):
+                page = await schedule.preview_page(view.answers, params, fields)
+                return dashboard.answer(request, page, here="schedules")
+            result = await actions.run_timing_action(view.answers, schedule.name_of(params), fields, actions.actor())
+        except RequestRefused as refusal:
+            if wants_json(request):
+                raise
+            page = await schedule.page(view.answers, params, fields, refusal=refusal)
+            return dashboard.answer(request, page, here="schedules")
+        if wants_json(request):
+            return as_json({"text": result.text(), **result.to_query_params()})
+        return _redirect_to_list(request, "/schedules", request.url.query, result)
 
     return endpoint
 

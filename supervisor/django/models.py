@@ -145,6 +145,7 @@ class Schedule(_Row):
         db_table = table("schedule")
         ordering = ("name",)
         default_permissions = ("view", "change")
+        permissions = (("override_schedule", "Can override the timing of a schedule"),)
 
     def __str__(self) -> str:
         return str(self.name)

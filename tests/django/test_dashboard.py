@@ -16,6 +16,7 @@ from starlette.routing import Route
 from bench.tools.ports import free_port
 from supervisor.dashboard import dashboard_app
 from tests.dashboard.conftest import browser, chromium
+from tests.dashboard.test_cron_editing import add_many, fill, find_change_and_reset, overrides
 from tests.django.test_projects import ROOT, Project
 from tests.support.jobs import dead, enqueue, job
 from tests.support.pages import examples
@@ -178,6 +179,45 @@ def test_an_operator_repairs_an_incident_in_the_browser(web, db, browser):
     browser.one(".object-tools a[href^='/jobs/']").click()
     browser.wait_text("ann", ".timeline", 30)
     browser.quiet()
+
+
+@pytest.mark.parametrize("web", ["gunicorn"], indirect=True)
+def test_changing_the_timing_of_a_schedule_needs_its_own_permission_and_is_recorded(web, db, browser):
+    from django.contrib.admin.models import LogEntry
+    from django.contrib.auth.models import Permission
+
+    add_many(db, 1, 10_000)
+    ann, root = web.user("ann", "view_schedule", "override_schedule"), web.user("root", is_superuser=True)
+    others = [web.user("reader", "view_schedule"), web.user("bob", *EVERY_PERMISSION)]
+    form = {**form_of(root, ann, *others), "cron": "* * * * *"}
+    for user in others:
+        assert "/schedules/edit" not in user.get("/jobs/schedules").text
+        for fields in ({"order": "set"}, {"order": "set", "ask": 1}, {"order": "unset"}):
+            refusal = user.post("/jobs/schedules/edit?name=bill:00001", data=form | fields)
+            assert (refusal.status_code, "supervisor.override_schedule" in refusal.text) == (403, True)
+        assert user.post("/jobs/schedules/edit?name=bill:00001", data=form | {"order": " Set"}).is_client_error
+    assert 'value="pause"' not in ann.get("/jobs/schedules").text
+    assert ann.post("/jobs/schedules/order", data=form | {"order": "pause", "name": "bill:00001"}).status_code == 403
+    assert overrides(db) == []
+
+    browser.open(f"{web.url}/jobs/schedules")
+    browser.one("#id_username").send_keys("ann")
+    browser.one("#id_password").send_keys("secret\n")
+    browser.wait_text("bill:00001", "#schedules", 30)
+    find_change_and_reset(browser, db, f"{web.url}/jobs", "ann")
+
+    assert list(LogEntry.objects.order_by("pk").values_list("user__username", "object_id", "change_message")) == [
+        ("ann", "bill:09876", "In the dashboard: set schedule."),
+        ("ann", "bill:09876", "In the dashboard: unset schedule."),
+    ]
+    fill(browser, "prefix", "bill:00001\n")
+    browser.one("a[href*='name=bill%3A00001']").click()
+    fill(browser, "tz", "Asia/Tokyo\n")
+    save = browser.one("#save")
+    Permission.objects.get(codename="override_schedule").user_set.clear()
+    save.click()
+    browser.wait_text("You need the permission supervisor.override_schedule")
+    assert overrides(db) == []
 
 
 BROKEN_WORDS = """

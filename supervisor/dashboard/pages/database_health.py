@@ -17,7 +17,9 @@ from supervisor.settings import Settings
 _HEALTH_TTL_S: Final = 5.0
 _DOCTOR_TTL_S: Final = 30.0
 _DOCTOR_WAIT_S: Final = 0.4
-_THRESHOLDS: Final = Thresholds(statement_timeout_s=STATEMENT_TIMEOUT_S, check_s=2 * STATEMENT_TIMEOUT_S)
+_THRESHOLDS: Final = Thresholds(
+    statement_timeout_s=STATEMENT_TIMEOUT_S, check_s=2 * STATEMENT_TIMEOUT_S, max_schedules=1000
+)
 
 
 async def page(answers: SharedAnswers, settings: Settings) -> Page:

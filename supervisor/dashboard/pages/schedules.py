@@ -1,13 +1,19 @@
 """The page Schedules: the cron entries with their current settings, their next runs and the last one.
 
-Always true: the next runs are computed by the same code, and from the same row, as the supervisors use.
+Parameters of the address: prefix (of the names), after (the last name of the page before).
+
+Always true: the next runs are computed by the same code, and from the same row, as the supervisors use. A page reads
+only its own rows. The exception is the JSON without parameters, from whose `left_out` scripts get the total.
 """
 
+from collections.abc import Mapping
 from typing import Any, Final
 
+from supervisor.dashboard import parameters
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.db.queries import status as status_sql
+from supervisor.features.cron import listing
 from supervisor.features.cron import queries as schedules_sql
 from supervisor.features.cron.api import format_missed, next_runs
 from supervisor.features.cron.queries import Schedule
@@ -16,26 +22,42 @@ MAX_SHOWN: Final = 200
 NEXT_RUNS_SHOWN: Final = 3
 
 
-async def page(answers: SharedAnswers) -> Page:
-    """The page with all entries, the retired ones last."""
-    data = await answers.read_cached("schedules", 1.0, lambda: _load_data(answers))
+def list_position(params: Mapping[str, str]) -> dict[str, str | None]:
+    """The parameters that choose a page of the list. Spaces count, because a name may have them."""
+    return {name: parameters.text(params, name, exact=True) for name in ("prefix", "after")}
+
+
+async def page(answers: SharedAnswers, params: Mapping[str, str], *, data_only: bool = False) -> Page:
+    """One page of the entries by name, with its retired ones last."""
+    position = list_position(params)
+    counts_all = data_only and not any(position.values())
+    data = await answers.read_cached(
+        f"schedules {position!r} {counts_all}", 1.0, lambda: _load_data(answers, position, counts_all=counts_all)
+    )
     return Page("schedules.html", "Schedules", data, refresh_s=5.0)
 
 
-async def _load_data(answers: SharedAnswers) -> dict[str, Any]:
-    schedules = await answers.pool.run_read_only(schedules_sql.list_schedules, limit=MAX_SHOWN + 1)
-    left_out = 0
-    if len(schedules) > MAX_SHOWN:
+async def _load_data(answers: SharedAnswers, position: Mapping[str, str | None], *, counts_all: bool) -> dict[str, Any]:
+    found = await answers.pool.run_read_only(
+        listing.read_page, prefix=position["prefix"] or "", after=position["after"] or "", size=MAX_SHOWN
+    )
+    left_out = 0 if found.next is None else None
+    if found.next is not None and counts_all:
         left_out = sum((await answers.pool.run_read_only(schedules_sql.counts_sync, late_s=0.0))[:4]) - MAX_SHOWN
     is_off = status_sql.schedules_are_off(await answers.pool.run_read_only(status_sql.parents))
+    schedules = sorted(found.schedules, key=lambda schedule: schedule.retired_at is not None)
     return {
-        "schedules": [_describe_schedule(schedule) for schedule in schedules[:MAX_SHOWN]],
+        "schedules": [describe_schedule(schedule) for schedule in schedules],
         "left_out": left_out,
+        "filter": position,
+        "previous": found.previous,
+        "next": found.next,
         **({"fire_schedules": False} if is_off else {}),  # as in `schedules list --json`
     }
 
 
-def _describe_schedule(schedule: Schedule) -> dict[str, Any]:
+def describe_schedule(schedule: Schedule) -> dict[str, Any]:
+    """A schedule with its next runs."""
     fields = {name: value for name, value in schedule._asdict().items() if name != "now"}
     runs = next_runs(schedule, NEXT_RUNS_SHOWN)
     return {

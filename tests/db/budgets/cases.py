@@ -314,6 +314,9 @@ CASES = [
     *each("schedule_clock beat_last_runs", prefix=""),
     case("skip_ticks", skips='[{"name": "daily", "revision": 1, "ticks": 1}]', until="2020-01-01"),
     case("skip_beat_runs", skips='[{"name": "beat:a:b", "old": "1", "new": "2"}]'),
+    *each("schedule_plan_from doctor_some_schedules"),
+    *each("schedule_page previous_schedule_page", prefix="", after="daily"),
+    case("schedule_page", prefix="daily", after=""),
 
     # Supervisors.
     case("parent_beat", id=1, state="running"),

@@ -1,0 +1,235 @@
+"""Among 10,000 schedules, one is found, changed and reset, and no page reads more because of their number."""
+
+from datetime import UTC, datetime, timedelta
+from urllib.parse import urlencode
+
+import pytest
+
+from supervisor.dashboard.navigation import NAV
+from supervisor.dashboard.pages.schedules import MAX_SHOWN
+from supervisor.schedules import add_schedule, pause_schedule, set_schedule
+from tests.cron.test_sql import declare, entry
+from tests.support.browser import PHONE
+from tests.support.jobs import enqueue
+from tests.support.waiting import wait_until
+
+ODD_NAMES = (
+    "100%", "a_b", "it's \"so\"", " two  words ", "eu/../west", "a&b=c#d+e?", "back\\slash", "Köln 東京 🙂",
+    "<b>{{ 7*7 }}",
+)  # fmt: skip
+AS_JSON = {"accept": "application/json"}
+
+
+def add_many(db, first, last):
+    """The schedules bill:00001 and so on, as a supervisor has planned them."""
+    db.execute(
+        "insert into supervisor.schedule (name, kind, cron, tz, missed, queue, priority, max_attempts, max_crashes,"
+        " payload, added_at, next_at)"
+        " select 'bill:' || to_char(n, 'FM00000'), 'bill', '0 6 1 * *', 'UTC', 1, 'default', 0, 20, 3,"
+        " jsonb_build_object('customer', n), now(), date_trunc('month', now(), 'UTC') + interval '1 month 6 hours'"
+        " from generate_series(%s::int, %s::int) n",
+        [first, last],
+    )
+
+
+def overrides(db):
+    return db.rows("select name, set_cron, set_tz from supervisor.schedule where set_at is not null order by name")
+
+
+def edit(page, name, **fields):
+    form = {"form_token": page.form_token(), "order": "set", **fields}
+    return page.client.post("/schedules/edit", params={"name": name}, data=form, headers=AS_JSON)
+
+
+def names(data):
+    return [schedule["name"] for schedule in data["schedules"]]
+
+
+def fill(browser, field, text):
+    browser.one(f"input[name={field}]").clear()
+    browser.one(f"input[name={field}]").send_keys(text)
+
+
+def find_change_and_reset(browser, db, root, author):
+    """What an operator does on the dashboard at *root*, which has the schedules of `add_many`."""
+    browser.open(f"{root}/schedules")
+    browser.one("a[rel=next]").click()
+    browser.wait_text("bill:00201", "#schedules")
+    fill(browser, "prefix", "bill:0987\n")
+    browser.wait_text("bill:09876", "#schedules")
+    assert len(browser.all("#schedules tbody tr")) == 10
+    browser.one("a[href*='name=bill%3A09876']").click()
+    fill(browser, "cron", "30 25 * * *\n")
+    browser.wait_text("bad hour", "#timing .notice.bad")
+    fill(browser, "cron", "30 7 * * *")
+    fill(browser, "tz", "Asia/Tokyo\n")
+    browser.wait_text("07:30:00 +0900", "#preview")
+    assert [run.text[11:] for run in browser.all("#preview li")] == ["07:30:00 +0900"] * 3
+    browser.screenshot("schedule-preview")
+
+    fill(browser, "cron", "45 7 * * *")
+    browser.one("#save").click()
+    browser.wait_text("07:45:00 +0900", "#preview")
+    assert overrides(db) == [], "only what was previewed is saved"
+    browser.one("#save").click()
+    browser.wait_text("The schedule has the new timing.", ".notice.good")
+    assert overrides(db) == [("bill:09876", "45 7 * * *", "Asia/Tokyo")]
+    assert f"set by {author}" in browser.text("#schedules")
+    browser.screenshot("schedules-found")
+
+    browser.one("a[href*='name=bill%3A09876']").click()
+    browser.one("#reset").click()
+    browser.wait_text("06:00:00 +0000", "#preview")
+    assert len(overrides(db)) == 1
+    browser.one("#save").click()
+    browser.wait_text("The schedule was reset", ".notice.good")
+    assert overrides(db) == []
+
+
+def test_one_of_many_schedules_is_found_changed_and_reset(db, dashboard, browser):
+    add_many(db, 1, 10_000)
+    find_change_and_reset(browser, db, dashboard().address, "the dashboard")
+    browser.one("button[value=pause]").click()
+    browser.wait_text("The schedule is paused", ".notice.good")
+    assert len(browser.all("#schedules tbody tr")) == 10, "a command keeps the search"
+    browser.quiet()
+
+
+def test_the_pages_have_each_schedule_once(db, dashboard):
+    add_many(db, 1, 1_500)
+    page = dashboard()
+    for prefix, numbers in {"": range(1, 1_501), "bill:00": range(1, 1_000), "bill:014": range(1_400, 1_500)}.items():
+        pages, after = {}, ""
+        while after is not None:
+            pages[after] = page.json(f"/schedules?{urlencode({'prefix': prefix, 'after': after})}")
+            after = pages[after]["next"]
+        assert [name for data in pages.values() for name in names(data)] == [f"bill:{n:05}" for n in numbers]
+        assert [data["previous"] for data in pages.values()] == [None, *pages][:-1]
+    assert page.json("/schedules")["left_out"] == 1_500 - MAX_SHOWN
+    assert "starts with this text" in page.get("/schedules?prefix=ill").text
+    assert page.get("/schedules?prefix=%00").status_code == 400
+
+
+def test_no_page_reads_more_rows_or_sends_more_statements_with_more_schedules(db, dashboard, report):
+    [job_id] = enqueue(db, "bill")
+    lists = ("after=bill:01500", "prefix=bill:01", "prefix=bill:01&after=bill:01500", "prefix=bill:00007", "prefix=a")
+    paths = [link.path for link in NAV if link.path != "/health"]
+    paths += [f"/jobs/{job_id}", "/schedules/edit?name=bill:01500", *(f"/schedules?{query}" for query in lists)]
+    counters = (
+        "select seq_tup_read + idx_tup_fetch, seq_scan + idx_scan from pg_stat_user_tables"
+        " where relid = 'supervisor.schedule'::regclass"
+    )
+
+    def cost():
+        db.execute("select pg_stat_force_next_flush()")
+        before = db.rows(counters)[0]
+        with dashboard().client as client:
+            assert {client.get(path).status_code for path in paths} == {200}
+            wait_until(lambda: "more than 1,000 schedules" in client.get("/health").text, 30, "the doctor's findings")
+        # A session reports its counts at the latest when it ends.
+        ours = "from pg_stat_activity where datname = current_database() and application_name like '%dashboard%'"
+        db.rows(f"select pg_terminate_backend(pid, 10000) {ours}")
+        return [now - then for now, then in zip(db.rows(counters)[0], before, strict=True)]
+
+    add_many(db, 1, 2_000)
+    few = cost()
+    add_many(db, 2_001, 10_000)
+    without_statistics = cost()
+    db.execute("analyze supervisor.schedule")
+    many = cost()
+    report(f"rows read and scans of {len(paths) + 1} pages: {few} with 2,000 schedules, {many} with 10,000")
+    assert few[0] > 2_000
+    for rows, scans in (without_statistics, many):
+        assert rows <= few[0] + 20, "the planner may read the ends of an index"
+        assert scans <= few[1] + 20
+
+
+def test_health_finds_an_overdue_and_a_broken_schedule_among_many(db, dashboard):
+    add_many(db, 1, 2_000)
+    db.execute("update supervisor.schedule set next_at = now() - interval '1 day' where name = 'bill:01998'")
+    db.execute("update supervisor.schedule set next_at = null, problem = 'tz: unknown' where name = 'bill:01999'")
+    findings = str(dashboard().wait_json("/health", lambda data: data["doctor"], 30)["doctor"])
+    assert "bill:01998 should have fired" in findings
+    assert "bill:01999 is never due" in findings
+
+
+def test_odd_names_stay_text(db, dashboard, browser):
+    conn = db.connect()
+    for name in (*ODD_NAMES, "1000", "axb", "two  words"):
+        add_schedule(conn, name, "bill", cron="0 6 1 * *")
+    page = dashboard()
+    browser.size(*PHONE)
+    for name in ODD_NAMES:
+        assert names(page.json(f"/schedules?{urlencode({'prefix': name})}")) == [name]
+        browser.open(f"{page.address}/schedules?{urlencode({'prefix': name})}")
+        assert browser.one("input[name=prefix]").get_attribute("value") == name
+        browser.one("#schedules a.button").click()
+        fill(browser, "cron", "every 90m\n")
+        browser.one("#save").click()
+        browser.wait_text("new timing", ".notice.good")
+        assert [link.get_attribute("textContent") for link in browser.all("#schedules th a")] == [name]
+    assert sorted(overrides(db)) == [(name, "every 90m", None) for name in sorted(ODD_NAMES)]
+    browser.quiet()
+
+
+def test_only_the_timing_that_differs_is_overridden(db, dashboard):
+    declare(db, entry("report", "k", cron="30 2 * * *", tz="Europe/Paris"))
+    page, job = dashboard(), "select kind, payload, queue from supervisor.schedule"
+    before = db.rows(job)
+
+    assert "done" not in edit(page, "report", cron="30 2 * * *", tz="Europe/Paris").json()
+    assert overrides(db) == []
+    edit(page, "report", cron="30 2 * * *", tz="UTC", kind="other", payload='{"a": 1}', queue="other")
+    assert (overrides(db), db.rows(job)) == ([("report", None, "UTC")], before)
+    edit(page, "report", cron="CRON_TZ=Asia/Tokyo @daily")
+    assert overrides(db) == [("report", "0 0 * * *", "Asia/Tokyo")]
+    preview = edit(page, "report", cron="every 1h30m", ask=1).json()["preview"]
+    first, second, third = map(datetime.fromisoformat, preview["schedule"]["next_runs"])
+    assert (second - first, third - second) == (timedelta(minutes=90),) * 2
+    assert "has no effect on an interval" in preview["warnings"][0]
+    assert overrides(db) == [("report", "0 0 * * *", "Asia/Tokyo")]
+
+
+def test_the_preview_refuses_what_saving_refuses_and_a_read_only_dashboard_refuses_both(db, dashboard):
+    add_many(db, 1, 1)
+    page, read_only = dashboard(), dashboard(dashboard_read_only=True)
+    read_only.client.cookies = page.client.cookies
+    for ask in ("", "1"):
+        for fields, reason in (
+            ({"cron": "*/90 * * * *"}, "use every"), ({"cron": "0 0 30 2 *"}, "never be due"),
+            ({"cron": "every week"}, "is not a duration"), ({"cron": "every 0.5s"}, "whole seconds"),
+            ({"cron": "every"}, "is not a duration"), ({"tz": "../Mars"}, "time zone"), ({"tz": "\0"}, "NUL"),
+            ({"order": "pause"}, "one of set, unset"),
+        ):  # fmt: skip
+            response = edit(page, "bill:00001", ask=ask, **fields)
+            assert (response.status_code, reason in response.json()["reason"]) == (400, True), response.text
+        assert edit(page, "bill:0000", cron="@daily", ask=ask).status_code == 404
+        for order in ("set", "unset"):
+            response = edit(read_only, "bill:00001", order=order, cron="@daily", ask=ask)
+            assert (response.status_code, "read-only" in response.text) == (403, True)
+    assert overrides(db) == []
+    assert "/schedules/edit" not in read_only.get("/schedules").text
+    assert 'name="cron"' not in read_only.get("/schedules/edit?name=bill:00001").text
+
+
+@pytest.mark.parametrize("order", ["set", "unset"])
+def test_a_dropped_run_is_named_before_and_after_the_change(db, dashboard, order):
+    conn, due = db.connect(), datetime(2020, 1, 1, 6, tzinfo=UTC)
+    dropped = {"due": due, "unplanned": due, "paused": None, "later": None, "same timing": None}
+    for name in dropped:
+        add_schedule(conn, name, "bill", cron="0 6 * * *")
+        set_schedule(conn, name, **({"missed": 5} if name == "same timing" else {"cron": "0 6 1 * *"}))
+    pause_schedule(conn, "paused")
+    db.execute("update supervisor.schedule set next_at = %s, plan_from = null", [due])
+    db.execute("update supervisor.schedule set next_at = now() + interval '1 day' where name = 'later'")
+    db.execute("update supervisor.schedule set next_at = null, plan_from = '2019-12-15' where name = 'unplanned'")
+    page = dashboard()
+
+    for name, tick in dropped.items():
+        form = {"order": order, "cron": "0 6 * * *" if name == "same timing" else "0 7 * * *"}
+        assert edit(page, name, ask=1, **form).json()["preview"]["drops_run_at"] == (tick and tick.isoformat()), name
+        address = f"/schedules/edit?{urlencode({'name': name})}"
+        preview = page.order(address, ask=1, **form).text
+        assert ("This drops the run that was due at 2020-01-01 06:00" in preview) == bool(tick)
+        assert ("were dropped" in page.get(page.order(address, **form).headers["location"]).text) == bool(tick)
+    assert db.value("select next_at from supervisor.schedule where name = 'same timing'") == due
