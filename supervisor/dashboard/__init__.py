@@ -19,6 +19,7 @@ Elsewhere: the statements (db/queries/dashboard.py, db/queries/operator.py); the
 
 from __future__ import annotations
 
+import re
 from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
@@ -55,8 +56,9 @@ def dashboard_app(
     guarded_elsewhere: bool = False,
     user: UserSource | None = None,
     require_user: bool = False,
+    prefix: str | None = None,
 ) -> Dashboard:
-    """Return the dashboard as an ASGI application that you can mount in Starlette or FastAPI.
+    """Return the dashboard as an ASGI application that you can mount in Starlette, FastAPI or Litestar.
 
     The application needs no startup or shutdown call. It opens up to six database connections on demand, and closes
     them after 30 seconds without requests.
@@ -71,9 +73,12 @@ def dashboard_app(
             a name or None. It runs on the event loop. If it raises, the request is refused.
         require_user: Refuse a visitor for whom `user` returns no name. By default, such a visitor is let in, and with
             `guarded_elsewhere` a warning is logged.
+        prefix: The path of the mount, such as "/ops/jobs", for a framework that strips it from each request without
+            setting `root_path`, as Litestar does. Starlette and FastAPI do not need it.
 
     Raises:
-        SettingsInvalid: A package is missing, no database is configured, or the dashboard would have no authentication.
+        SettingsInvalid: A package is missing, no database is configured, *prefix* is not a path, or the dashboard would
+            have no authentication.
     """
     require_packages(server=False)
     from supervisor.dashboard.app import Dashboard
@@ -94,4 +99,8 @@ def dashboard_app(
         )
     if require_user and user is None and not settings.dashboard_user_header:
         raise SettingsInvalid(["dashboard_app(require_user=True) would refuse every visitor: pass `user` too"])
-    return Dashboard(settings, url, guarded_elsewhere=guarded_elsewhere, user=user, require_user=require_user)
+    if prefix is not None and not re.fullmatch(r"(/[A-Za-z0-9._~-]+)*/?", prefix):
+        raise SettingsInvalid([f"dashboard_app(prefix={prefix!r}) must be a path such as '/ops/jobs'"])
+    return Dashboard(
+        settings, url, guarded_elsewhere=guarded_elsewhere, user=user, require_user=require_user, prefix=prefix
+    )

@@ -62,6 +62,7 @@ class Dashboard:
         user: UserSource | None = None,
         require_user: bool = False,
         has_trials: bool = True,
+        prefix: str | None = None,
     ) -> None:
         statements.preload()
         self.settings = settings
@@ -69,6 +70,7 @@ class Dashboard:
         self._requires_user = require_user
         self._expects_user = guarded_elsewhere and user is not None
         self.has_trials = has_trials
+        self._prefix = prefix
         self._views: dict[str | None, DatabaseView] = {}
         if database_url is not None:
             self._views[None] = DatabaseView(settings, database_url)
@@ -88,6 +90,8 @@ class Dashboard:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Answer one request."""
+        if self._prefix is not None and scope["type"] == "http":
+            scope = _with_prefix(scope, self._prefix.rstrip("/"))
         await self._app_with_headers(scope, receive, send)
 
     @asynccontextmanager
@@ -253,6 +257,20 @@ class Dashboard:
         if isinstance(error, HTTPException) and error.headers:
             response.headers.update(error.headers)
         return response
+
+
+def _with_prefix(scope: Scope, prefix: str) -> Scope:
+    """*scope* as Starlette's mount would pass it, from a framework that has stripped *prefix* from its path.
+
+    Litestar also strips the server's root path, and appends a slash to every path.
+    """
+    if "app_root_path" in scope:  # Starlette has mounted the dashboard
+        return scope
+    root = scope.get("root_path", "").rstrip("/") + prefix
+    path = scope["path"].rstrip("/") or "/"
+    if not prefix:  # a mount at / takes the first slash with it
+        path = "/" + path.removeprefix("/")
+    return {**scope, "root_path": root, "path": root + path, DASHBOARD_ROOT_SCOPE_KEY: root}
 
 
 def _strip_doubled_root(scope: Scope) -> None:
