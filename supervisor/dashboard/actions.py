@@ -13,12 +13,14 @@ from collections.abc import Callable, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import astuple, dataclass, replace
 from datetime import UTC, datetime
+from functools import partial
 from typing import Any, Final
 from urllib.parse import unquote
 
 from starlette.datastructures import QueryParams
 
-from supervisor.control import job_commands, jobs, signals
+from supervisor.adapters.operation import Operation
+from supervisor.control import job_commands, jobs, paging, signals
 from supervisor.control.commands import JobCommand
 from supervisor.dashboard import parameters
 from supervisor.dashboard.correction import correct
@@ -27,7 +29,7 @@ from supervisor.dashboard.schedule_timing import change_timing
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.dashboard.trials import Trials
 from supervisor.db.connections.dashboard_pool import Conn, acting_user
-from supervisor.db.queries.failures import check_failure_id
+from supervisor.db.queries.failures import MAX_COUNTED, check_failure_id
 from supervisor.errors import InvalidJob, InvalidQueue, InvalidSchedule, MessageRefused
 from supervisor.features.cron.api import pause_schedule, resume_schedule, run_schedule
 from supervisor.features.needs.api import close_need, open_need
@@ -41,7 +43,7 @@ from supervisor.runtime.log import get_logger
 
 JOB_COMMANDS: Final = {command.name.partition("-")[0]: command for command in job_commands.COMMANDS}
 COMMANDS: Final = (*JOB_COMMANDS, "force", "answer", "signal", "send", "correct")
-_COUNTS: Final = ("done", "asked", "taken", "missing", "waiting", "recorded", "orphans", "dropped")
+_COUNTS: Final = ("done", "asked", "taken", "missing", "waiting", "recorded", "orphans", "dropped", "replaced")
 FORCE_GRACE_S: Final = 5.0
 """How long a handler may take to stop before its worker is killed, if a job is cancelled by force."""
 QUEUE_COMMANDS: Final = ("pause", "resume", "limit", "unlimit", "rate", "unrate")
@@ -94,6 +96,7 @@ class ActionResult:
         done, missing, orphans: As in `JobCommandResult`.
         asked, recorded: Its `asked_to_stop` and `cancellations_recorded`.
         dropped: 1 if a schedule has lost runs that were due.
+        replaced: Child jobs that were left out, because their workflow has replaced them.
     """
 
     command: str
@@ -105,6 +108,7 @@ class ActionResult:
     recorded: int = 0
     orphans: int = 0
     dropped: int = 0
+    replaced: int = 0
 
     def __add__(self, other: ActionResult) -> ActionResult:
         return ActionResult(self.command, *map(sum, zip(astuple(self)[1:], astuple(other)[1:], strict=True)))
@@ -188,6 +192,8 @@ class ActionResult:
             parts.append(f"{_jobs_text(self.recorded)} held, and to be cancelled by a retry.")
         if self.orphans:
             parts.append(f"{_jobs_text(self.orphans)} left out: the workflow has been compensated.")
+        if self.replaced:
+            parts.append(f"{_jobs_text(self.replaced)} left out: the workflow has enqueued new child jobs instead.")
         if self.asked > self.recorded:
             limit = f" within {FORCE_GRACE_S:g} s" if self.command == "force" else ""
             parts.append(f"{_jobs_text(self.asked - self.recorded)} running and asked to stop{limit}.")
@@ -361,12 +367,24 @@ async def run_failure_action(answers: SharedAnswers, trials: Trials, fields: Map
             trials.start(failure, {"rehearse": "rehearsal"}.get(command, command))
         log_action("dashboard.order", order=command, failure=failure)
         return ActionResult(command)
-    result = ActionResult("retry")
+    result = ActionResult(
+        "retry", replaced=await answers.read_long_operation(partial(_count_replaced, failure=failure))
+    )
     async for ids, _ in answers.batches(job_commands.RetryJobs.select({"failure": failure})):
         if ids:
             result += await run_job_action(answers, "retry", ids, failure_retry_fields(fields))
     log_action("dashboard.order", order="retry", failure=failure, done=result.done, asked=0)
     return replace(result, missing=0)
+
+
+def _count_replaced(schema: str, failure: str) -> Operation[int]:
+    """How many dead jobs of *failure* are replaced child jobs. 0 if the failure has too many jobs to tell."""
+    selection = job_commands.RetryJobs.select({"failure": failure})
+    dead = yield from paging.count(schema, replace(selection, no_replaced=False), max_count=MAX_COUNTED, kept=None)
+    if dead.more or not dead.ids:
+        return 0
+    retryable = yield from paging.count(schema, replace(selection, only_ids=tuple(sorted(dead.ids))))
+    return dead.total - retryable.total
 
 
 async def run_queue_action(answers: SharedAnswers, fields: Mapping[str, str], author: str) -> ActionResult:

@@ -184,6 +184,30 @@ def test_a_filter_skips_a_replaced_child(db, workflow_is):
     assert retry_jobs(trip.conn, trip.dead_leg()).retried == 1
 
 
+def test_failures_offers_no_retry_of_replaced_children_and_says_why_it_leaves_them_out(db, dashboard):
+    trip = refunded(db)
+    replaced = trip.dead_leg()
+    retry_jobs(trip.conn, trip.id, dependent="repeat")
+    trip.work()
+    page = dashboard()
+    [failure] = page.json("/failures")["failures"]
+
+    def retry_all():
+        return page.get(page.order("/failures/order", order="retry", failure=failure["id"]).headers["location"]).text
+
+    assert "Retry all" not in page.get("/failures").text
+    assert "1 job left out: the workflow has enqueued new child jobs instead." in retry_all()
+
+    trip.full.add("hotel")
+    trip.leg.enqueue(trip.conn, "hotel")
+    trip.work()
+    db.execute("update supervisor.failed_job set at = now() + interval '1 s' where job_id = %s", [replaced])
+    [failure] = page.wait_json("/failures", lambda data: data["failures"][0]["dead"] == 2)["failures"]
+    assert failure["job_id"] == replaced
+    assert "Retry all" in page.get("/failures").text, "an earlier job of the failure can be retried"
+    assert "1 job requeued. 1 job left out" in retry_all()
+
+
 def test_an_orphan_is_named_first_and_left_out_unless_its_workflow_resumes(db, cli, monkeypatch):
     trip, retry = refunded(db), ("jobs", "retry", "--status", "dead")
     assert "its workflow has been compensated" in cli(*retry, "--dry-run").err.splitlines()[0]

@@ -3,16 +3,21 @@
 Parameters of the address: q (text in the error, its place or the kind), range (ranges.py).
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
+from supervisor.adapters.operation import Operation
+from supervisor.control import paging
+from supervisor.control.job_commands import RetryJobs
 from supervisor.control.retry_preview import NO_PLAIN_RETRY
 from supervisor.dashboard import parameters
 from supervisor.dashboard.ranges import RANGES
 from supervisor.dashboard.render import Page
-from supervisor.dashboard.shared_answers import SharedAnswers
+from supervisor.dashboard.shared_answers import SEARCH_BUDGET_S, SharedAnswers
 from supervisor.dashboard.trials import Trials
 from supervisor.db.queries import failures as failures_sql
+from supervisor.db.queries import finding
 from supervisor.db.queries import operator as operator_sql
 
 MAX_SHOWN: Final = 50
@@ -34,10 +39,30 @@ async def _load_data(answers: SharedAnswers, text: str | None, span: str | None)
     jobs = (
         await answers.pool.run_read_only(operator_sql.job_kinds_and_statuses, latest_job_ids) if latest_job_ids else {}
     )
+    no_plain_retry = [job_id for job_id, job in jobs.items() if job["reason"] in NO_PLAIN_RETRY]
+    others = [failure for failure in failures if failure.dead and failure.job_id not in no_plain_retry]
+    if others:
+        no_plain_retry += await answers.read(partial(_only_replaced, failures=others))
     return {
-        "no_plain_retry": [job_id for job_id, job in jobs.items() if job["reason"] in NO_PLAIN_RETRY],
+        "no_plain_retry": no_plain_retry,
         "filter": {"q": text, "range": span},
         "failures": [failure.document() for failure in failures],
         "left_out": failures[0].failures - len(failures) if failures else 0,
         "counted": failures_sql.MAX_COUNTED,
     }
+
+
+def _only_replaced(schema: str, failures: Sequence[failures_sql.Failure]) -> Operation[list[int]]:
+    """The latest job of each failure whose dead jobs are all replaced child jobs, which "Retry all" leaves out."""
+    ids = sorted(failure.job_id for failure in failures)
+    retryable = yield from finding.find(
+        schema, RetryJobs.select({"status": "dead"}).document(), after=0, upto=None, window=len(ids), only_ids=ids
+    )
+    doubtful = [failure for failure in failures if failure.job_id not in retryable.ids]
+    replaced = []
+    for failure in doubtful:
+        selection = RetryJobs.select({"failure": failure.id})
+        matches = yield from paging.count(schema, selection, max_count=0, budget_s=SEARCH_BUDGET_S / len(doubtful))
+        if not (matches.total or matches.more):
+            replaced.append(failure.job_id)
+    return replaced
