@@ -118,6 +118,19 @@ def test_the_filter_erases_no_job_of_another_user_behind_a_decorator(subject, pa
 
 
 @ways("task")
+@pytest.mark.parametrize(("wanted", "warns"), [("user", True), ("args", False), ("kwargs", False), ("celery", False)])
+def test_a_payload_filter_that_names_the_stored_form_of_a_task_gets_no_notice(subject, wanted, warns):
+    subject.deploy(parameters="**named")
+    enqueue(subject.conn, KIND, {"args": [], "kwargs": {wanted: 7}})
+
+    said = []
+    with redirected(said.append):
+        delete_jobs(subject.conn, payload_contains={wanted: 7})
+
+    assert ("leaves out Django or Celery tasks" in "".join(said)) == warns
+
+
+@ways("task")
 def test_every_sort_of_parameter_is_bound(subject):
     subject.deploy("needs='n:{args}'", "a, /, b, *rest, c=3, **more", "return [a, b, rest, c, more]")
     job = enqueue(subject.conn, KIND, {"args": [1, 2, 9], "kwargs": {"a": 0}})
