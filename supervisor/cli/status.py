@@ -300,6 +300,9 @@ def _show_parents(out: Console, parents: list[ParentRow]) -> None:
             ("notifications" if parent.detail.get("listening") else "polling") if parent.alive else "-",
         )
     out.print(table)
+    for parent in parents:
+        for problem in parent.start_problems:
+            out.print(output.cell(problem, "bold red"))
     if kinds := sorted({kind for parent in parents for kind in parent.quarantined}):
         out.print(output.cell(f"In quarantine, because they have had workers killed: {', '.join(kinds)}\n", "yellow"))
 

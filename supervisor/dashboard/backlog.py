@@ -3,7 +3,7 @@
 Elsewhere: the counts (db/queries/depths.py) and their history (db/queries/backlog.py).
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from supervisor.db.queries.backlog import BacklogSample, BacklogSize
@@ -37,9 +37,16 @@ def _rounded(number: float) -> int:
 
 
 def describe_backlog(
-    depths: Sequence[QueueDepth], name: str, history: Sequence[BacklogSample], points: int
+    depths: Sequence[QueueDepth],
+    name: str,
+    history: Sequence[BacklogSample],
+    points: int,
+    stalled: Collection[str] = (),
 ) -> dict[str, Any]:
-    """The backlog of *depths* together, which has this *name* in a *history* of minutes."""
+    """The backlog of *depths* together, which has this *name* in a *history* of minutes.
+
+    The *stalled* queues have jobs whose handler cannot start, so they will not become empty at any rate.
+    """
     size = BacklogSize.of(*depths)
     age_s = max((depth.counted_s_ago or 0.0 for depth in depths), default=0.0)
     waited_s = max((depth.oldest_due_s or 0.0 for depth in depths), default=0.0)
@@ -51,6 +58,9 @@ def describe_backlog(
     phrases = [_format_trend(trend, size)] if trend else []
     if any(paused):
         phrases.append("paused" if all(paused) else "partly paused")
+    elif any(depth.due and depth.queue in stalled for depth in depths):
+        empty_in_s = None
+        phrases.append("a handler cannot start")
     elif empty_in_s is not None:
         phrases.append(f"empty in about {format_duration(max(1, round(empty_in_s / 60)) * 60)} at that rate")
     return {

@@ -27,6 +27,8 @@ def read_supervisors(conn: Conn, schema: str) -> list[dict[str, Any]]:
     workers: dict[int | None, list[dict[str, Any]]] = {}
     for row, report in reports:
         workers.setdefault(row.parent, []).append(_worker(row, report, names))
+    parents = status_sql.parents(conn, schema)
+    stalled_kinds = status_sql.kinds_that_cannot_start(parents)
     supervisors = [
         {
             "id": str(parent.id),
@@ -45,8 +47,9 @@ def read_supervisors(conn: Conn, schema: str) -> list[dict[str, Any]]:
             "excluded_queues": _string_list(parent.detail, "excluded_queues") or [],
             "bottlenecks": _string_list(parent.detail, "bottlenecks") or [],
             "workers": workers.pop(parent.id, []),
+            **_start_problems(parent, stalled_kinds),
         }
-        for parent in status_sql.parents(conn, schema)
+        for parent in parents
     ]
     if orphans := [worker for group in workers.values() for worker in group]:
         supervisors.append(
@@ -70,6 +73,13 @@ def read_supervisors(conn: Conn, schema: str) -> list[dict[str, Any]]:
             }
         )
     return supervisors
+
+
+def _start_problems(parent: status_sql.ParentRow, stalled_kinds: set[str]) -> dict[str, list[str]]:
+    """The processes that *parent* cannot start, and those of their kinds that no other supervisor runs either."""
+    if not (problems := parent.start_problems):
+        return {}
+    return {"start_problems": problems, "stalled_kinds": sorted(stalled_kinds & parent.start_errors.keys())}
 
 
 def _worker(row: WorkerRow, report: dict[str, Any], names: dict[int, JobSummary]) -> dict[str, Any]:

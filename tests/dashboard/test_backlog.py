@@ -12,7 +12,7 @@ from supervisor.db.queries import depths as depths_sql
 from supervisor.db.queries import status as status_sql
 from supervisor.db.queries.backlog import BacklogSample, BacklogSize
 from supervisor.db.queries.depths import Depth, Depths
-from supervisor.db.queries.status import QueueDepth
+from supervisor.db.queries.status import ParentRow, QueueDepth, kinds_that_cannot_start
 from supervisor.parent.reporting.metrics_refresh import MetricsRefresh
 from tests.support.backlog import add_due, record
 from tests.support.jobs import dead, enqueue
@@ -81,6 +81,23 @@ def test_the_trend_is_that_of_the_latest_samples(now, margin, earlier, trend):
     depth = QueueDepth("q", due=now, due_margin=margin, oldest_due_s=600)
     history = [BacklogSample(0, age_s, {"q": jobs}) for age_s, jobs in earlier.items()]
     assert backlog.describe_backlog([depth], "q", history, 60)["trend"] == trend
+
+
+def test_a_queue_whose_handler_cannot_start_has_no_forecast():
+    depth, history = QueueDepth("q", due=3000, oldest_due_s=600), [BacklogSample(0, 60, {"q": 4000})]
+    assert backlog.describe_backlog([depth], "q", history, 60, {"other"})["empty_in_s"] == 180
+    stalled = backlog.describe_backlog([depth], "q", history, 60, {"q"})
+    assert (stalled["empty_in_s"], "empty in" in stalled["trend"]) == (None, False)
+
+
+def test_a_kind_is_stalled_only_if_no_running_supervisor_can_start_it():
+    def supervisor(kinds, errors=(), alive=True):
+        detail = {"capacities": {kind: {} for kind in kinds}, "start_errors": dict.fromkeys(errors, "no weights")}
+        return ParentRow("s", "host", 1, "", "ready", detail, None, alive, 0, 1)
+
+    failing = supervisor("ab", errors="ab")
+    assert kinds_that_cannot_start([failing, supervisor("a"), supervisor("b", alive=False), supervisor("")]) == {"b"}
+    assert kinds_that_cannot_start([failing._replace(alive=False)]) == set()
 
 
 def test_the_history_keeps_peaks_in_a_fixed_number_of_rows(db):

@@ -12,6 +12,7 @@ from supervisor.errors import InvalidHandler
 from supervisor.runtime import exit_codes
 from tests.doctor.conftest import run_command
 from tests.process.apart import CONTAINER, DEADLINE_S, wait_status
+from tests.support.dashboard import Dashboard
 from tests.support.jobs import enqueue, job
 from tests.support.service import ROOT, Service
 from tests.support.waiting import wait_until
@@ -116,6 +117,28 @@ def test_while_the_model_cannot_load_its_jobs_are_not_claimed_and_other_kinds_ru
     supervisor.wait_ready()
     wait_status(db, jobs, "done")
     assert supervisor.start_error() == ""
+
+
+def test_status_and_the_overview_say_that_the_model_cannot_load(db, start, tmp_path):
+    embed(db, 5)
+    enqueue(db, "m.plain", queue="unserved")
+    supervisor = start("raise", renew_every_s=0.5, queues="default,models")
+    db.wait_for("select detail -> 'start_errors' ? 'm.embed' from supervisor.parent", True, DEADLINE_S)
+    said = "cannot start the min_processes of m.embed: "
+
+    status = run_command("supervisor status", db.conninfo)
+    words = " ".join(status.stdout.split())
+    assert (status.returncode, said in words, "no weights" in words, "hunter2" in words) == (0, True, True, False)
+    with Dashboard(db, dashboard_read_only=True) as page:
+        overview = page.json("/")
+        [remark] = [remark for remark in overview["remarks"] if said in remark["text"]]
+        assert (remark["level"], "no weights" in remark["text"]) == ("bad", True)
+        stalled = [queue["queue"] for queue in overview["queues"] if "cannot start" in queue["backlog"]["trend"]]
+        assert (stalled, "cannot start" in overview["totals"]["backlog"]["trend"]) == (["models"], True)
+
+        (tmp_path / "fault").write_text("")
+        supervisor.wait_ready()
+        page.wait_json("/", lambda data: "cannot start" not in str(data), DEADLINE_S)
 
 
 @pytest.mark.slow

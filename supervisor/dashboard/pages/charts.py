@@ -60,7 +60,7 @@ async def _load_data(answers: SharedAnswers, filters: Mapping[str, Any]) -> Page
     if not filters["kind"]:  # backlogs are counted by queue only
         queues = await read_queue_overview(answers)
         depths = [depth for depth in queues.depths if filters["queue"] in (None, depth.queue)]
-        due = backlog.describe_backlog(depths, filters["queue"] or ALL_QUEUES, queues.history, 0)
+        due = backlog.describe_backlog(depths, filters["queue"] or ALL_QUEUES, queues.history, 0, queues.stalled)
     return await answers.pool.run_read_only(_read, filters, due)
 
 

@@ -44,7 +44,7 @@ async def read_page_data(answers: SharedAnswers) -> dict[str, Any]:
 
 
 async def _load_data(answers: SharedAnswers) -> dict[str, Any]:
-    depths, settings, supervisors, history = await read_queue_overview(answers)
+    depths, settings, supervisors, history, stalled = await read_queue_overview(answers)
     shown = depths[:_MAX_SHOWN]
     lines, total_lines, unavailable_needs, paused, dead = await answers.pool.run_read_only(
         _read, [depth.queue for depth in shown]
@@ -69,7 +69,7 @@ async def _load_data(answers: SharedAnswers) -> dict[str, Any]:
         "totals": {
             "due": sum(depth.due for depth in depths),
             "due_at_least": any("due" in depth.at_least for depth in depths),
-            "backlog": backlog.describe_backlog(depths, ALL_QUEUES, history, MINUTES),
+            "backlog": backlog.describe_backlog(depths, ALL_QUEUES, history, MINUTES, stalled),
             "scheduled": sum(depth.scheduled for depth in depths),
             "scheduled_at_least": any("scheduled" in depth.at_least for depth in depths),
             "waiting": sum(depth.waiting or 0 for depth in depths),
@@ -82,7 +82,9 @@ async def _load_data(answers: SharedAnswers) -> dict[str, Any]:
             ),
             **hour_summary(total_lines.get("", {})),
         },
-        "queues": [describe_queue(depth, lines, settings.get(depth.queue), history, supervisors) for depth in shown],
+        "queues": [
+            describe_queue(depth, lines, settings.get(depth.queue), history, supervisors, stalled) for depth in shown
+        ],
         "left_out": len(depths) - len(shown),
         "supervisors": supervisors,
         "recent_dead": dead,
@@ -127,6 +129,8 @@ def _remarks(data: dict[str, Any]) -> Iterator[dict[str, str]]:
             )
             yield {"level": "bad", "text": text, "path": ""}
     for supervisor in live_supervisors:
+        for problem in supervisor.get("start_problems", [])[:_DEAD_SHOWN]:
+            yield {"level": "bad", "text": problem, "path": "/health"}
         if supervisor["beat_problem"]:
             text = f"Celery's beat in supervisor {supervisor['name']} does not work: {supervisor['beat_problem']}."
             yield {"level": "bad", "text": text, "path": "/health"}

@@ -5,13 +5,16 @@ reached it. A backlog beyond the limit is estimated.
 """
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import asdict, replace
+from functools import partial
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from supervisor.control import paging
+from supervisor.control.selection import select
 from supervisor.dashboard import backlog, bottlenecks, parameters
 from supervisor.dashboard.render import Page
-from supervisor.dashboard.shared_answers import SharedAnswers
+from supervisor.dashboard.shared_answers import SEARCH_BUDGET_S, SharedAnswers
 from supervisor.dashboard.worker_reports import read_supervisors
 from supervisor.db.connections.dashboard_pool import Conn
 from supervisor.db.queries import backlog as backlog_sql
@@ -36,17 +39,22 @@ _REGISTER_EVERY_S: Final = 30.0
 _GATES_TTL_S: Final = 5.0
 _COSTLY_TTL_S: Final = 5.0
 _MAX_COUNTED_TOTAL: Final = 40_000
+_MAX_STALLED_JOBS: Final = 200
 
 MinuteSeries: TypeAlias = dict[str, dict[str, list[int]]]
 
 
 class QueueOverview(NamedTuple):
-    """The queues, their settings by name, the supervisors with their workers, and the backlogs of the last hour."""
+    """The queues, their settings by name, the supervisors with their workers, and the backlogs of the last hour.
+
+    `stalled` names the queues with jobs whose handler no supervisor can start.
+    """
 
     depths: list[QueueDepth]
     settings: dict[str, QueueSettings]
     supervisors: list[dict[str, Any]]
     history: list[BacklogSample]
+    stalled: set[str]
 
 
 async def queues(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
@@ -63,7 +71,7 @@ def filter_queues_by_name(depths: Iterable[QueueDepth], text: str | None) -> lis
 
 
 async def _load_data(answers: SharedAnswers, text: str | None) -> dict[str, Any]:
-    depths, settings, supervisors, history = await read_queue_overview(answers)
+    depths, settings, supervisors, history, stalled = await read_queue_overview(answers)
     depths = filter_queues_by_name(depths, text)
     shown = depths[:MAX_SHOWN]
     lines = as_minute_series(
@@ -85,7 +93,9 @@ async def _load_data(answers: SharedAnswers, text: str | None) -> dict[str, Any]
         "gates_counted_s_ago": gates_age_s,
         "gates_limit": gates_sql.MAX_COUNTED,
         "minutes": MINUTES,
-        "queues": [describe_queue(depth, lines, settings.get(depth.queue), history, supervisors) for depth in shown],
+        "queues": [
+            describe_queue(depth, lines, settings.get(depth.queue), history, supervisors, stalled) for depth in shown
+        ],
         "left_out": len(depths) - len(shown),
     }
 
@@ -130,7 +140,22 @@ async def read_queue_overview(answers: SharedAnswers) -> QueueOverview:
         depth.running = running[depth.queue]
         depth.paused = depth.queue in settings and settings[depth.queue].paused_at is not None  # counts may be older
         depth.at_least = [name for name in depth.at_least if name != "running"]
-    return QueueOverview(depths, settings, supervisors, history)
+    stalled: set[str] = set()
+    if kinds := sorted({kind for supervisor in supervisors for kind in supervisor.get("stalled_kinds", ())}):
+        stalled = await answers.read_cached(f"stalled {kinds}", _COSTLY_TTL_S, lambda: _queues_of(answers, kinds))
+    return QueueOverview(depths, settings, supervisors, history, stalled)
+
+
+async def _queues_of(answers: SharedAnswers, kinds: Sequence[str]) -> set[str]:
+    """The queues in which a short search finds queued jobs of these *kinds*."""
+    ids: list[int] = []
+    search = partial(
+        paging.count, max_count=_MAX_STALLED_JOBS, kept=_MAX_STALLED_JOBS, budget_s=SEARCH_BUDGET_S / len(kinds)
+    )
+    for kind in kinds:
+        selection = select({"status": "queued", "kind": kind}, any_name=True)
+        ids += (await answers.read(partial(search, selection=selection))).ids
+    return {job.queue for job in (await answers.pool.run_read_only(dashboard_sql.job_summaries, ids)).values()}
 
 
 def _read_depths(conn: Conn, schema: str) -> tuple[list[QueueDepth], list[BacklogSample]]:
@@ -146,6 +171,7 @@ def describe_queue(
     settings: QueueSettings | None,
     history: Sequence[BacklogSample],
     supervisors: Sequence[Mapping[str, Any]],
+    stalled: Collection[str],
 ) -> dict[str, Any]:
     """A queue with the counts of its last hour and its settings."""
     hour_counts = hour_summary(lines.get(depth.queue, {}))
@@ -156,7 +182,7 @@ def describe_queue(
         **asdict(depth),
         **hour_counts,
         "limited_by": cause and cause._asdict(),
-        "backlog": backlog.describe_backlog([depth], depth.queue, history, MINUTES),
+        "backlog": backlog.describe_backlog([depth], depth.queue, history, MINUTES, stalled),
         "paused_at": settings.paused_at if settings else None,
         "paused_by": settings.paused_by if settings else None,
         "max_running": settings.max_running if settings else None,

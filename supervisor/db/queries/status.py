@@ -102,6 +102,34 @@ class ParentRow(NamedTuple):
                 return {str(kind): str(cause) for kind, cause in kinds.items()}
         return {}
 
+    @property
+    def start_errors(self) -> dict[str, str]:
+        """The kinds whose `min_processes` it cannot start, each with the error."""
+        match self.detail:
+            case {"start_errors": dict(errors)} if self.alive:
+                return {str(kind): str(error) for kind, error in errors.items()}
+        return {}
+
+    @property
+    def start_problems(self) -> list[str]:
+        """A sentence for each sort of process that it cannot start, with the error at its end."""
+        subject, errors = f"Supervisor {self.name} on {self.host}", self.start_errors
+        problems = [f"{subject} cannot start the min_processes of {kind}: {error}" for kind, error in errors.items()]
+        match self.detail:
+            case {"start_failure": str(error)} if self.alive and error and error not in errors.values():
+                problems.append(f"{subject} could not start an extra worker, so isolated jobs may wait: {error}")
+        return problems
+
+
+def kinds_that_cannot_start(supervisors: list[ParentRow]) -> set[str]:
+    """The kinds whose `min_processes` fail to start in every running supervisor that has their handler."""
+    kinds = {kind for supervisor in supervisors for kind in supervisor.start_errors}
+    for supervisor in supervisors:
+        match supervisor.detail:
+            case {"capacities": dict(capacities)} if supervisor.alive:  # it has an entry for each isolated kind
+                kinds -= capacities.keys() - supervisor.start_errors.keys()
+    return kinds
+
 
 def schedules_are_off(supervisors: list[ParentRow]) -> bool:
     """Whether supervisors are running, but none of them fires schedules."""
