@@ -4,6 +4,7 @@ Parameters of the address: q (text in the error, its place or the kind), range (
 """
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
@@ -17,7 +18,6 @@ from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SEARCH_BUDGET_S, SharedAnswers
 from supervisor.dashboard.trials import Trials
 from supervisor.db.queries import failures as failures_sql
-from supervisor.db.queries import finding
 from supervisor.db.queries import operator as operator_sql
 
 MAX_SHOWN: Final = 50
@@ -54,10 +54,10 @@ async def _load_data(answers: SharedAnswers, text: str | None, span: str | None)
 
 def _only_replaced(schema: str, failures: Sequence[failures_sql.Failure]) -> Operation[list[int]]:
     """The latest job of each failure whose dead jobs are all replaced child jobs, which "Retry all" leaves out."""
-    ids = sorted(failure.job_id for failure in failures)
-    retryable = yield from finding.find(
-        schema, RetryJobs.select({"status": "dead"}).document(), after=0, upto=None, window=len(ids), only_ids=ids
+    latest_jobs = replace(
+        RetryJobs.select({"status": "dead"}), only_ids=tuple(sorted({row.job_id for row in failures}))
     )
+    retryable = yield from paging.count(schema, latest_jobs, kept=None)
     doubtful = [failure for failure in failures if failure.job_id not in retryable.ids]
     replaced = []
     for failure in doubtful:
