@@ -110,7 +110,7 @@ def test_the_pages_have_each_schedule_once(db, dashboard):
     assert page.get("/schedules?prefix=%00").status_code == 400
 
 
-def test_no_page_reads_more_rows_or_sends_more_statements_with_more_schedules(db, dashboard, report):
+def test_no_page_reads_more_rows_or_scans_more_often_with_more_schedules(db, dashboard, report):
     [job_id] = enqueue(db, "bill")
     lists = ("after=bill:01500", "prefix=bill:01", "prefix=bill:01&after=bill:01500", "prefix=bill:00007", "prefix=a")
     paths = [link.path for link in NAV if link.path != "/health"]
@@ -153,22 +153,22 @@ def test_health_finds_an_overdue_and_a_broken_schedule_among_many(db, dashboard)
     assert "bill:01999 is never due" in findings
 
 
-def test_odd_names_stay_text(db, dashboard, browser):
+@pytest.mark.parametrize("name", ODD_NAMES)
+def test_an_odd_name_stays_text(db, dashboard, browser, name):
     conn = db.connect()
-    for name in (*ODD_NAMES, "1000", "axb", "two  words"):
-        add_schedule(conn, name, "bill", cron="0 6 1 * *")
+    for each_name in (*ODD_NAMES, "1000", "axb", "two  words"):
+        add_schedule(conn, each_name, "bill", cron="0 6 1 * *")
     page = dashboard()
     browser.size(*PHONE)
-    for name in ODD_NAMES:
-        assert names(page.json(f"/schedules?{urlencode({'prefix': name})}")) == [name]
-        browser.open(f"{page.address}/schedules?{urlencode({'prefix': name})}")
-        assert browser.one("input[name=prefix]").get_attribute("value") == name
-        browser.one("#schedules a.button").click()
-        fill(browser, "cron", "every 90m\n")
-        browser.one("#save").click()
-        browser.wait_text("new timing", ".notice.good")
-        assert [link.get_attribute("textContent") for link in browser.all("#schedules th a")] == [name]
-    assert sorted(overrides(db)) == [(name, "every 90m", None) for name in sorted(ODD_NAMES)]
+    assert names(page.json(f"/schedules?{urlencode({'prefix': name})}")) == [name]
+    browser.open(f"{page.address}/schedules?{urlencode({'prefix': name})}")
+    assert browser.one("input[name=prefix]").get_attribute("value") == name
+    browser.one("#schedules a.button").click()
+    fill(browser, "cron", "every 90m\n")
+    browser.one("#save").click()
+    browser.wait_text("new timing", ".notice.good")
+    assert [link.get_attribute("textContent") for link in browser.all("#schedules th a")] == [name]
+    assert overrides(db) == [(name, "every 90m", None)]
     browser.quiet()
 
 
