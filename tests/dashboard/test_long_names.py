@@ -37,3 +37,4 @@ def test_no_word_is_broken_at_any_width(db, dashboard, browser):
         assert all(error.split()[-1] in browser.text("#failures") for error in FAILURES.values())
         assert browser.script(BROKEN_WORDS) == [], width
         assert browser.script("return document.documentElement.scrollWidth <= window.innerWidth"), width
+        assert browser.script("return failures.scrollWidth <= failures.clientWidth"), f"hidden buttons at {width}"
