@@ -30,25 +30,24 @@ def list_position(params: Mapping[str, str]) -> dict[str, str | None]:
 async def page(answers: SharedAnswers, params: Mapping[str, str], *, data_only: bool = False) -> Page:
     """One page of the entries by name, with its retired ones last."""
     position = list_position(params)
-    counts_all = data_only and not any(position.values())
-    data = await answers.read_cached(
-        f"schedules {position!r} {counts_all}", 1.0, lambda: _load_data(answers, position, counts_all=counts_all)
-    )
+    data = await answers.read_cached(f"schedules {position!r}", 1.0, lambda: _load_data(answers, position))
+    if data_only and data["next"] is not None and not any(position.values()):
+        counts = await answers.read_cached(
+            "schedule counts", 1.0, lambda: answers.pool.run_read_only(schedules_sql.counts_sync, late_s=0.0)
+        )
+        data = {**data, "left_out": max(0, sum(counts[:4]) - MAX_SHOWN)}
     return Page("schedules.html", "Schedules", data, refresh_s=5.0)
 
 
-async def _load_data(answers: SharedAnswers, position: Mapping[str, str | None], *, counts_all: bool) -> dict[str, Any]:
+async def _load_data(answers: SharedAnswers, position: Mapping[str, str | None]) -> dict[str, Any]:
     found = await answers.pool.run_read_only(
         listing.read_page, prefix=position["prefix"] or "", after=position["after"] or "", size=MAX_SHOWN
     )
-    left_out = 0 if found.next is None else None
-    if found.next is not None and counts_all:
-        left_out = sum((await answers.pool.run_read_only(schedules_sql.counts_sync, late_s=0.0))[:4]) - MAX_SHOWN
     is_off = status_sql.schedules_are_off(await answers.pool.run_read_only(status_sql.parents))
     schedules = sorted(found.schedules, key=lambda schedule: schedule.retired_at is not None)
     return {
         "schedules": [describe_schedule(schedule) for schedule in schedules],
-        "left_out": left_out,
+        "left_out": 0 if found.next is None else None,
         "filter": position,
         "previous": found.previous,
         "next": found.next,

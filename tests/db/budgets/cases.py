@@ -314,7 +314,6 @@ CASES = [
     *each("schedule_clock beat_last_runs", prefix=""),
     case("skip_ticks", skips='[{"name": "daily", "revision": 1, "ticks": 1}]', until="2020-01-01"),
     case("skip_beat_runs", skips='[{"name": "beat:a:b", "old": "1", "new": "2"}]'),
-    *each("schedule_plan_from doctor_some_schedules"),
     case("schedule_plan_from"),
     # Like open_schedules, it passes the index entries that planning has left behind, until a vacuum removes them.
     case(PLANS, "doctor_some_schedules", grows=UNTIL_ANALYZED),
