@@ -38,7 +38,6 @@ class Thresholds:
         notices: A notification queue that is filled to this share is reported.
         ids: A sequence that has used more than this share of its numbers is reported.
         max_default_partition_rows: The most jobs counted in the history's default partition.
-        max_schedules: Beyond this many schedules, only some are checked. None checks all.
     """
 
     statement_timeout_s: float = 5.0
@@ -60,7 +59,6 @@ class Thresholds:
     notices: float = 0.25
     ids: float = 0.5
     max_default_partition_rows: int = 1000
-    max_schedules: int | None = None
 
 
 @dataclass(slots=True)

@@ -11,7 +11,6 @@ from supervisor.schedules import add_schedule, pause_schedule, set_schedule
 from tests.cron.test_sql import declare, entry
 from tests.support.browser import PHONE
 from tests.support.jobs import enqueue
-from tests.support.waiting import wait_until
 
 ODD_NAMES = (
     "100%", "a_b", "it's \"so\"", " two  words ", "eu/../west", "a&b=c#d+e?", "back\\slash", "Köln 東京 🙂",
@@ -110,6 +109,13 @@ def test_the_pages_have_each_schedule_once(db, dashboard):
     assert page.get("/schedules?prefix=%00").status_code == 400
 
 
+def test_retired_schedules_do_not_crowd_others_out_of_the_plain_json(db, dashboard):
+    add_many(db, 1, 250)
+    db.execute("update supervisor.schedule set retired_at = now() where name <= 'bill:00060'")
+    data = dashboard().json("/schedules")
+    assert (names(data)[:190], data["left_out"]) == ([f"bill:{n:05}" for n in range(61, 251)], 50)
+
+
 def test_no_page_reads_more_rows_or_scans_more_often_with_more_schedules(db, dashboard, report):
     [job_id] = enqueue(db, "bill")
     lists = ("after=bill:01500", "prefix=bill:01", "prefix=bill:01&after=bill:01500", "prefix=bill:00007", "prefix=a")
@@ -125,7 +131,6 @@ def test_no_page_reads_more_rows_or_scans_more_often_with_more_schedules(db, das
         before = db.rows(counters)[0]
         with dashboard().client as client:
             assert {client.get(path).status_code for path in paths} == {200}
-            wait_until(lambda: "more than 1,000 schedules" in client.get("/health").text, 30, "the doctor's findings")
         # A session reports its counts at the latest when it ends.
         ours = "from pg_stat_activity where datname = current_database() and application_name like '%dashboard%'"
         db.rows(f"select pg_terminate_backend(pid, 10000) {ours}")
@@ -137,8 +142,8 @@ def test_no_page_reads_more_rows_or_scans_more_often_with_more_schedules(db, das
     without_statistics = cost()
     db.execute("analyze supervisor.schedule")
     many = cost()
-    report(f"rows read and scans of {len(paths) + 1} pages: {few} with 2,000 schedules, {many} with 10,000")
-    assert few[0] > 2_000
+    report(f"rows read and scans of {len(paths)} pages: {few} with 2,000 schedules, {many} with 10,000")
+    assert 0 < few[0] < 2_000
     for rows, scans in (without_statistics, many):
         assert rows <= few[0] + 20, "the planner may read the ends of an index"
         assert scans <= few[1] + 20

@@ -17,9 +17,7 @@ from supervisor.settings import Settings
 _HEALTH_TTL_S: Final = 5.0
 _DOCTOR_TTL_S: Final = 30.0
 _DOCTOR_WAIT_S: Final = 0.4
-_THRESHOLDS: Final = Thresholds(
-    statement_timeout_s=STATEMENT_TIMEOUT_S, check_s=2 * STATEMENT_TIMEOUT_S, max_schedules=1000
-)
+_THRESHOLDS: Final = Thresholds(statement_timeout_s=STATEMENT_TIMEOUT_S, check_s=2 * STATEMENT_TIMEOUT_S)
 
 
 async def page(answers: SharedAnswers, settings: Settings) -> Page:

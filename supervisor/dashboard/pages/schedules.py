@@ -3,7 +3,7 @@
 Parameters of the address: prefix (of the names), after (the last name of the page before).
 
 Always true: the next runs are computed by the same code, and from the same row, as the supervisors use. A page reads
-only its own rows. The exception is the JSON without parameters, from whose `left_out` scripts get the total.
+only its own rows. The exception is the JSON without parameters, which counts the schedules that it leaves out.
 """
 
 from collections.abc import Mapping
@@ -31,12 +31,20 @@ async def page(answers: SharedAnswers, params: Mapping[str, str], *, data_only: 
     """One page of the entries by name, with its retired ones last."""
     position = list_position(params)
     data = await answers.read_cached(f"schedules {position!r}", 1.0, lambda: _load_data(answers, position))
-    if data_only and data["next"] is not None and not any(position.values()):
-        counts = await answers.read_cached(
-            "schedule counts", 1.0, lambda: answers.pool.run_read_only(schedules_sql.counts_sync, late_s=0.0)
-        )
-        data = {**data, "left_out": max(0, sum(counts[:4]) - MAX_SHOWN)}
+    if data_only and data["next"] is not None and position.keys().isdisjoint(params):
+        data = data | await answers.read_cached("first schedules", 1.0, lambda: _load_first_of_all(answers))
     return Page("schedules.html", "Schedules", data, refresh_s=5.0)
+
+
+async def _load_first_of_all(answers: SharedAnswers) -> dict[str, Any]:
+    """The answer for scripts that do not page: the first schedules, with retired ones only after all others."""
+    schedules = await answers.pool.run_read_only(schedules_sql.list_schedules, limit=MAX_SHOWN)
+    counts = await answers.pool.run_read_only(schedules_sql.counts_sync, late_s=0.0)
+    return {
+        "schedules": [describe_schedule(schedule) for schedule in schedules],
+        "left_out": max(0, sum(counts[:4]) - MAX_SHOWN),
+        "next": None,
+    }
 
 
 async def _load_data(answers: SharedAnswers, position: Mapping[str, str | None]) -> dict[str, Any]:

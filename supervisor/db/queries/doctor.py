@@ -284,10 +284,6 @@ class DoctorQueries:
         """Every schedule."""
         return read_schedules(await self._rows("schedules", prefix=None, most=None))
 
-    async def some_schedules(self, limit: int) -> list[Schedule]:
-        """Up to *limit* schedules of each sort: the first by name, those without a next run, and the most overdue."""
-        return read_schedules(await self._rows("doctor_some_schedules", pin_plans=True, most=limit))
-
     async def supervisors(self) -> list[ParentRow]:
         """The supervisors, as they last reported."""
         return [ParentRow(*row) for row in await self._rows("parents")]

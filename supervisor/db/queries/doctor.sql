@@ -37,30 +37,6 @@ select distinct s.key, s.value
  where v.expires_at > pg_catalog.now()
 
 
--- doctor_some_schedules: list the first schedules by name, and those that most likely have a problem.
---
--- Params   most: how many of each sort: by name, without a next run, and overdue.
--- Returns  as the statement `schedules`.
--- Index    schedule_pkey, schedule_next.
-select s.name, s.kind, coalesce(s.set_cron, s.cron), coalesce(s.set_tz, s.tz), coalesce(s.set_missed, s.missed),
-       s.queue, s.cron, s.tz, s.missed, to_json(s.set_at) #>> '{}', s.set_by, to_json(s.paused_at) #>> '{}', s.paused_by,
-       to_json(s.retired_at) #>> '{}', to_json(s.next_at) #>> '{}', s.problem, s.fired, s.skipped,
-       to_json(s.last_tick) #>> '{}', to_json(s.last_at) #>> '{}', s.last_job, to_json(clock_timestamp()) #>> '{}',
-       to_json(s.added_at) #>> '{}', coalesce(s.set_jitter, s.jitter)
-  from (select distinct on (u.name) u.*
-          from ((select x.* from {schema}.schedule x order by x.name limit %(most)s::integer)
-                union all
-                (select x.* from {schema}.schedule x
-                  where x.retired_at is null and x.paused_at is null and x.next_at is null
-                  order by x.next_at limit %(most)s::integer)
-                union all
-                (select x.* from {schema}.schedule x
-                  where x.retired_at is null and x.paused_at is null and x.next_at <= statement_timestamp()
-                  order by x.next_at limit %(most)s::integer)) u
-         order by u.name) s
- order by s.name
-
-
 -- doctor_gated: find faulty entries among jobs with gates.
 --
 -- Params   limit: the most rows of `gated` that are read, oldest ids first, and the most parked jobs read per lane.

@@ -17,8 +17,7 @@ _BEAT_FAILING_S = 30.0  # a single failure is reported for less
 
 async def schedules(context: Context) -> Iterable[Verdict]:
     """Finds entries that are overdue, that have no next time, or that no running supervisor defines."""
-    limit = context.limits.max_schedules
-    entries = await (context.db.schedules() if limit is None else context.db.some_schedules(limit + 1))
+    entries = await context.db.schedules()
     active_entries = [entry for entry in entries if entry.retired_at is None]
     verdicts = await _check_celery_beat(context)
     overdue_entries = [
@@ -87,14 +86,6 @@ async def schedules(context: Context) -> Iterable[Verdict]:
             note(
                 f"{_format_names(retired_names)} is retired: no running supervisor has its handler",
                 "if you did not remove the handler, start a supervisor that has it",
-            )
-        )
-    if limit is not None and len(entries) > limit:
-        verdicts.append(
-            note(
-                f"there are more than {count(limit)} schedules: only the first by name, the most overdue and some "
-                "without a next run were checked",
-                "`supervisor doctor` checks all of them",
             )
         )
     if not verdicts:

@@ -316,7 +316,6 @@ CASES = [
     case("skip_beat_runs", skips='[{"name": "beat:a:b", "old": "1", "new": "2"}]'),
     case("schedule_plan_from"),
     # Like open_schedules, it passes the index entries that planning has left behind, until a vacuum removes them.
-    case(PLANS, "doctor_some_schedules", grows=UNTIL_ANALYZED),
     *each("schedule_page previous_schedule_page", prefix="", after="daily"),
     case("schedule_page", prefix="daily", after=""),
 
