@@ -14,6 +14,7 @@ from psycopg import AsyncConnection, sql
 from psycopg.errors import Diagnostic
 
 from supervisor.db.arrays import numbers, quoted, texts
+from supervisor.db.connections.service_connection import ServiceConnection, prepared_statement
 from supervisor.db.fetch import execute, rows, value
 from supervisor.db.queries.set_aside import timer_name
 from supervisor.db.schema.migrate import InstalledSchema
@@ -298,6 +299,31 @@ async def send_heartbeat(
         detail=detail, ttl_s=ttl_s, waiting=waiting,
     )  # fmt: skip
     return slots
+
+
+class Peer(NamedTuple):
+    """Another supervisor, the names of its queues, and the digest of its handlers."""
+
+    id: int
+    queues: list[str]
+    handlers: str
+
+
+async def peers(conn: AsyncConnection, schema: str, *, parent: int) -> list[Peer]:
+    """The supervisors other than *parent* that can be expected to claim a new job at once."""
+    return [Peer(*row) for row in await rows(conn, schema, "peers", parent=parent)]
+
+
+async def kinds_by_digest(conn: AsyncConnection, schema: str, digests: Iterable[str]) -> dict[str, frozenset[str]]:
+    """The kinds of each set of handlers. An unknown digest is left out."""
+    found = await rows(conn, schema, "kinds_by_digest", digests=list(digests))
+    return {digest: frozenset(kinds) for digest, kinds in found}
+
+
+async def unclaimed_jobs(conn: ServiceConnection, schema: str, ids: Iterable[int]) -> list[int]:
+    """Those of the jobs *ids* that still wait for a worker."""
+    found = await conn.fetch(prepared_statement("unclaimed_jobs", schema), {"ids": numbers(ids)})
+    return [job_id for (job_id,) in found]
 
 
 async def report_stopped(conn: AsyncConnection, schema: str, *, parent: int) -> None:

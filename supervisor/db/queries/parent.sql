@@ -23,6 +23,26 @@ with unsubscribed as (delete from {schema}.waiting where parent = %(id)s)
 delete from {schema}.parent where id = %(id)s
 
 
+-- peers: list the other supervisors that are ready, receive notifications, and have had room for jobs lately.
+--
+-- Returns  id, the names of its queues, and the digest of its handlers.
+-- Locks    none. The table has a row per supervisor.
+select p.id, p.detail -> 'queues', p.detail ->> 'handlers'
+  from {schema}.parent p
+ where p.id <> %(parent)s and p.state = 'ready' and p.expires_at > statement_timestamp()
+   and p.detail @> '{"listening": true, "has_room": true}' and p.detail ->> 'handlers' is not null
+
+
+-- kinds_by_digest: list the kinds of these sets of handlers.
+select v.digest, array(select jsonb_object_keys(v.kinds))
+  from {schema}.handler_version v
+ where v.digest = any (%(digests)s::text[])
+
+
+-- unclaimed_jobs: find those of these jobs that still wait for a worker. See functions/051_claim_one.sql.
+select unnest({schema}.unclaimed_jobs(%(ids)s::bigint[]))
+
+
 -- say_doing: store what workers run, for people to see.
 --
 -- Params   ids, doing: bigint[] and jsonb[] of one length, with a session and what its worker runs per position.

@@ -2,6 +2,7 @@
 
     listening --> notifications --> waker --> an idle worker                      a job was enqueued
     poller, due times, a worker that claimed all it could take --> waker          without a notification
+    peers, deferred_jobs    which of many supervisors claims a single job first
     lanes, own_marks        where workers start to read
     cancellations           running jobs that an operator has cancelled
     heartbeat, throttle     whether this supervisor wants notifications
@@ -9,6 +10,7 @@
 Elsewhere: the workers (parent/workers); recovery of lost jobs (parent/maintenance/sweeper.py).
 """
 
+import asyncio
 import time
 from collections.abc import Mapping
 from typing import Final
@@ -139,6 +141,7 @@ class Dispatch:
         if self._common.settings.wake:
             start("listen", self._listening.run)
             start("floods", self._throttle.run)
+            start("peers", self._defer_to_peers)
         else:
             self._common.health.set_degraded(Degraded.POLLING, True)
             metrics().listening.set(0)
@@ -147,6 +150,27 @@ class Dispatch:
         """Wake no more workers."""
         self.waker.close()
         await self._background.stop()
+
+    async def _defer_to_peers(self) -> None:
+        """Leave single jobs to the supervisors that are first for them, until cancelled. The first job of this
+        supervisor does not wait for the imports.
+        """
+        await self.notifications.has_single_jobs.wait()
+        from supervisor.parent.dispatch.deferred_jobs import DeferredJobs
+        from supervisor.parent.dispatch.peer_order import Member
+        from supervisor.parent.dispatch.peers import Peers
+
+        common, notifications = self._common, self.notifications
+        own = Member(common.id, {queue.name for queue in common.settings.queues})  # foreign kinds never get this far
+        peers = Peers(common.links, common.schema, common.id)
+        deferred = DeferredJobs(common.links, common.schema, own=own, peers=peers.for_job, waker=self.waker)
+        wake_at_once, notifications.handle_single_job = notifications.handle_single_job, deferred.handle_job
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(peers.run())
+                await deferred.run()
+        finally:
+            notifications.handle_single_job = wake_at_once
 
     # ---- lanes and wake-ups
 

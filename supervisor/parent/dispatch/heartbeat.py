@@ -4,7 +4,7 @@ A supervisor wants notifications if a worker was idle within about the last half
 throttled (supervisor/runtime/notify_throttle.py). If no supervisor wants them, enqueueing sends none. A job committed
 just before notifications were turned on sent none, so the poller runs right after that write.
 
-Always true: recovery never reads this row. Only enqueueing and status reports do.
+Always true: recovery never reads this row. Only enqueueing, status reports and peers.py do.
 
 Elsewhere: the row (`parent_beat` in db/queries/parent.sql); its use in enqueueing (functions/020_wake.sql).
 """
@@ -125,7 +125,8 @@ class Heartbeat:
     async def _beat(self) -> None:
         settings = self._settings
         recent_s = _SLACK_S + 2 * settings.renew_every_s
-        wants_notify = settings.wake and not self._throttle.paused and time.monotonic() - self._idle_at < recent_s
+        has_room = time.monotonic() - self._idle_at < recent_s
+        wants_notify = settings.wake and not self._throttle.paused and has_room
         turned_on = wants_notify and not self._wants_notify
         workers = [
             (worker.role, {"slot": worker.number, "pid": worker.pid, "state": worker.state, "running": worker.load})
@@ -152,6 +153,7 @@ class Heartbeat:
                         "quarantined_isolated": sorted(self._quarantine.isolated_kinds & self._quarantine.terms.keys()),
                         **self._waits_report(),
                         "listening": self._health.listening,
+                        "has_room": has_room,
                         **self._celery_beat_fields(),
                         "fires_schedules": settings.fire_schedules,
                         "processes": settings.processes,

@@ -1,6 +1,6 @@
 """Parses notifications and routes each one to the component that handles it.
 
-    the LISTEN connection --> route --job-------> waker, which wakes one worker
+    the LISTEN connection --> route --job-------> waker, which wakes one worker; a single job may be deferred first
                                     --cancel----> cancellations
                                     --settings--> parent/features.py
                                     --kinds-----> parent/kinds.py, which reads the kinds of other supervisors
@@ -18,6 +18,7 @@ arrived cannot have been blocked by it, so it does not count towards the throttl
 Elsewhere: the connection (db/connections/listener.py); who sends them (db/schema/functions/020_wake.sql).
 """
 
+import asyncio
 from collections.abc import Callable
 from typing import Any
 
@@ -72,6 +73,10 @@ class Notifications:
         self._log_throttle = LogThrottle()
         self.is_paused: Callable[[str], bool] = lambda _: False
         """Tells whether a queue is paused. Its new jobs then wake no worker."""
+        self.handle_single_job: Callable[[Lane, str, float, int], None] = self._wake_for_single_job
+        """Gets the lane, kind, due time and id of a job that could be left to another supervisor."""
+        self.has_single_jobs = asyncio.Event()
+        """Set after the first such job."""
         self.on_gate_timer: Callbacks[[float]] = Callbacks()
         """Called with a timer's time (epoch seconds) when blocked jobs must be checked."""
         self.on_wait_timer: Callbacks[[float]] = Callbacks()
@@ -144,5 +149,15 @@ class Notifications:
         if not lanes:
             self._poller.poll_now()  # more priorities than fit in a notification
             lanes = self._lanes.of_queue(queue)
-        if not self.is_paused(queue):
-            self._waker.wake_for_job(queue, lanes, due_at, None if job_id is None else int(job_id))
+        if self.is_paused(queue):
+            return
+        job_id = None if job_id is None else int(job_id)
+        is_single = len(priorities) == 1 and not lanes[0].is_suspect_lane
+        if is_single and job_id is not None and kind is not None and self._waker.would_wake_now(due_at):
+            self.handle_single_job(lanes[0], str(kind), due_at, job_id)
+        else:
+            self._waker.wake_for_job(queue, lanes, due_at, job_id)
+
+    def _wake_for_single_job(self, lane: Lane, _kind: str, due_at: float, job_id: int) -> None:
+        self._waker.wake_for_job(lane.queue, [lane], due_at, job_id)
+        self.has_single_jobs.set()

@@ -109,6 +109,16 @@ class Waker:
         else:
             self._batched_wakes.append(Wake(queue, set_back, job=job_id))
 
+    def would_wake_now(self, due_at: float) -> bool:
+        """Whether `wake_for_job` would do nothing but wake a worker at once: the job is due, was not committed late,
+        has arrived alone, and some worker may have room for it.
+        """
+        return (
+            self._batched_wakes is None
+            and -_LATE_COMMIT_S <= due_at - self._clock.now() <= _DUE_TOLERANCE_S
+            and any(worker.hungry or worker.woken_at for worker in self._workers())
+        )
+
     @contextmanager
     def deferring_wakes(self) -> Iterator[None]:
         """Wake workers only once all jobs of the block are known, such as those of one transaction.

@@ -321,6 +321,7 @@ CASES = [
 
     # Supervisors.
     case("parent_beat", id=1, state="running"),
+    *each("peers kinds_by_digest unclaimed_jobs", digests="{none}"),
     case("publish_marks", mark_at="{now}", lower=False),
     case("declare_kinds", kinds='{"k": {"queue": "q", "unique_key": "k"}}'),
     case("declare_kinds", "renew_kinds", kinds="{}", digest="99914b932bd37a50b983c5e7c90ae93b"),

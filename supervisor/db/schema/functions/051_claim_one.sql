@@ -58,3 +58,18 @@ begin
                 or exists (select from {schema}.queue q where q.name = j.queue offset 0)));
 end
 $fn$;
+
+-- unclaimed_jobs: those of p_ids that no worker holds, except jobs that have run and now wait for a later time.
+--
+-- A supervisor asks this about the new jobs that it has left to other supervisors. One that is not quite due, because
+-- the supervisor's clock is off, still needs a worker to note its time.
+-- Locks    none. A job whose claim has not committed yet is returned, because that claim may still fail.
+-- Index    job_pkey.
+create or replace function {schema}.unclaimed_jobs(p_ids bigint[]) returns bigint[]
+language plpgsql stable {pinned_scans} as $fn$
+begin
+    return array(select j.id
+                   from (select x.id, x.lease, x.run_at, x.claims from {schema}.job x where x.id = any (p_ids) offset 0) j
+                  where j.lease is null and (j.claims = 0 or j.run_at <= statement_timestamp()));
+end
+$fn$;
