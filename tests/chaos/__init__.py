@@ -6,7 +6,7 @@
     keys.py      a fifth of the jobs has keys or parents: order, limits, rates; whether they were kept
     handlers.py  jobs that write what they did into a table without a unique index
     imported.py  handlers that open a pool and a thread when they are imported
-    world.py     the server, a proxy per supervisor, two supervisors
+    world.py     the server, a proxy per supervisor, the supervisors
     disk.py      a file system for the database that can be filled
     faults.py    what is done to them: processes, whole machines, stops, the database, the network
     calm.py      after the last fault: waits as long as jobs keep ending; what those wait for that do not

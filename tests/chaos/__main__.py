@@ -21,6 +21,7 @@ def main() -> int:
     words.add_argument(
         "--aged", type=float, metavar="SHARE", help="begin with this share of a year's jobs; 1 takes 12 GB of memory"
     )
+    words.add_argument("--supervisors", type=int, default=2)
     words.add_argument("--pg", default="18")
     words.add_argument("--logs", type=Path, help="also write the logs of a run that is not clean to this file")
     words.add_argument("--json", action="store_true")
@@ -36,6 +37,7 @@ def main() -> int:
         version=asked.pg,
         pause_s=asked.pause_s,
         logs=asked.logs,
+        supervisors=asked.supervisors,
         aged=YEAR.scaled(asked.aged) if asked.aged else None,
     )
     if asked.json:

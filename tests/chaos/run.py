@@ -35,6 +35,7 @@ def run(
     least_kinds: int = 0,
     least_jobs: int = 0,
     aged: Size | None = None,
+    supervisors: int = 2,
 ) -> Report:
     """Run chaos for *seconds*, wait for calm, and judge.
 
@@ -48,7 +49,7 @@ def run(
     servers = Servers()
     world, clean = None, False
     try:
-        world = World(servers.get(version), nodes=2, processes=2, concurrency=4, lease_s=3.0, aged=aged)
+        world = World(servers.get(version), nodes=supervisors, processes=2, concurrency=4, lease_s=3.0, aged=aged)
         missing = faults.missing(world)
         for fault, why in missing.items():
             print(f"chaos: without {fault}: {why}", file=sys.stderr, flush=True)

@@ -1,4 +1,4 @@
-"""What the faults act on: a server, two supervisors on it, each behind a proxy of its own."""
+"""What the faults act on: a server, the supervisors on it, each behind a proxy of its own."""
 
 import contextlib
 import os

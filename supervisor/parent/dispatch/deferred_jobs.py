@@ -28,7 +28,6 @@ from supervisor.metrics import metrics
 from supervisor.model.claims import Lane
 from supervisor.parent.dispatch.peer_order import Member, seconds_to_wait
 from supervisor.parent.dispatch.waker import Waker
-from supervisor.runtime.clock import remaining
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.pauses import wait_at_most
 
@@ -87,7 +86,7 @@ class DeferredJobs:
                 self._check_at = min((job.check_at for job in self._jobs.values()), default=math.inf)
                 if not self._jobs:
                     await self._check_moved.wait()
-                elif wait_s := remaining(self._check_at):
+                elif (wait_s := self._check_at - time.monotonic()) > 0:
                     await wait_at_most(self._check_moved, wait_s)
                 else:
                     await self._check()
