@@ -1,4 +1,4 @@
-"""The handlers of `bench drawn`. Any release can run them, so they import nothing of the benches.
+"""The handlers of `bench drawn` and `bench fleet`. Any release can run them, so they import nothing of the benches.
 
 A job computes and waits in turns, or waits before and after a transaction. Then it appends its number, process, start
 and end to the file in BENCH_NOTES.

@@ -40,6 +40,7 @@ SMALL: dict[str, tuple[str, set[str] | None]] = {
     "costs": ("--only empty --jobs 20 --cpu", set()),
     "latency": ("--jobs 20 --rounds 1 --processes 1", {"latency-bare"}),
     "arrivals": ("--rates 50 --seconds 0.4 --rounds 1 --processes 1 --delay-ms 1", set()),
+    "fleet": ("--sizes 1,2 --seconds 0.5 --settle 0.2 --versus none", set()),
     "workflows": ("--orders 10 --rounds 1 --processes 1", set()),
     "enqueue": (
         "--singles 20 --bulk 500 --rounds 1 --writers 1 --seconds 1",
