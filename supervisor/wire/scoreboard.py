@@ -38,6 +38,7 @@ from supervisor.wire.scoreboard_layout import (
     CLAIM_FAULT,
     CLAIM_FIELDS,
     CLAIMS_WITHDRAWN_BEFORE,
+    COMPUTING,
     CONNECTIONS,
     ENDED,
     ENTRY_BYTES,
@@ -433,6 +434,15 @@ class Scoreboard:
     @bottleneck.setter
     def bottleneck(self, bottleneck: Bottleneck) -> None:
         self._words[BOTTLENECK] = bottleneck
+
+    @property
+    def is_computing(self) -> bool:
+        """Whether jobs kept the worker's interpreter busy at its last tick. The worker sets it."""
+        return bool(self._words[COMPUTING])
+
+    @is_computing.setter
+    def is_computing(self, is_computing: bool) -> None:
+        self._words[COMPUTING] = is_computing
 
     @property
     def last_no_slot_release_ns(self) -> int:

@@ -12,7 +12,13 @@ from tests.support.service import Service
 from tests.support.waiting import wait_until
 
 SIZE = 6
-SETTINGS = {"processes": 1, "concurrency": 2, "poll_every_s": 3600, "lease_s": 3600}
+SETTINGS = {
+    "handlers": "tests.support.handlers,tests.process.peer_handlers",
+    "processes": 1,
+    "concurrency": 2,
+    "poll_every_s": 3600,
+    "lease_s": 3600,
+}
 PEERS = """
 select count(*)::int from supervisor.parent
  where state = 'ready' and detail @> '{"listening": true, "has_room": true}' and detail ->> 'handlers' is not null
@@ -22,7 +28,7 @@ select count(*)::int from supervisor.parent
 @pytest.fixture
 def fleet(db):
     """Each supervisor also serves a queue of its own."""
-    services = [Service(db, queues=f"default,own-{number}", **SETTINGS) for number in range(SIZE)]
+    services = [Service(db, health_port="auto", queues=f"default,own-{number}", **SETTINGS) for number in range(SIZE)]
     try:
         for one in services:
             one.start()
@@ -65,6 +71,23 @@ def test_a_single_job_wakes_one_worker_of_six_supervisors(db, fleet):
 
     assert sum(one.metric("supervisor_errors_total", where="peers") for one in fleet) == 0
     assert db.value("select max(attempts) from supervisor.history") == 1
+
+
+@pytest.mark.timeout(240)
+def test_a_supervisor_that_computes_leaves_its_turns_to_idle_ones(db, fleet, tmp_path):
+    """Pacing holds jobs back only for a second, so a second long job would share the first one's interpreter."""
+    enqueue(db, "peers.compute", {"file": str(tmp_path / "end")}, queue="own-0")
+    db.wait_for("select count(*)::int from effects where note = 'past pacing'", 1)
+
+    def is_passed_over():
+        before = wakes(fleet[:1])
+        run_one_by_one(db, 2 * SIZE)
+        return wakes(fleet[:1]) == before
+
+    try:
+        wait_until(is_passed_over, 90, "twelve jobs do not wake the worker that computes")
+    finally:
+        (tmp_path / "end").touch()
 
 
 @pytest.mark.timeout(240)

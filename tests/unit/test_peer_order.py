@@ -73,7 +73,7 @@ def test_a_burst_of_one_job_for_each_supervisor_misses_at_most_one():
 class Supervisor:
     """A supervisor with one worker. It is its own link, connection and worker."""
 
-    load = 0
+    load, is_computing = 0, False
 
     def __init__(self, world, queues=ALL, kinds=("k",), *, is_old=False):
         self.world, self.queues, self.kinds, self.is_old = world, queues, kinds, is_old
@@ -93,7 +93,14 @@ class Supervisor:
         if not is_old:
             peers = Peers(self, "supervisor", self.id)
             own = Member(self.id, queues)
-            deferred = DeferredJobs(self, "supervisor", own=own, peers=peers.for_job, waker=self.waker)
+            deferred = DeferredJobs(
+                self,
+                "supervisor",
+                own=own,
+                peers=peers.for_job,
+                is_computing=lambda: self.is_computing,
+                waker=self.waker,
+            )
             self.notifications.handle_single_job = deferred.handle_job
             self.tasks = [world.group.create_task(part.run()) for part in (peers, deferred)]
         world.supervisors.append(self)
@@ -251,6 +258,21 @@ async def test_neighbours_that_fail_unnoticed_delay_few_jobs_and_none_for_long(s
 
 
 @in_virtual_time
+async def test_supervisors_that_compute_leave_jobs_to_the_others_but_take_them_if_all_compute():
+    async with fleet(20) as world:
+        for one in world.supervisors[:10]:
+            one.is_computing = True
+        await world.stream(60, 300)
+        assert sum(world.shares[one.id] for one in world.supervisors[:10]) < 30
+
+        await world.stream(60, RACED_JOBS)
+        for one in world.supervisors:
+            one.is_computing = True
+        await world.stream(60, 300)
+        assert max(world.delays) < MOST_DELAY_S
+
+
+@in_virtual_time
 async def test_the_race_ends_when_the_order_works_again():
     async with fleet(20) as world:
         for one in world.supervisors[1:]:
@@ -344,6 +366,7 @@ async def test_in_a_fleet_that_keeps_changing_no_job_waits_while_one_supervisor_
                     rng.choice([one, steady]).answer_s = rng.choice([TRIP_S, 0.015, 0.2])
                 else:
                     one.state = change
+                rng.choice([one, steady]).is_computing = rng.random() < 0.2
             per_s = rng.choice([2, 20, 60, 300])
             for _ in range(30):
                 world.enqueue(

@@ -44,15 +44,28 @@ class _Deferred(NamedTuple):
 
 
 class DeferredJobs:
-    """The jobs that the supervisor *own* leaves to its peers for now. *peers* is called once for each job."""
+    """The jobs that the supervisor *own* leaves to its peers for now.
+
+    Args:
+        peers: Called once for each job.
+        is_computing: Returns whether every worker that has room is busy computing.
+    """
 
     def __init__(
-        self, link: AnyLink, schema: str, *, own: Member, peers: Callable[[], Sequence[Member]], waker: Waker
+        self,
+        link: AnyLink,
+        schema: str,
+        *,
+        own: Member,
+        peers: Callable[[], Sequence[Member]],
+        is_computing: Callable[[], bool],
+        waker: Waker,
     ) -> None:
         self._link = link
         self._schema = schema
         self._own = own
         self._peers = peers
+        self._is_computing = is_computing
         self._waker = waker
         self._jobs: dict[int, _Deferred] = {}
         self._check_at = math.inf
@@ -63,7 +76,9 @@ class DeferredJobs:
 
     def handle_job(self, lane: Lane, kind: str, due_at: float, job_id: int) -> None:
         """Wake a worker for a due job that was enqueued alone, or defer the job."""
-        wait_s = seconds_to_wait(self._own, self._peers(), lane.queue, kind, job_id)
+        peers = self._peers()
+        is_computing = bool(peers) and self._is_computing()
+        wait_s = seconds_to_wait(self._own, peers, lane.queue, kind, job_id, is_computing=is_computing)
         if wait_s is None:
             return
         if self._jobs_to_race:

@@ -163,7 +163,9 @@ class Dispatch:
         common, notifications = self._common, self.notifications
         own = Member(common.id, {queue.name for queue in common.settings.queues})  # foreign kinds never get this far
         peers = Peers(common.links, common.schema, common.id)
-        deferred = DeferredJobs(common.links, common.schema, own=own, peers=peers.for_job, waker=self.waker)
+        deferred = DeferredJobs(
+            common.links, common.schema, own=own, peers=peers.for_job, is_computing=self._is_computing, waker=self.waker
+        )
         wake_at_once, notifications.handle_single_job = notifications.handle_single_job, deferred.handle_job
         try:
             async with asyncio.TaskGroup() as group:
@@ -171,6 +173,9 @@ class Dispatch:
                 await deferred.run()
         finally:
             notifications.handle_single_job = wake_at_once
+
+    def _is_computing(self) -> bool:
+        return all(worker.board.is_computing for worker in self._wakeable_workers() if worker.hungry or worker.woken_at)
 
     # ---- lanes and wake-ups
 

@@ -7,6 +7,8 @@ begins:
     the second         waits 30 ms
     every other one    waits 60 to 75 ms
 
+A supervisor whose workers all compute goes last. It would lose a race too, and the job would share an interpreter.
+
 Always true: no supervisor that serves a job waits longer than LONGEST_WAIT_S, whatever it believes about its peers. So
 any number of peers may be full, frozen or gone. Nothing here has an effect or reads a clock.
 
@@ -37,7 +39,9 @@ def serves(member: Member, queue: str, kind: str) -> bool:
     return (queue in member.queues or ALL_QUEUES in member.queues) and (member.kinds is None or kind in member.kinds)
 
 
-def seconds_to_wait(own: Member, peers: Sequence[Member], queue: str, kind: str, job_id: int) -> float | None:
+def seconds_to_wait(
+    own: Member, peers: Sequence[Member], queue: str, kind: str, job_id: int, *, is_computing: bool = False
+) -> float | None:
     """How long the supervisor *own* leaves the job to its *peers*. None means that it need not look at the job."""
     if len(peers) < MAX_RACING:
         return 0.0
@@ -46,6 +50,8 @@ def seconds_to_wait(own: Member, peers: Sequence[Member], queue: str, kind: str,
     others = [peer.id for peer in peers if serves(peer, queue, kind)]
     if len(others) < MAX_RACING:
         return 0.0
+    if is_computing:
+        return LONGEST_WAIT_S
     size = len(others) + 1
     # Consecutive jobs go round the ring. Each lap begins one place later, or else every n-th job, which may be the
     # only expensive kind, would always have the same supervisor.

@@ -38,6 +38,10 @@ class BottleneckWatch:
             self._warn_of_long_waits()
         return max(Bottleneck, key=self._recent.count)
 
+    def is_interpreter_busy(self) -> bool:
+        """Whether the latest measurement has found the interpreter used up."""
+        return self._pacer.interpreter.is_busy or self._pacer.meter.is_saturated
+
     def _warn_of_long_waits(self) -> None:
         kinds = set(self._pacer.connections.limits)
         action = "left further jobs of these kinds in the queue, and their slots to other kinds"
@@ -58,7 +62,7 @@ class BottleneckWatch:
     def _current(self) -> Bottleneck:
         if self._pools.waiters():
             return Bottleneck.SERVER_CONNECTIONS if self._pools.is_auto_sized else Bottleneck.CONNECTIONS
-        if self._pacer.interpreter.is_busy or self._pacer.meter.is_saturated:
+        if self.is_interpreter_busy():
             return Bottleneck.PROCESSOR
         if self._jobs.slots_used >= self._jobs.slots:
             return Bottleneck.MAIN_THREAD if self._jobs.main_thread_mode else Bottleneck.SLOTS

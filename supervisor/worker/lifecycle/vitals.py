@@ -42,6 +42,7 @@ class WorkerStatusPublisher:
         """Write a heartbeat and the progress to the scoreboard, and update the gauges."""
         self._board.tick()
         self._board.bottleneck = self._bottlenecks.tick()
+        self._board.is_computing = bool(self._jobs.running) and self._bottlenecks.is_interpreter_busy()
         self._board.pool_fault = self._pools.fault
         self.publish_counts_and_rss()
         pool_stats = self._pools.stats()
