@@ -19,7 +19,7 @@ from supervisor.db.queries import parent as parent_sql
 from supervisor.errors import DatabaseUnavailable
 from supervisor.parent.dispatch.deferred_jobs import RACED_JOBS, DeferredJobs
 from supervisor.parent.dispatch.notifications import Notifications
-from supervisor.parent.dispatch.peer_order import LONGEST_WAIT_S, SECOND_WAIT_S, Member, seconds_to_wait
+from supervisor.parent.dispatch.peer_order import LONGEST_WAIT_S, SECOND_WAIT_S, Claimant, seconds_to_wait
 from supervisor.parent.dispatch.peers import Peers
 from supervisor.parent.dispatch.waker import Waker
 from supervisor.runtime.clock import DbClock
@@ -36,7 +36,7 @@ def waits(members, job_id, queue="q", kind="k"):
 
 @pytest.mark.parametrize("size", [4, 5, 20, 101])
 def test_each_job_has_one_first_and_one_second_and_nobody_waits_long(size):
-    members = [Member(number, ALL) for number in random.Random(size).sample(range(2**62), size)]
+    members = [Claimant(number, ALL) for number in random.Random(size).sample(range(2**62), size)]
     for job_id in (*range(1, 30), 2**63 - 1):
         first, second, *others = sorted(waits(members, job_id))
         assert (first, second) == (0, SECOND_WAIT_S)
@@ -45,27 +45,27 @@ def test_each_job_has_one_first_and_one_second_and_nobody_waits_long(size):
 
 @pytest.mark.parametrize("size", [1, 2, 3])
 def test_up_to_three_supervisors_all_claim_at_once(size):
-    few = [Member(number, {"q"}) for number in range(size)]
+    few = [Claimant(number, {"q"}) for number in range(size)]
     assert waits(few, 7) == waits(few, 7, queue="other") == [0] * size
-    strangers = [Member(10, {"other"}), Member(11, {"other"}), Member(12, {"other"})]
+    strangers = [Claimant(10, {"other"}), Claimant(11, {"other"}), Claimant(12, {"other"})]
     assert waits(few + strangers, 7) == [0] * size + [None] * 3
 
 
 def test_nobody_waits_for_peers_that_lack_the_kind():
-    peers = [Member(number, ALL, {"other"}) for number in range(1, 20)]
-    assert {seconds_to_wait(Member(0, ALL), peers, "q", "k", job_id) for job_id in range(40)} == {0}
+    peers = [Claimant(number, ALL, {"other"}) for number in range(1, 20)]
+    assert {seconds_to_wait(Claimant(0, ALL), peers, "q", "k", job_id) for job_id in range(40)} == {0}
 
 
 @pytest.mark.parametrize("every", [1, 2, 3, 4, 5, 10, 19, 20, 21])
 def test_every_nth_job_is_spread_over_all_supervisors(every):
-    members = [Member(number, ALL) for number in range(20)]
+    members = [Claimant(number, ALL) for number in range(20)]
     firsts = Counter(waits(members, job_id).index(0) for job_id in range(0, 400 * every, every))
     assert len(firsts) == 20
     assert max(firsts.values()) <= 2 * min(firsts.values())
 
 
 def test_a_burst_of_one_job_for_each_supervisor_misses_at_most_one():
-    members = [Member(number, ALL) for number in range(20)]
+    members = [Claimant(number, ALL) for number in range(20)]
     for start in range(45):
         assert len({waits(members, job_id).index(0) for job_id in range(start, start + 20)}) >= 19
 
@@ -92,7 +92,7 @@ class Supervisor:
         self.tasks = []
         if not is_old:
             peers = Peers(self, "supervisor", self.id)
-            own = Member(self.id, queues)
+            own = Claimant(self.id, queues)
             deferred = DeferredJobs(
                 self,
                 "supervisor",

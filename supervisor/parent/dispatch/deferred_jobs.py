@@ -26,7 +26,7 @@ from supervisor.db.queries import parent as parent_sql
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import metrics
 from supervisor.model.claims import Lane
-from supervisor.parent.dispatch.peer_order import Member, seconds_to_wait
+from supervisor.parent.dispatch.peer_order import Claimant, seconds_to_wait
 from supervisor.parent.dispatch.waker import Waker
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.pauses import wait_at_most
@@ -56,8 +56,8 @@ class DeferredJobs:
         link: AnyLink,
         schema: str,
         *,
-        own: Member,
-        peers: Callable[[], Sequence[Member]],
+        own: Claimant,
+        peers: Callable[[], Sequence[Claimant]],
         is_computing: Callable[[], bool],
         waker: Waker,
     ) -> None:

@@ -157,11 +157,11 @@ class Dispatch:
         """
         await self.notifications.has_single_jobs.wait()
         from supervisor.parent.dispatch.deferred_jobs import DeferredJobs
-        from supervisor.parent.dispatch.peer_order import Member
+        from supervisor.parent.dispatch.peer_order import Claimant
         from supervisor.parent.dispatch.peers import Peers
 
         common, notifications = self._common, self.notifications
-        own = Member(common.id, {queue.name for queue in common.settings.queues})  # foreign kinds never get this far
+        own = Claimant(common.id, {queue.name for queue in common.settings.queues})  # foreign kinds never get this far
         peers = Peers(common.links, common.schema, common.id)
         deferred = DeferredJobs(
             common.links, common.schema, own=own, peers=peers.for_job, is_computing=self._is_computing, waker=self.waker

@@ -26,7 +26,7 @@ LONGEST_WAIT_S: Final = 0.075
 _STAGGER_S: Final = 0.015  # the checks of the others do not all arrive together
 
 
-class Member(NamedTuple):
+class Claimant(NamedTuple):
     """A supervisor, with the queues and kinds that it serves. If *kinds* is None, it takes any kind."""
 
     id: int
@@ -34,13 +34,15 @@ class Member(NamedTuple):
     kinds: Set[str] | None = None
 
 
-def serves(member: Member, queue: str, kind: str) -> bool:
-    """Whether *member* claims jobs of *kind* from *queue*."""
-    return (queue in member.queues or ALL_QUEUES in member.queues) and (member.kinds is None or kind in member.kinds)
+def serves(claimant: Claimant, queue: str, kind: str) -> bool:
+    """Whether *claimant* claims jobs of *kind* from *queue*."""
+    return (queue in claimant.queues or ALL_QUEUES in claimant.queues) and (
+        claimant.kinds is None or kind in claimant.kinds
+    )
 
 
 def seconds_to_wait(
-    own: Member, peers: Sequence[Member], queue: str, kind: str, job_id: int, *, is_computing: bool = False
+    own: Claimant, peers: Sequence[Claimant], queue: str, kind: str, job_id: int, *, is_computing: bool = False
 ) -> float | None:
     """How long the supervisor *own* leaves the job to its *peers*. None means that it need not look at the job."""
     if len(peers) < MAX_RACING:

@@ -19,7 +19,7 @@ from supervisor.db.connections.shared_links import AnyLink
 from supervisor.db.queries import parent as parent_sql
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import metrics
-from supervisor.parent.dispatch.peer_order import Member
+from supervisor.parent.dispatch.peer_order import Claimant
 from supervisor.runtime.log import get_logger
 
 _JOBS_PER_READ: Final = 10
@@ -36,18 +36,18 @@ class Peers:
         self._link = link
         self._schema = schema
         self._parent_id = parent
-        self._members: Sequence[Member] = ()
+        self._claimants: Sequence[Claimant] = ()
         self._kinds_by_digest: dict[str, frozenset[str]] = {}
         self._valid_until = 0.0
         self._jobs_since_read = 0
         self._wanted = asyncio.Event()
 
-    def for_job(self) -> Sequence[Member]:
+    def for_job(self) -> Sequence[Claimant]:
         """Return the peers, and count a job towards the next read."""
         self._jobs_since_read += 1
         if self._jobs_since_read >= _JOBS_PER_READ:
             self._wanted.set()
-        return self._members if time.monotonic() < self._valid_until else ()
+        return self._claimants if time.monotonic() < self._valid_until else ()
 
     async def run(self) -> None:
         """Read the peers whenever that is due, until cancelled."""
@@ -69,7 +69,7 @@ class Peers:
         if unknown := digests - kinds.keys():
             kinds |= await self._link.call(lambda conn: parent_sql.kinds_by_digest(conn, self._schema, unknown))
         self._kinds_by_digest = kinds
-        self._members = [
-            Member(peer.id, frozenset(peer.queues), kinds.get(peer.handlers, frozenset())) for peer in peers
+        self._claimants = [
+            Claimant(peer.id, frozenset(peer.queues), kinds.get(peer.handlers, frozenset())) for peer in peers
         ]
         self._valid_until = time.monotonic() + _VALID_S
