@@ -4,11 +4,12 @@ import json
 
 from supervisor.db.connections.link import connect
 from supervisor.db.queries import parent as parent_sql
+from supervisor.model.claims import ServedQueues
 from tests.support.jobs import enqueue
 
 
 async def test_peers_are_the_others_that_are_ready_listen_and_have_room(db):
-    well = {"listening": True, "has_room": True, "queues": ["a", "*"], "handlers": "d"}
+    well = {"listening": True, "has_room": True, "queues": ["a", "*"], "excluded_queues": ["b"], "handlers": "d"}
     older_release = {key: value for key, value in well.items() if key != "has_room"}
     rows = [
         ("ready", well, 60),
@@ -28,7 +29,7 @@ async def test_peers_are_the_others_that_are_ready_listen_and_have_room(db):
                 detail=json.dumps(detail), ttl_s=ttl_s, waiting=True,
             )  # fmt: skip
 
-        assert await parent_sql.peers(conn, db.schema, parent=1) == [(2, ["a", "*"], "d")]
+        assert await parent_sql.peers(conn, db.schema, parent=1) == [(2, ServedQueues(("a", "*"), ("b",)), "d")]
         assert await parent_sql.kinds_by_digest(conn, db.schema, {"d", "unknown"}) == {"d": {"k", "it's"}}
 
 

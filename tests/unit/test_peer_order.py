@@ -17,6 +17,7 @@ import pytest
 
 from supervisor.db.queries import parent as parent_sql
 from supervisor.errors import DatabaseUnavailable
+from supervisor.model.claims import ServedQueues
 from supervisor.parent.dispatch.deferred_jobs import RACED_JOBS, DeferredJobs
 from supervisor.parent.dispatch.notifications import Notifications
 from supervisor.parent.dispatch.peer_order import LONGEST_WAIT_S, SECOND_WAIT_S, Claimant, seconds_to_wait
@@ -27,7 +28,8 @@ from tests.support.virtual_time import in_virtual_time
 
 TRIP_S = 0.001
 MOST_DELAY_S = 0.1
-ALL = frozenset("*")
+ALL, ONLY_Q, ONLY_OTHER = (ServedQueues((name,)) for name in ("*", "q", "other"))
+ALL_BUT_Q = ServedQueues(("*",), ("q",))
 
 
 def waits(members, job_id, queue="q", kind="k"):
@@ -45,9 +47,9 @@ def test_each_job_has_one_first_and_one_second_and_nobody_waits_long(size):
 
 @pytest.mark.parametrize("size", [1, 2, 3])
 def test_up_to_three_supervisors_all_claim_at_once(size):
-    few = [Claimant(number, {"q"}) for number in range(size)]
+    few = [Claimant(number, ONLY_Q) for number in range(size)]
     assert waits(few, 7) == waits(few, 7, queue="other") == [0] * size
-    strangers = [Claimant(10, {"other"}), Claimant(11, {"other"}), Claimant(12, {"other"})]
+    strangers = [Claimant(10, ALL_BUT_Q), Claimant(11, ONLY_OTHER), Claimant(12, ONLY_OTHER)]
     assert waits(few + strangers, 7) == [0] * size + [None] * 3
 
 
@@ -131,7 +133,7 @@ class Supervisor:
             world.statements["claim"] += 1
             for one in [job_id] if job_id else list(world.queued):
                 job = world.queued.get(one)
-                if job and {job.queue, "*"} & self.queues and job.kind in self.kinds:
+                if job and self.queues.include(job.queue) and job.kind in self.kinds:
                     world.delays.append(time.monotonic() - world.queued.pop(one).at)
                     world.shares[self.id] += 1
         self.waker.mark_hungry(self, None)
@@ -149,7 +151,7 @@ class World:
     async def peers(self, conn, schema, *, parent):
         self.statements["peers"] += 1
         return [
-            parent_sql.Peer(one.id, list(one.queues), " ".join(one.kinds))
+            parent_sql.Peer(one.id, one.queues, " ".join(one.kinds))
             for one in self.supervisors
             if one.id != parent and not one.is_old
         ]
@@ -347,7 +349,10 @@ async def test_in_a_fleet_that_keeps_changing_no_job_waits_while_one_supervisor_
         reliable = list(world.supervisors)
 
         def add():
-            queues, kinds = rng.choice([ALL, ALL, {"q"}, {"other"}]), rng.choice([("k",), ("k", "new"), ("new",)])
+            queues, kinds = (
+                rng.choice([ALL, ALL, ALL_BUT_Q, ONLY_Q, ONLY_OTHER]),
+                rng.choice([("k",), ("k", "new"), ("new",)]),
+            )
             Supervisor(world, queues, kinds, is_old=seed % 4 == 0 and rng.random() < 0.1)
 
         for _ in range(rng.randint(6, 25)):

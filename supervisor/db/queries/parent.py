@@ -18,7 +18,7 @@ from supervisor.db.connections.service_connection import ServiceConnection, prep
 from supervisor.db.fetch import execute, rows, value
 from supervisor.db.queries.set_aside import timer_name
 from supervisor.db.schema.migrate import InstalledSchema
-from supervisor.model.claims import Lane, Mark
+from supervisor.model.claims import Lane, Mark, ServedQueues
 
 _MAX_LEASED_ROWS: Final = 2000
 
@@ -302,16 +302,19 @@ async def send_heartbeat(
 
 
 class Peer(NamedTuple):
-    """Another supervisor, the names of its queues, and the digest of its handlers."""
+    """Another supervisor, its queues, and the digest of its handlers."""
 
     id: int
-    queues: list[str]
+    queues: ServedQueues
     handlers: str
 
 
 async def peers(conn: AsyncConnection, schema: str, *, parent: int) -> list[Peer]:
     """The supervisors other than *parent* that can be expected to claim a new job at once."""
-    return [Peer(*row) for row in await rows(conn, schema, "peers", parent=parent)]
+    return [
+        Peer(peer_id, ServedQueues(tuple(names), tuple(excluded)), handlers)
+        for peer_id, names, excluded, handlers in await rows(conn, schema, "peers", parent=parent)
+    ]
 
 
 async def kinds_by_digest(conn: AsyncConnection, schema: str, digests: Iterable[str]) -> dict[str, frozenset[str]]:

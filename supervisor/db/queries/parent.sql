@@ -25,9 +25,9 @@ delete from {schema}.parent where id = %(id)s
 
 -- peers: list the other supervisors that are ready, receive notifications, and have had room for jobs lately.
 --
--- Returns  id, the names of its queues, and the digest of its handlers.
+-- Returns  id, the names of its queues and of those that it excludes, and the digest of its handlers.
 -- Locks    none. The table has a row per supervisor.
-select p.id, p.detail -> 'queues', p.detail ->> 'handlers'
+select p.id, p.detail -> 'queues', coalesce(p.detail -> 'excluded_queues', '[]'), p.detail ->> 'handlers'
   from {schema}.parent p
  where p.id <> %(parent)s and p.state = 'ready' and p.expires_at > statement_timestamp()
    and p.detail @> '{"listening": true, "has_room": true}' and p.detail ->> 'handlers' is not null

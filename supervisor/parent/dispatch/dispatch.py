@@ -161,7 +161,7 @@ class Dispatch:
         from supervisor.parent.dispatch.peers import Peers
 
         common, notifications = self._common, self.notifications
-        own = Claimant(common.id, {queue.name for queue in common.settings.queues})  # foreign kinds never get this far
+        own = Claimant(common.id, common.settings.served_queues)  # foreign kinds never get this far
         peers = Peers(common.links, common.schema, common.id)
         deferred = DeferredJobs(
             common.links, common.schema, own=own, peers=peers.for_job, is_computing=self._is_computing, waker=self.waker

@@ -18,7 +18,7 @@ Elsewhere: what happens after the wait (deferred_jobs.py); who the peers are (pe
 from collections.abc import Sequence, Set
 from typing import Final, NamedTuple
 
-from supervisor.settings import ALL_QUEUES
+from supervisor.model.claims import ServedQueues
 
 MAX_RACING: Final = 3  # a race of so few supervisors costs no more than their checks would
 SECOND_WAIT_S: Final = 0.03
@@ -30,15 +30,13 @@ class Claimant(NamedTuple):
     """A supervisor, with the queues and kinds that it serves. If *kinds* is None, it takes any kind."""
 
     id: int
-    queues: Set[str]
+    queues: ServedQueues
     kinds: Set[str] | None = None
 
 
 def serves(claimant: Claimant, queue: str, kind: str) -> bool:
     """Whether *claimant* claims jobs of *kind* from *queue*."""
-    return (queue in claimant.queues or ALL_QUEUES in claimant.queues) and (
-        claimant.kinds is None or kind in claimant.kinds
-    )
+    return claimant.queues.include(queue) and (claimant.kinds is None or kind in claimant.kinds)
 
 
 def seconds_to_wait(

@@ -69,7 +69,5 @@ class Peers:
         if unknown := digests - kinds.keys():
             kinds |= await self._link.call(lambda conn: parent_sql.kinds_by_digest(conn, self._schema, unknown))
         self._kinds_by_digest = kinds
-        self._claimants = [
-            Claimant(peer.id, frozenset(peer.queues), kinds.get(peer.handlers, frozenset())) for peer in peers
-        ]
+        self._claimants = [Claimant(peer.id, peer.queues, kinds.get(peer.handlers, frozenset())) for peer in peers]
         self._valid_until = time.monotonic() + _VALID_S
