@@ -60,7 +60,7 @@ The manual
   make site           build the site into build/site; fails on a dead link
   make pictures       regenerate docs/pictures from the running product (needs Chromium)
   make bench          measure the README's main figures (about 30 minutes), and write build/benchmarks.md
-  make bench-all      rewrite docs/benchmarks.md and the README's figures (three hours); ARGS='--only drain' for less
+  make bench-all      rewrite docs/reference/benchmarks.md and the README's figures (three hours); ARGS='--only drain' for less
   make words          count the words of each written page
   make chat           serve the chat example on http://127.0.0.1:8000
 

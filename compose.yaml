@@ -16,7 +16,7 @@
 #   docker compose run --rm --no-deps supervisor check --if-migrated --fail-on problem &&
 #   docker compose up --wait
 #
-# Add --no-import-network to the check unless your code needs the network at import (docs/check.md).
+# Add --no-import-network to the check unless your code needs the network at import (docs/changing-workflows.md).
 #
 # .env.example lists the settings. Put your handlers in handlers/, which is built into the image. With PROJECT=../shop,
 # the image gets the handlers/ of that project, and its requirements.txt is installed.

@@ -2,7 +2,7 @@
 
     python -m bench                               list the benches
     python -m bench drain --against pg-boss       run one; --json prints all figures, --chart FILE draws them
-    python -m bench all                           run the suite and write docs/benchmarks.md (make bench-all)
+    python -m bench all                           run the suite and write docs/reference/benchmarks.md (make bench-all)
 
 ordinary   computing, HTTP, transactions    drawn     random workloads, against pacing off
 inserts    with the job, or separately      scheduled an idle service next to scheduled jobs

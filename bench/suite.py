@@ -1,4 +1,4 @@
-"""Runs all benches and writes their page: `python -m bench all --out docs/benchmarks.md`.
+"""Runs all benches and writes their page: `python -m bench all --out docs/reference/benchmarks.md`.
 
 The benches run one after another, with the arguments in suite.toml. Each returns its tables and its chart, which fill
 the template benchmarks.md.in. suite.toml supplies each section's introduction, its legend, and what bounds its figures.
@@ -27,7 +27,7 @@ from bench.tools.machines_section import Machines
 from bench.tools.readme import with_speed
 from bench.tools.report import Bench, Comparison, Report, Say, as_dict, targets
 
-HELP: Final = "run the benches (all of them take three hours) and write docs/benchmarks.md"
+HELP: Final = "run the benches (all of them take three hours) and write docs/reference/benchmarks.md"
 _SECTION: Final = re.compile(r"^## ([a-z]+)$.*?(?=^## |\Z)", re.MULTILINE | re.DOTALL)
 _ROW: Final = re.compile(r"^\| \[[^]]+\]\(#([a-z]+)\) \|.*$", re.MULTILINE)
 _OVERVIEW: Final = (
@@ -39,7 +39,9 @@ _HERE: Final = Path(__file__).resolve().parent
 
 def arguments(parser: argparse.ArgumentParser) -> None:
     """The options of the suite."""
-    parser.add_argument("--out", type=Path, default=Path("docs/benchmarks.md"), metavar="FILE", help="page to write")
+    parser.add_argument(
+        "--out", type=Path, default=Path("docs/reference/benchmarks.md"), metavar="FILE", help="page to write"
+    )
     parser.add_argument(
         "--charts", type=Path, metavar="DIR", help="where charts go (default: benchmarks/ beside the page)"
     )

@@ -11,7 +11,7 @@ or is recycled, the replay repeats at most one call: the one that was in progres
 question and the signal that the job waits for. Answer with: supervisor signal agent:ID:1 '"yes"'
 
 To give the agent a tool, add a function to TOOLS. The model sees its name, its docstring and its arguments. A tool that
-has side effects needs an idempotency key or a `find` function, like any other step (docs/durable.md).
+has side effects needs an idempotency key or a `find` function, like any other step (docs/workflows.md).
 
     no response, 408 409 425 429, 5xx  retried after Retry-After, or else after the backoff
     an invalid response                retried

@@ -3,19 +3,17 @@
 import argparse
 import sys
 
-from manual.moved import MOVED, POINTERS, pointer
+from manual.moved import MOVED, RENAMED
 from manual.pages import DOCS, ROOT
 
 
 def reference() -> None:
-    """Write the pages that are made from the source, and the pointers to moved pages."""
+    """Write the pages that are made from the source."""
     from manual.reference import PAGES
 
     for name, document in PAGES.items():
         (DOCS / name).write_text(document(), encoding="utf-8")
         print(f"wrote {DOCS / name}")
-    for name in POINTERS:
-        (DOCS / name).write_text(pointer(name), encoding="utf-8")
 
 
 def site() -> None:
@@ -23,7 +21,7 @@ def site() -> None:
     from manual.site import DeadLink, build
 
     try:
-        build(ROOT, ROOT / "build" / "site", MOVED)
+        build(ROOT, ROOT / "build" / "site", MOVED, RENAMED)
     except DeadLink as error:
         sys.exit(str(error))
     print("The site is in build/site. To read it: python3 -m http.server --bind 127.0.0.1 --directory build/site")

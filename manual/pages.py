@@ -6,17 +6,17 @@ from functools import cache
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from manual.moved import POINTERS
-
 ROOT: Final = Path(__file__).resolve().parents[1]
 DOCS: Final = ROOT / "docs"
 README: Final = ROOT / "README.md"
 INDEX: Final = DOCS / "index.md"
+REFERENCE: Final = DOCS / "reference"
 
 #: The pages that `make docs` and `make bench-all` write.
-GENERATED: Final = (
-    "api.md", "benchmarks.md", "celery-settings.md", "cli.md", "metrics.md", "patches.md", "settings.md", "sql.md",
-)  # fmt: skip
+GENERATED: Final = tuple(
+    f"reference/{name}.md"
+    for name in ("api", "benchmarks", "celery-settings", "cli", "metrics", "patches", "settings", "sql")
+)
 
 FENCE: Final = re.compile(
     r"^(?P<indent> *)(?P<marks>`{3,})(?P<info>[^`\n]*)\n(?P<code>.*?)^ *(?P=marks)$", re.MULTILINE | re.DOTALL
@@ -55,13 +55,18 @@ class Block(NamedTuple):
 
 
 def all_pages() -> list[Path]:
-    """The pages of docs/, without the files that only point to a new address."""
-    return [page for page in sorted(DOCS.glob("*.md")) if page.name not in POINTERS]
+    """The guides, and then the pages of the reference."""
+    return [*sorted(DOCS.glob("*.md")), *sorted(REFERENCE.glob("*.md"))]
+
+
+def address(page: Path) -> str:
+    """The name of *page*: its path below docs/, or README.md."""
+    return README.name if page == README else page.relative_to(DOCS).as_posix()
 
 
 def written() -> list[Path]:
     """The README and the pages of docs/ that people write."""
-    return [README, *(page for page in all_pages() if page.name not in GENERATED)]
+    return [README, *(page for page in all_pages() if address(page) not in GENERATED)]
 
 
 def blocks(page: Path) -> list[Block]:

@@ -17,7 +17,7 @@ part() {
 part -n 0 tests/process/test_kills.py "$@"
 
 # Each worker imports the service anew, so these tests compute more than they wait: 3 processes fill 2 cores.
-# What is left out is lost there (docs/platform-reference.md): the programs of a supervisor that is killed with its workers.
+# What is left out is lost there (docs/reference/platforms.md): the programs of a supervisor that is killed with its workers.
 part -n 3 --dist loadfile --no-loadscope-reorder \
     tests/process/test_drain.py tests/process/test_leases.py tests/process/test_poison.py \
     tests/process/test_subprocesses.py tests/process/test_restarts.py tests/process/test_suspects.py \

@@ -2,8 +2,8 @@
 
     SUPERVISOR_AS_RELEASE, else what `migrate` has stored, else LATEST --> the expected release --> keeps(point)
 
-Always true: POINTS has every such behaviour, and docs/legacy.md has the same rows. The code asks for each by its
-name, in one place. The list is closed: no point is added or removed (CONTRIBUTING.md).
+Always true: POINTS has every such behaviour, and docs/reference/legacy.md has the same rows. The code asks for each by
+its name, in one place. The list is closed: no point is added or removed (CONTRIBUTING.md).
 
 Release 0.4.0 changed some points in every database. A database that it has migrated keeps the behaviour of 0.4.0 in
 those points, although it stores an earlier release. Its expected release then ends with VIA_0_4.

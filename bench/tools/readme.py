@@ -17,8 +17,8 @@ _ROW: Final = re.compile(
     re.MULTILINE,
 )
 _INTRODUCTION: Final = (
-    "The [benchmarks](docs/benchmarks.md) compare pg-supervisor's speed with the fastest queue that we measured for "
-    "each workload, on one small machine. Django tasks and workflows had only one competitor each. "
+    "The [benchmarks](docs/reference/benchmarks.md) compare pg-supervisor's speed with the fastest queue that we "
+    "measured for each workload, on one small machine. Django tasks and workflows had only one competitor each. "
     "*Level* means that each side won some rounds."
 )
 

@@ -19,7 +19,8 @@ HEADER: Final = (
     "# Written by `make manifests` from deploy/helm/pg-supervisor. Change the chart, or patch it in an overlay.\n"
 )
 SETTINGS_HEADER: Final = (
-    "# docs/settings.md lists all settings. SUPERVISOR_TERMINATION_GRACE_S must equal the pods' grace period.\n"
+    "# docs/reference/settings.md lists all settings.\n"
+    "# SUPERVISOR_TERMINATION_GRACE_S must equal the pods' grace period.\n"
 )
 
 SWITCHES: Final = {

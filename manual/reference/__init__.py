@@ -6,9 +6,9 @@ from typing import Final
 from manual.reference import celery, commands, patches, python, sql
 
 PAGES: Final[dict[str, Callable[[], str]]] = {
-    "api.md": python.document,
-    "celery-settings.md": celery.document,
-    "cli.md": commands.document,
-    "patches.md": patches.document,
-    "sql.md": sql.document,
+    "reference/api.md": python.document,
+    "reference/celery-settings.md": celery.document,
+    "reference/cli.md": commands.document,
+    "reference/patches.md": patches.document,
+    "reference/sql.md": sql.document,
 }

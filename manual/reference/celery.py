@@ -1,4 +1,4 @@
-"""Makes docs/celery-settings.md from the allow-list that `supervisor check` uses."""
+"""Makes docs/reference/celery-settings.md from the allow-list that `supervisor check` uses."""
 
 from collections.abc import Mapping
 from typing import Final
@@ -14,7 +14,7 @@ _HEAD: Final = """\
 <!-- `make docs` writes this page from supervisor/celery/allow_list. Do not edit it. -->
 
 This page says what each setting, option and signal of Celery does when you
-[run a Celery application on pg-supervisor](from-celery.md). It covers Celery 5.3 and newer. You rarely need to read
+[run a Celery application on pg-supervisor](../from-celery.md). It covers Celery 5.3 and newer. You rarely need to read
 all of it, because this command compares your application with the same list:
 
 ```sh fragment
@@ -47,7 +47,7 @@ parentheses, unless it is simply the new name in upper case, with or without `CE
 
 
 def document() -> str:
-    """The text of docs/celery-settings.md."""
+    """The text of docs/reference/celery-settings.md."""
     return "\n".join([
         _HEAD,
         *(f"### {title}\n\n{_table(section, old_names=True)}" for title, section in settings.SECTIONS.items()),

@@ -1,4 +1,4 @@
-"""Makes docs/cli.md from the objects that parse the command line and print `--help`.
+"""Makes docs/reference/cli.md from the objects that parse the command line and print `--help`.
 
 Always true: nothing is formatted by typer or rich, so the page does not depend on a terminal. The objects are those of
 the release of typer in constraints.txt.
@@ -20,8 +20,8 @@ from supervisor.cli.help_page import EXAMPLES
 
 _INTRODUCTION: Final = """\
 This page lists every command with its arguments and options. `supervisor COMMAND --help` prints the same text. For
-common tasks, see [Troubleshooting](debugging.md). The rules for commands include the
-[exit codes](command-reference.md#exit-codes)."""
+common tasks, see [Troubleshooting](../troubleshooting.md). The rules for commands include the
+[exit codes](commands.md#exit-codes)."""
 _EVERYWHERE: Final = ("--database", "--env-file")
 _SHARED: Final = {
     "Common options": ("--database-url", "--schema", "--json", "--dry-run", "--yes", "--plan", "--by"),
@@ -108,7 +108,7 @@ def _options(command: Any, shared: dict[str, list[tuple[str, str]]]) -> list[str
 
 
 def document() -> str:
-    """The text of docs/cli.md."""
+    """The text of docs/reference/cli.md."""
     (_, root), *others = commands().items()
     rows = [
         (f"[`{words}`](#{anchor(words)})", markdown.inline(_help(one).partition("\n\n")[0])) for words, one in others

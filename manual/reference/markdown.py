@@ -1,5 +1,6 @@
 """Turns the plain text of docstrings, help texts and SQL comments into Markdown."""
 
+import posixpath
 import re
 import textwrap
 from collections.abc import Iterable, Sequence
@@ -24,7 +25,12 @@ def inline(text: str) -> str:
 def _plain(text: str) -> str:
     text = text.replace("<", "&lt;").replace("[", r"\[").replace("]", r"\]").replace("__", r"\_\_")
     text = _STARS.sub(lambda found: found[1] or (f"`{found[2]}`" if found[2] else r"\*"), text)
-    return re.sub(r"\bdocs/(([\w-]+)\.md(?:#[\w-]+)?)", r"[\2.md](\1)", text)
+    return re.sub(r"\bdocs/((?:reference/)?[\w-]+\.md)(#[\w-]+)?", _link, text)
+
+
+def _link(found: re.Match[str]) -> str:
+    """A link from a page in docs/reference/ to the page that was *found*."""
+    return f"[{found[1]}]({posixpath.relpath(found[1], 'reference')}{found[2] or ''})"
 
 
 def code(language: str, text: str) -> str:

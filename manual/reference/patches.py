@@ -1,4 +1,4 @@
-"""Makes docs/patches.md from the docstrings of the patches."""
+"""Makes docs/reference/patches.md from the docstrings of the patches."""
 
 import ast
 from typing import Final
@@ -13,8 +13,8 @@ _HEAD: Final = """\
 <!-- `make docs` writes this page from the docstrings of the patches. Do not edit it. -->
 
 Where no public API does what it needs, pg-supervisor monkey-patches or inspects a part of Python or of a library. This
-page lists every such patch. In addition, [running a Celery application](from-celery.md) calls some private functions of
-Celery, but does not replace any.
+page lists every such patch. In addition, [running a Celery application](../from-celery.md) calls some private
+functions of Celery, but does not replace any.
 
 To turn patches off, set `SUPERVISOR_PATCHES_OFF` to a comma-separated list of their names, or to `all`. Jobs still run,
 time out and survive crashes. `supervisor doctor` shows which patches are on.
@@ -30,7 +30,7 @@ exits with code 78, and names the versions that work.
 
 
 def document() -> str:
-    """The text of docs/patches.md."""
+    """The text of docs/reference/patches.md."""
     return "\n".join([_HEAD, *(_section(name, module) for name, module in patches.declared().items())])
 
 

@@ -1,4 +1,4 @@
-"""Generates docs/api.md from the signatures and docstrings of the public names.
+"""Generates docs/reference/api.md from the signatures and docstrings of the public names.
 
 A module is public if `pg_supervisor` has it too. Its public names are those of `__all__`, or without that all which it
 defines. The page also has the types that these take and return, wherever they are defined.
@@ -23,7 +23,7 @@ from supervisor.control.selection import CONDITIONS
 _INTRODUCTION: Final = """\
 This page describes every public class and function. If you are new to the API, start with [`handler`](#handler),
 [`workflow`](#workflow), [`Job`](#class-job), [`enqueue`](#enqueue) and [`JobOptions`](#class-joboptions), or read the
-[guides](index.md).
+[guides](../index.md).
 
 A function that takes a connection accepts both synchronous and async connections. With an async connection, await the
 call. The signatures on this page show the synchronous form.
@@ -358,7 +358,7 @@ def _attributes(attributes: list[Attribute]) -> Iterator[str]:
 
 
 def document() -> str:
-    """The text of docs/api.md."""
+    """The text of docs/reference/api.md."""
     sections = {f"`{module}`": names for module, names in public().items()} | {_OTHER_TYPES: other_types()}
     rows = [
         (f"[{title}](#{anchor(title)})", ", ".join(_link(name, one) for name, one in names.items()))

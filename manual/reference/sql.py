@@ -1,4 +1,4 @@
-"""Makes docs/sql.md: the functions, the view and the table on which programs may rely.
+"""Makes docs/reference/sql.md: the functions, the view and the table on which programs may rely.
 
 A function is described by the comment above it in db/schema/functions/. Columns are described here, because released
 migrations never change. A test compares the whole page with the catalogue of a migrated database.
@@ -141,7 +141,7 @@ def _function(name: str) -> Iterator[str]:
             yield from ("**Parameters:**", _parameters(text, [one.split()[0] for one in parameters]))
         elif title in _SECTIONS:
             yield f"**{_SECTIONS[title]}:** {markdown.inline(text)}"
-    yield "**[Roles](roles.md):** " + ", ".join(GRANTED[name]) + "."
+    yield "**[Roles](../roles.md):** " + ", ".join(GRANTED[name]) + "."
 
 
 def _sentence(text: str) -> str:
@@ -160,7 +160,7 @@ def _parameters(text: str, names: list[str]) -> str:
 
 
 def document() -> str:
-    """The text of docs/sql.md."""
+    """The text of docs/reference/sql.md."""
     parts = [_INTRODUCTION]
     for title, names in FUNCTIONS.items():
         parts += [markdown.heading(title), *(part for name in names for part in _function(name))]

@@ -15,6 +15,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
@@ -30,8 +31,8 @@ _THEME: Final = (_HERE / "style.css", _HERE / "tables.js", ROOT / "supervisor" /
 _NOT_SEARCHED: Final = "---\nsearch:\n  exclude: true\n---\n"
 
 
-def build(root: Path, target: Path, moved: Moves | None = None) -> None:
-    """Replace *target* with the site of the repository at *root*, with redirects for what has *moved*.
+def build(root: Path, target: Path, moved: Moves | None = None, renamed: Mapping[str, str] | None = None) -> None:
+    """Replace *target* with the site of the repository at *root*, with redirects for what was *moved* or *renamed*.
 
     Raises:
         DeadLink: A page links to something that does not exist. *target* is as it was.
@@ -61,7 +62,7 @@ def build(root: Path, target: Path, moved: Moves | None = None) -> None:
         for name, text in (folder.pages | contents.for_models(entries, folder.pages)).items():
             _write(work / "site" / name, text.encode())
         search.install(work / "site")
-        redirects.install(work / "site", folder, moved or {})
+        redirects.install(work / "site", folder, moved or {}, renamed or {})
         if target.exists():
             shutil.rmtree(target)
         shutil.copytree(work / "site", target)

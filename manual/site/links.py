@@ -1,11 +1,12 @@
 """Gathers the pages of the site in one flat folder, and points their links there.
 
-    README.md           index.md
-    docs/index.md       pages.md
-    docs/cron.md        cron.md
-    CHANGELOG.md        CHANGELOG.md
-    deploy/helm         file-deploy-helm.md                a list of its files
-    handlers/agent.py   file-handlers-agent.py.md          its text as a code block
+    README.md                 index.md
+    docs/index.md             pages.md
+    docs/cron.md              cron.md
+    docs/reference/cron.md    reference-cron.md
+    CHANGELOG.md              CHANGELOG.md
+    deploy/helm               file-deploy-helm.md          a list of its files
+    handlers/agent.py         file-handlers-agent.py.md    its text as a code block
 
 The repository has no public address, so the site brings along every file that its pages lead to.
 """
@@ -16,7 +17,6 @@ import re
 from pathlib import Path
 from typing import Final
 
-from manual.moved import POINTERS
 from manual.pages import FENCE
 
 _PICTURES: Final = (".svg", ".png", ".jpg", ".webp", ".gif")
@@ -33,8 +33,9 @@ class DeadLink(Exception):
 
 
 def _name(relative: str) -> str:
-    if re.fullmatch(r"(docs/)?[^/]+\.md", relative):
-        return {"README.md": "index.md", "docs/index.md": "pages.md"}.get(relative, relative.removeprefix("docs/"))
+    if re.fullmatch(r"(docs/(reference/)?)?[^/]+\.md", relative):
+        flat = relative.removeprefix("docs/").replace("/", "-")
+        return {"README.md": "index.md", "docs/index.md": "pages.md"}.get(relative, flat)
     return f"file-{relative.replace('/', '-').removesuffix('.md')}.md"
 
 
@@ -51,8 +52,8 @@ class Folder:
         self._sources: dict[str, Path] = {}
         self.pages: dict[str, str] = {}
         self.pictures: dict[str, Path] = {}
-        for path in (self._root / "README.md", *sorted(self._root.glob("docs/*.md"))):
-            if path.name not in POINTERS:
+        for pattern in ("README.md", "docs/*.md", "docs/reference/*.md"):
+            for path in sorted(self._root.glob(pattern)):
                 self._add(path)
         while waiting := [name for name in self._sources if name not in self.pages]:
             for name in waiting:
@@ -82,8 +83,6 @@ class Folder:
             target = Path(os.path.normpath(base / found["path"]))
             if not target.exists() or not target.is_relative_to(self._root):
                 raise DeadLink(f"{source.relative_to(self._root)} links to {found['path']}, which does not exist")
-            if target.name in POINTERS:
-                raise DeadLink(f"{source.relative_to(self._root)} links to {found['path']}, which has moved")
             return self._add(target)
 
         return _TARGET.sub(moved, self._markdown(source))

@@ -1,6 +1,7 @@
 """Redirects the old addresses of the site. A server never sees the anchor of a URL, so a script in the page does it."""
 
 import json
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
@@ -9,9 +10,9 @@ from manual.pages import targets
 from manual.site.links import DeadLink, Folder
 
 _SCRIPT: Final = """<script>{
-  const moved = new Map(Object.entries(%s));
+  const moved = new Map(Object.entries(%s)), renamed = %s;
   const follow = () => {
-    const address = moved.get(location.hash.slice(1)) ?? moved.get("");
+    const address = moved.get(location.hash.slice(1)) ?? (renamed ? renamed + location.hash : moved.get(""));
     if (address) location.replace(address);
   };
   addEventListener("hashchange", follow);
@@ -24,10 +25,12 @@ _REMOVED: Final = """<!doctype html>
 """
 
 
-def install(site: Path, folder: Folder, moved: Moves) -> None:
+def install(site: Path, folder: Folder, moved: Moves, renamed: Mapping[str, str]) -> None:
     """Add the redirects to the built *site*. Raises DeadLink if a new address does not exist."""
-    for page, addresses in moved.items():
-        urls = {anchor: _url(folder, address) for anchor, address in addresses.items()}
+    for page in {*moved, *renamed}:
+        urls = {anchor: _url(folder, address) for anchor, address in moved.get(page, {}).items()}
+        if new_page := page in renamed and _url(folder, renamed[page]):
+            urls[""] = new_page
         markdown = site / folder.name(page)
         file = markdown.with_suffix(".html")
         if "" in urls:
@@ -36,7 +39,8 @@ def install(site: Path, folder: Folder, moved: Moves) -> None:
             markdown.write_text(f"This page has moved to [{new}]({new}).\n", encoding="utf-8")
         else:
             html = file.read_text(encoding="utf-8")
-        file.write_text(html.replace("</head>", _SCRIPT % json.dumps(urls) + "</head>", 1), encoding="utf-8")
+        script = _SCRIPT % (json.dumps(urls), json.dumps(new_page))
+        file.write_text(html.replace("</head>", script + "</head>", 1), encoding="utf-8")
 
 
 def _url(folder: Folder, address: str) -> str:

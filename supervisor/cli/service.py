@@ -71,7 +71,7 @@ def run(
 ) -> None:
     """Run a supervisor, which starts worker processes and runs jobs until SIGTERM.
 
-    Each setting also has a SUPERVISOR_... environment variable. See docs/settings.md.
+    Each setting also has a SUPERVISOR_... environment variable. See docs/reference/settings.md.
 
     --reload watches the current directory and the directories of your handlers, except for virtual environments and
     hidden directories. On a reload, running jobs have 2 s to finish, unless you set SUPERVISOR_DRAIN_TIMEOUT_S. If the

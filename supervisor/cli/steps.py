@@ -1,6 +1,6 @@
 """`supervisor signal`, and `jobs send`, `unreceived`, `hand-on`, `discard` and `answer`: what workflows wait for.
 
-Elsewhere: beginning again at a step (`jobs retry --from`, job_commands.py); the page for users (docs/durable.md).
+Elsewhere: beginning again at a step (`jobs retry --from`, job_commands.py); the page for users (docs/workflows.md).
 """
 
 from __future__ import annotations

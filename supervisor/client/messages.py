@@ -8,7 +8,7 @@ Always true: the message is delivered only if the caller's transaction commits. 
 topic in sequence are received in that order.
 
 Elsewhere: the same for SQL (durable/sql/messages_send.sql); receiving (durable/branches/waits.py); the
-page for users (docs/durable.md#messages).
+page for users (docs/workflows.md#messages).
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ def send(
     message does not block other messages.
 
     Messages are deleted together with their job. After a job is done, its messages are kept for a day, or for as long
-    as its payload is kept. See docs/durable.md#messages.
+    as its payload is kept. See docs/workflows.md#messages.
 
     Args:
         conn: Any connection that `enqueue` accepts. With an async connection, await the call.

@@ -8,7 +8,7 @@ Always true: the signal takes effect only if the caller's transaction commits. T
 that start waiting later receive it too.
 
 Elsewhere: the same for SQL (durable/sql/signals_and_waking.sql); waiting (durable/); the page for users
-(docs/durable.md).
+(docs/workflows.md).
 """
 
 from __future__ import annotations

@@ -309,7 +309,7 @@ def _correction_text(entry: Mapping[str, Any], author: str) -> str:
 
 
 def _step_event(step: HandlerStep) -> Step:
-    """The event for a step that its handler has begun (docs/durable.md)."""
+    """The event for a step that its handler has begun (docs/workflows.md)."""
     took = "" if step.took_s is None else f" after {format_duration(step.took_s)}"
     tries = f", {step.failures} {'attempt' if step.failures == 1 else 'attempts'} failed" if step.failures else ""
     if step.waits:

@@ -146,7 +146,10 @@ def _check_settings() -> list[CheckMessage]:
     try:
         Settings.load()
     except SettingsInvalid as error:
-        hint = "Change it in settings.py, or the environment variable of the same name. docs/settings.md lists them."
+        hint = (
+            "Change it in settings.py, or the environment variable of the same name. "
+            "docs/reference/settings.md lists them."
+        )
         messages += [Error(problem, hint=hint, id="supervisor.E002") for problem in error.problems]
     return messages
 

@@ -3,7 +3,7 @@
 Each becomes the default of the environment variable with its name, because the service and its workers read these
 variables. A variable that is set wins.
 
-Elsewhere: every setting (docs/settings.md).
+Elsewhere: every setting (docs/reference/settings.md).
 """
 
 from __future__ import annotations

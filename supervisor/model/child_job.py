@@ -26,7 +26,7 @@ class ChildJob:
                 cloud.delete_bucket(bucket.id)
 
     If its result parameter accepts `None`, the compensation is also called for child jobs that failed or were
-    interrupted. See docs/endings.md. If it compensates steps too, annotate the parameter as `ChildJob | None`.
+    interrupted. See docs/sagas.md. If it compensates steps too, annotate the parameter as `ChildJob | None`.
 
     `payload` and `step_key` raise `Cancel` if their data was not kept. That can happen if the `gather` started before
     you deployed the parameter, if the child job was deleted, or beyond 32 MiB of arguments in one workflow.

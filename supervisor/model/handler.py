@@ -229,16 +229,16 @@ def handler(
             breaker: while the dependency is unavailable, the jobs wait without using up attempts. A name can contain
             placeholders, as in `"smtp:{tenant}"`. See docs/retries.md#outages-of-external-services.
         rehearse: Allow the handler to connect to other systems during a dry run (`--rehearse`). The function must then
-            check `job.rehearsal` and avoid side effects itself. See docs/command-reference.md#dry-runs.
+            check `job.rehearsal` and avoid side effects itself. See docs/reference/commands.md#dry-runs.
         when_dead: A failure handler for cleanup or compensation. It is enqueued with an `Ended` whenever a job of this
             kind becomes dead or is cancelled, for any reason. A retry of the failed job, and the next job with the same
             ordering key or unique key, wait for it to finish. The option takes effect when a supervisor first starts
-            with it, and stays in effect while no supervisor is running. See docs/endings.md.
+            with it, and stays in effect while no supervisor is running. See docs/sagas.md.
         on_failure: A failure handler for alerts. It is enqueued with an `Ended` whenever a job of this kind becomes
             dead, but not when a job is cancelled. No other job waits for it. See docs/hooks.md.
         replay: How steps are matched to their records in a replay. `"strict"`, which `@workflow` uses, requires
             `job.spawn` for concurrency and `job.timeout` for timeouts, and patches nothing. `"inferred"` allows steps
-            in any task or thread. `None` uses the supervisor's setting. See docs/legacy.md#steps-in-handlers.
+            in any task or thread. `None` uses the supervisor's setting. See docs/reference/legacy.md#steps-in-handlers.
         version: The version of the code, starting at 1. Increase it when you change a workflow's steps, and use
             `job.version` to keep the old path for jobs that have already started. A worker with an older version leaves
             newer jobs to other workers.

@@ -56,7 +56,7 @@ class Job:
 
     In an `async def` workflow, await the methods that run a step or wait. In a `def` workflow, call the same methods
     without `await`. Annotate the parameter as `AsyncJob` or `SyncJob` to let a type checker verify this. Durations are
-    given in seconds or as a `timedelta`. See docs/durable.md.
+    given in seconds or as a `timedelta`. See docs/workflows.md.
 
     Attributes:
         id: The job's id.
@@ -139,9 +139,10 @@ class Job:
         **Session state.** On a direct connection, settings, temporary tables, cursors, advisory locks, prepared
         statements and `LISTEN` do not outlive the block. There, put a custom setting that every block needs, such as
         `app.tenant`, in the `options` of the connection string. Behind a connection pooler, use `SET LOCAL` in each
-        block, because the cleanup can miss custom settings (docs/handler-reference.md#session-state-behind-a-pooler).
+        block, because the cleanup can miss custom settings (docs/reference/handlers.md#session-state-behind-a-pooler).
         Without a pooler, `statement_timeout` and `lock_timeout` are 0, because the job's `timeout` already limits the
-        block. In a database that was upgraded from 0.4.0 or earlier, prepared statements stay (docs/legacy.md).
+        block. In a database that was upgraded from 0.4.0 or earlier, prepared statements stay
+        (docs/reference/legacy.md).
 
         Raises:
             LeaseLost: At the end of the block, if this run no longer owns the job. The whole transaction is rolled
@@ -219,7 +220,7 @@ class Job:
         if self.services is not None:
             self.services.spent(cost)
 
-    # ---- workflow steps: their results are recorded, and a later run resumes after them (docs/durable.md)
+    # ---- workflow steps: their results are recorded, and a later run resumes after them (docs/workflows.md)
 
     @overload
     def step(
@@ -274,7 +275,7 @@ class Job:
         name. If several do, pass `item`. Otherwise their steps are matched by arguments, and the job becomes dead if
         they cannot be matched. If the handler returns before any step has run, the worker waits only for those tasks
         and threads whose code visibly contains a step. Any other that calls a step later is cancelled, and
-        `step.too_late` is logged. See docs/legacy.md#steps-in-handlers.
+        `step.too_late` is logged. See docs/reference/legacy.md#steps-in-handlers.
 
         Args:
             name: The step's name. If you use a name more than once, for example in a loop, each use is a separate step.
@@ -314,7 +315,7 @@ class Job:
             for step in reversed(ended.steps):
                 await job.undo(step, delete_file, step.value)
 
-        For most workflows, the `compensate` option of `workflow` is simpler. See docs/endings.md.
+        For most workflows, the `compensate` option of `workflow` is simpler. See docs/sagas.md.
 
         If the failed job is later retried, the compensated step runs again with a new idempotency key. The steps that
         followed it also run again, with their old keys. These are the steps that started later in the same branch, in a
@@ -369,7 +370,7 @@ class Job:
         When several tasks or threads use the same name, their blocks and waits are matched by the variables of the
         enclosing `for` loops, by values returned from `queue.get()` or `pop()`, and by the strings and numbers that
         their functions were called with. If none of these identifies the work, pass `item`.
-        See docs/legacy.md#steps-in-handlers.
+        See docs/reference/legacy.md#steps-in-handlers.
 
         Args:
             item, formerly: As for `step`.
@@ -461,7 +462,7 @@ class Job:
         branches are waiting on the same topic, the one that has waited longest receives the message.
 
         Unread messages survive `restart` and `on_conflict="replace"`. After `supervisor jobs retry --from`, the
-        repeated steps receive their messages again. See docs/durable.md#messages.
+        repeated steps receive their messages again. See docs/workflows.md#messages.
 
         Raises:
             MessageTimeout: No message arrived within `timeout`, which may be zero or negative. If you do not catch

@@ -1,6 +1,6 @@
 """The replay mode: whether a handler's recorded steps are matched strictly, or also by inference.
 
-Elsewhere: the effects of each mode (durable/README.md); the page for users (docs/durable.md).
+Elsewhere: the effects of each mode (durable/README.md); the page for users (docs/workflows.md).
 """
 
 import os

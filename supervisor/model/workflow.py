@@ -34,7 +34,7 @@ def workflow(
     The function may be `def` or `async def`, and you enqueue it like any other handler. To resume a workflow, a worker
     replays it: the function runs again from the top, and finished steps return their recorded results. The function
     must therefore be deterministic. Put all I/O in steps, and get the time and random values from `job`. See
-    docs/durable.md.
+    docs/workflows.md.
 
     A workflow is a `handler` with `replay="strict"` and two additional rules:
 
@@ -48,7 +48,7 @@ def workflow(
             is cancelled, a job of kind `KIND.compensate` calls these functions for the finished steps, in reverse
             order. For a `gather`, the function is called once for each child job that succeeded, and with a
             `ChildJob` parameter and a result that accepts `None` also for failed ones.
-            You cannot combine this with `when_dead`. See docs/endings.md.
+            You cannot combine this with `when_dead`. See docs/sagas.md.
         compensate_after: How long a call without a result may still take effect at the other system. A compensation
             that would get `None` for a step or a child job waits until this time has passed since the call ended,
             unless the call's only attempt raised `Reject`. The compensations behind it wait too, and no worker is

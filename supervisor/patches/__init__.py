@@ -5,7 +5,8 @@
     if patch.apply(): ...     the same, but true only once; around code that replaces something
     @patch.probe              tries an applied patch in each worker, after the start hooks; a failure turns it off
 
-A module's docstring has the paragraphs "Changes:", "For:", "Why:" and "Without it:". docs/patches.md is made of them.
+A module's docstring has the paragraphs "Changes:", "For:", "Why:" and "Without it:". docs/reference/patches.md is made
+of them.
 
 Always true: importing a patch changes nothing. This module imports only the standard library.
 

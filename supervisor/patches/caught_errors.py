@@ -1,4 +1,4 @@
-"""Lets a [dry run](command-reference.md#dry-runs) see the errors that a handler catches.
+"""Lets a [dry run](commands.md#dry-runs) see the errors that a handler catches.
 
 Changes: Uses `sys.monitoring` (`sys.settrace` on Python 3.11), and reads the stack to recognize imports.
 

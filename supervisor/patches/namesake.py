@@ -1,4 +1,4 @@
-"""Lets this package share the name `supervisor` with [supervisord](install.md#use-it-together-with-supervisord).
+"""Lets this package share the name `supervisor` with [supervisord](../install.md#use-it-together-with-supervisord).
 
 Changes: The file `pg_supervisor.pth` adds a finder to `sys.meta_path` that acts only on `import supervisor`. If
 supervisord is installed too, the `supervisor` package contains the modules of both projects. `import pg_supervisor`

@@ -1,4 +1,4 @@
-"""Tracks a job's subprocesses, so that they [stop with it](hooks.md#run-a-subprocess).
+"""Tracks a job's subprocesses, so that they [stop with it](../hooks.md#run-a-subprocess).
 
 Changes: Wraps `subprocess._fork_exec`, `Popen.wait`, `os.system`, `os.posix_spawn`, the event loop's `subprocess_exec`
 and `subprocess_shell`, and the function that `multiprocessing` uses to spawn processes. Reads the caller's stack to

@@ -3,7 +3,7 @@
 Changes: Nothing is modified. When `tempfile` creates a file or a directory, it reads the calling frames inside that
 module.
 
-For: [Isolated](isolation.md) jobs.
+For: [Isolated](../isolation.md) jobs.
 
 Why: Python reports `NamedTemporaryFile` and `TemporaryDirectory` in the same way as `mkstemp` and `mkdtemp`.
 

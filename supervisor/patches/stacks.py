@@ -1,4 +1,4 @@
-"""Reads a job's [stack trace](debugging.md), for `supervisor jobs stack` and for the error of an interrupted job.
+"""Reads a job's [stack trace](../troubleshooting.md), for `supervisor jobs stack` and for an interrupted job's error.
 
 Changes: Nothing is modified. It reads frames, and private attributes of tasks, futures and pools. If C code is holding
 the GIL, `faulthandler` dumps the stacks on real-time signal 59, unless your application handles that signal.

@@ -9,7 +9,7 @@
 Always true: no child process inherits systemd's variables. Sending never blocks or raises, and unsent fields are added
 to the next message. Every user of the machine can read the status, so it contains no external text.
 
-Elsewhere: the unit (deploy/systemd); the page for users (docs/service.md#systemd).
+Elsewhere: the unit (deploy/systemd); the page for users (docs/running.md#systemd).
 """
 
 import asyncio

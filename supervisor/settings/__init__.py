@@ -12,7 +12,7 @@ and the numbers. Workers get a pickled copy of the settings.
     databases.py    reads a list of named addresses
     environment.py  reads variables and files with secrets; describes those that are invalid
     rules.py        the class Settings: checks the settings together, loads and shows them
-    document.py     makes docs/settings.md, which `python -m supervisor.settings` writes
+    document.py     makes docs/reference/settings.md, which `python -m supervisor.settings` writes
 
 Always true: settings do not change after they are read, and no text made here contains a secret.
 

@@ -1,4 +1,4 @@
-"""Makes docs/settings.md from the fields. `python -m supervisor.settings` writes the file."""
+"""Makes docs/reference/settings.md from the fields. `python -m supervisor.settings` writes the file."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ SUPERVISOR_DATABASE_URL=postgresql://app@db/shop SUPERVISOR_PROCESSES=4 supervis
 * To read a secret from a file, set one of these variables to the file's path:
 {_FILE_VARIABLES}
 * If a setting is invalid, the supervisor does not start, and prints one line for each problem.
-* `--env-file .env` reads variables [from a file](settings-reference.md#load-settings-from-a-env-file).
+* `--env-file .env` reads variables [from a file](settings-syntax.md#load-settings-from-a-env-file).
 
 <!-- `make docs` writes this page. Do not edit it. -->"""
 
@@ -39,7 +39,7 @@ _SECTIONS: Final = {
 
 
 def document() -> str:
-    """Generate the Markdown source of docs/settings.md."""
+    """Generate the Markdown source of docs/reference/settings.md."""
     fields = Fields.model_fields
     assert fields.keys() >= _SECTIONS.keys()
     lines = [_HEAD]

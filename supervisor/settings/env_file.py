@@ -10,7 +10,7 @@ A comment needs a space before its `#`.
 Always true: a line that tools read in different ways is refused, with its number and the remedy. No message contains a
 value.
 
-Elsewhere: the option --env-file (cli/env_files.py); the rules for users (docs/settings-reference.md).
+Elsewhere: the option --env-file (cli/env_files.py); the rules for users (docs/reference/settings-syntax.md).
 """
 
 from __future__ import annotations

@@ -93,7 +93,7 @@ def unknown_variable_warnings(environ: Mapping[str, str], fields: Collection[str
                 continue
         else:
             continue
-        hint = f"did you mean {close_matches[0]}?" if close_matches else "docs/settings.md lists all settings"
+        hint = f"did you mean {close_matches[0]}?" if close_matches else "docs/reference/settings.md lists all settings"
         lines.append(f"{name if name.isprintable() else ascii(name)} is not a setting and has no effect: {hint}")
     return lines
 

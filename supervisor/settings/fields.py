@@ -1,4 +1,4 @@
-"""The settings, each with its type, its limits, a default and a description. docs/settings.md is made from them.
+"""The settings, each with its type, limits, default and description. docs/reference/settings.md is made from them.
 
 Always true: units are in the names (`_s`: seconds). The limits of a single setting are here. rules.py checks settings
 against each other, and what a type cannot express.
@@ -60,7 +60,7 @@ Queues = Annotated[
 
 
 def _setting(description: str, default: Any = ..., *, default_text: str = "", **field_options: Any) -> Any:
-    """A field. *default_text* is the text for its default in docs/settings.md."""
+    """A field. *default_text* is the text for its default in docs/reference/settings.md."""
     return Field(
         default,
         description=description,
@@ -126,7 +126,7 @@ class Fields(BaseSettings):
         default_text="`SUPERVISOR_DATABASE_URL`",
     )
     databases: SecretStr | None = _setting(
-        "Connection strings of [several named databases](tenants.md#multiple-databases), to use instead of "
+        "Connection strings of [several named databases](../tenants.md#multiple-databases), to use instead of "
         "`SUPERVISOR_DATABASE_URL`. "
         "Separate the entries with commas or line breaks: `eu=postgresql://db1/shop,us=postgresql://db2/shop`.",
         None,
@@ -154,7 +154,7 @@ class Fields(BaseSettings):
     pooler_cleanup: bool = _setting(
         "Behind a connection pooler, clean the database session after each transaction of a handler. Turning this off "
         "makes short transactions faster, and is a promise that your handlers "
-        "[leave no session state](postgresql.md#pgbouncer). Direct connections are always cleaned.",
+        "[leave no session state](../postgresql.md#pgbouncer). Direct connections are always cleaned.",
         True,
     )
     schema_: str = _setting(
@@ -165,14 +165,14 @@ class Fields(BaseSettings):
     )
     pool_size: Annotated[int | Literal["auto"], BeforeValidator(read_pool_size)] = _setting(
         "Size of each worker's connection pool for the transactions of handlers: 1 to 10, or `auto`. With `auto`, the "
-        "pool [grows up to the concurrency](service.md#connections-for-transactions) while the server has "
+        "pool [grows up to the concurrency](../running.md#connections-for-transactions) while the server has "
         "connections to spare. A worker also opens up to three other connections: for claiming jobs, for workflow "
         "steps and for log lines.",
         POOL_SIZE,
     )
     pool_max: int | None = _setting(
         "Maximum size of each pool with `SUPERVISOR_POOL_SIZE=auto`. If you set it, workers assume that a "
-        "[connection pooler](supervisor-reference.md#connection-pools) has room for pools of this size, and do not "
+        "[connection pooler](supervisor.md#connection-pools) has room for pools of this size, and do not "
         "probe the pooler.",
         None,
         default_text="the concurrency",
@@ -198,13 +198,13 @@ class Fields(BaseSettings):
         ("handlers",),
     )
     celery: str | None = _setting(
-        "A [Celery application](from-celery.md) whose tasks should run as jobs, written as for `celery -A`: "
+        "A [Celery application](../from-celery.md) whose tasks should run as jobs, written as for `celery -A`: "
         "`proj.celery:app`. If this is set, the default of `SUPERVISOR_HANDLERS` is not imported.",
         None,
         default_text="none",
     )
     celery_threads: int | None = _setting(
-        "Run Celery tasks [in threads](from-celery.md#run-tasks-in-threads), with this many threads per worker. "
+        "Run Celery tasks [in threads](../from-celery.md#run-tasks-in-threads), with this many threads per worker. "
         "Overrides `SUPERVISOR_CONCURRENCY`.",
         None,
         default_text="one task at a time, in the main thread",
@@ -237,14 +237,14 @@ class Fields(BaseSettings):
     prefetch: int | None = _setting(
         "Number of jobs that each worker can claim in advance, in addition to the jobs that it is running. With a "
         "number above 0, computing jobs take longer to "
-        "[spread over the workers](supervisor-reference.md#jobs-that-compute).",
+        "[spread over the workers](supervisor.md#jobs-that-compute).",
         None,
         default_text=f"{PREFETCH}; for short jobs, as many as can start within 50 ms, up to {PREFETCH_SHORT}",
         ge=0,
         le=1000,
     )
     pacing: bool = _setting(
-        "[Leave jobs in the queue](supervisor-reference.md#jobs-that-compute) while a worker's interpreter or "
+        "[Leave jobs in the queue](supervisor.md#jobs-that-compute) while a worker's interpreter or "
         "connections are used up. If this is off, a worker starts a job whenever it has a free slot.",
         True,
     )
@@ -260,8 +260,9 @@ class Fields(BaseSettings):
         300.0,
     )
     key_priority: bool = _setting(
-        "Let urgent jobs [overtake the jobs that wait](queues.md#run-urgent-jobs-first) for the same `concurrency_key` "
-        "or `rate_key`. It applies to all queues while any supervisor has it, and for up to a minute afterwards.",
+        "Let urgent jobs [overtake the jobs that wait](../queues.md#run-urgent-jobs-first) for the same "
+        "`concurrency_key` or `rate_key`. It applies to all queues while any supervisor has it, and for up to a minute "
+        "afterwards.",
         False,
     )
     kill_after_s: SecondsOrZero = _setting(
@@ -307,17 +308,17 @@ class Fields(BaseSettings):
         25.0,
     )
     application_service: bool = _setting(
-        "Whether [`supervisor_service`](fastapi.md#start-workers-with-the-application) starts a supervisor inside your "
-        "application. Turn it off in tests, and wherever a separate `supervisor run` runs the jobs.",
+        "Whether [`supervisor_service`](../fastapi.md#start-workers-with-the-application) starts a supervisor inside "
+        "your application. Turn it off in tests, and wherever a separate `supervisor run` runs the jobs.",
         True,
     )
     fire_schedules: bool = _setting(
         "Enqueue the jobs of schedules, including those of Celery's beat. You can "
-        "[turn this off](cron.md#turn-off-schedules-in-staging) in staging.",
+        "[turn this off](../cron.md#turn-off-schedules-in-staging) in staging.",
         True,
     )
     until_idle_s: SecondsSetting | None = _setting(
-        "Exit with code 0 after being [idle](service.md#exit-when-the-queue-is-empty) for this long. Idle means "
+        "Exit with code 0 after being [idle](../running.md#exit-when-the-queue-is-empty) for this long. Idle means "
         "that no job is running and none can be claimed.",
         None,
         default_text="never",
@@ -331,7 +332,7 @@ class Fields(BaseSettings):
     stop_signal_window_s: SecondsOrZero | None = _setting(
         "Time after the first SIGTERM or SIGINT in which another one is ignored as a copy, instead of interrupting the "
         "running jobs. If your platform may repeat its signal, set this to the platform's grace period. The default "
-        "depends on [how the supervisor was started](supervisor-reference.md#signals).",
+        "depends on [how the supervisor was started](supervisor.md#signals).",
         None,
         default_text="0, 0.5 or 5",
     )
@@ -349,15 +350,15 @@ class Fields(BaseSettings):
         le=10_000,
     )
     extra_workers: int = _computed_setting(
-        "Maximum number of temporary workers that the supervisor [starts by itself](isolation.md#extra-workers), for "
-        "quarantined kinds, to find the cause of a crash, and during recycling. `0` turns them off.",
+        "Maximum number of temporary workers that the supervisor [starts by itself](../isolation.md#extra-workers), "
+        "for quarantined kinds, to find the cause of a crash, and during recycling. `0` turns them off.",
         lambda data: data.get("processes", 1) + 3,
         "`SUPERVISOR_PROCESSES` + 3",
         ge=0,
         le=1027,
     )
     isolated_workers: int = _computed_setting(
-        "Maximum number of jobs with [`isolated=True`](isolation.md#give-each-run-its-own-process) that run "
+        "Maximum number of jobs with [`isolated=True`](../isolation.md#give-each-run-its-own-process) that run "
         'at the same time. Processes for `isolated="reuse"` count too.',
         lambda data: max(data.get("processes", 1), data.get("concurrency", 10)),
         "the larger of `SUPERVISOR_PROCESSES` and `SUPERVISOR_CONCURRENCY`",
@@ -365,7 +366,7 @@ class Fields(BaseSettings):
         le=1024,
     )
     quarantine_s: SecondsSetting = _setting(
-        "How long a kind stays in [quarantine](isolation.md#quarantine) after it last had a worker killed.", 600.0
+        "How long a kind stays in [quarantine](../isolation.md#quarantine) after it last had a worker killed.", 600.0
     )
     max_jobs: int | None = _setting(
         "Recycle a worker after exactly this many jobs.", None, default_text="never", ge=1, le=1_000_000_000
@@ -411,7 +412,7 @@ class Fields(BaseSettings):
     )
     keep_log_days: int = _setting(
         "Number of days that the log lines of handlers are kept in the database. With `0`, they are not stored. See "
-        "[dashboard.md](dashboard.md#view-the-logs-of-a-job).",
+        "[dashboard.md](../dashboard.md#view-the-logs-of-a-job).",
         7,
         ge=0,
         le=36500,
@@ -419,7 +420,7 @@ class Fields(BaseSettings):
     payload_keys: SecretStr | None = _setting(
         "Comma-separated keys for encrypting payloads, results and steps. The first key is used to encrypt, and any of "
         "the keys can decrypt. Also set this in every application that enqueues jobs or reads results. See "
-        "[roles.md](roles.md#encrypt-payloads).",
+        "[roles.md](../roles.md#encrypt-payloads).",
         None,
         default_text="nothing is encrypted",
     )
@@ -509,7 +510,7 @@ class Fields(BaseSettings):
         default_text="none",
     )
     consume_in_order: bool = _setting(
-        "Run the jobs of events with the same key one at a time, [in order](outbox.md#process-events-in-order).",
+        "Run the jobs of events with the same key one at a time, [in order](../outbox.md#process-events-in-order).",
         False,
     )
     consumer: str = _setting(
@@ -617,7 +618,7 @@ class Fields(BaseSettings):
     traces: str = _setting(
         "Create OpenTelemetry spans for jobs. Requires the `otel` extra. `on` configures a tracer provider from the "
         "`OTEL_*` variables. To configure the provider yourself, set this to `module:function`, and each worker calls "
-        "that function. See [dashboard.md](dashboard.md#tracing-with-opentelemetry).",
+        "that function. See [dashboard.md](../dashboard.md#tracing-with-opentelemetry).",
         "off",
         pattern=r"^(off|on|[A-Za-z_]\w*(\.[A-Za-z_]\w*)*:[A-Za-z_]\w*)$",
     )

@@ -15,7 +15,7 @@ from bench.tools.readme import BEGIN, END, with_speed
 from bench.tools.report import Comparison, Report
 from manual.pages import DOCS, README
 
-PAGE = DOCS / "benchmarks.md"
+PAGE = DOCS / "reference/benchmarks.md"
 PLAN = tomllib.loads(Path(suite.__file__).with_suffix(".toml").read_text())
 BACKLOG = Comparison.of_rates("Backlog", [100, 90, 120], {"slow": [10, 10, 10], "fast": [200, 100, 200]})
 PICKUP = Comparison.of_times("Pickup", [1, 1, 1], {"slow": [9, 9, 9], "fast": [3, 2, 4]})

@@ -57,7 +57,7 @@ DIFFERENCES = {
     "finishes_anyway": ({"celery"}, "A running Celery task finishes even if you cancel its job, unless you force it."),
     "no_hook_values": ({"celery"}, "A Celery task cannot take the value of a start hook."),
 }
-"""The ways whose cells differ by design, and the reason as docs/crash-reference.md gives it."""
+"""The ways whose cells differ by design, and the reason as docs/reference/crashes.md gives it."""
 
 COLUMNS = [(name, False) for name in WAYS] + [(name, True) for name, way in WAYS.items() if way.uses_extra_workers]
 """Each way, with whether its container has a memory limit. That changes only how extra workers are started."""

@@ -11,5 +11,5 @@ def test_ci_runs_a_cell_of_every_row_and_every_column():
 
 
 def test_the_manual_gives_the_reason_for_each_difference():
-    page = " ".join((ROOT / "docs/crash-reference.md").read_text().split())
+    page = " ".join((ROOT / "docs/reference/crashes.md").read_text().split())
     assert [reason for _, reason in DIFFERENCES.values() if reason not in page] == []

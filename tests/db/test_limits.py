@@ -1,4 +1,4 @@
-"""The limits of docs/limits.md hold for programs that call the SQL functions, and SQL takes all that Python takes."""
+"""The limits of docs/reference/limits.md hold for callers of the SQL functions, and SQL takes all that Python takes."""
 
 import json
 from base64 import b85encode

@@ -149,7 +149,7 @@ def test_the_page_gives_a_role_to_every_command() -> None:
 
 
 def test_the_page_names_what_producers_may_call() -> None:
-    page = (ROOT / "docs" / "roles-reference.md").read_text()
+    page = (ROOT / "docs" / "reference/roles.md").read_text()
     section = page.partition("\n## Producer\n")[2].partition("\n## ")[0]
     named = set(re.findall(r"`(\w+)`", "".join(re.findall(r"^\| (`.*?) \|", section, re.MULTILINE))))
     assert named == {name for name, whose in FUNCTIONS.items() if "producer" in whose}

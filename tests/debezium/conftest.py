@@ -1,4 +1,4 @@
-"""A database that is set up for Debezium as docs/outbox-reference.md says. `make debezium` runs these tests."""
+"""A database that is set up for Debezium as docs/reference/outbox.md says. `make debezium` runs these tests."""
 
 import asyncio
 from collections.abc import Iterator

@@ -105,7 +105,7 @@ class Cluster:
             self.apply_chart(chart=Path(scratch, CHART.name), image=image)
 
     def take_over(self) -> None:
-        """Let the chart own what kustomize has applied, as docs/kubernetes-reference.md describes."""
+        """Let the chart own what kustomize has applied, as docs/reference/kubernetes.md describes."""
         client_side = [] if self._run(self._helm, "version", "--short").startswith("v3") else ["--server-side=false"]
         self.apply_chart("--take-ownership", "--set=selectByInstance=false", *client_side)
 

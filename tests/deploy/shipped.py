@@ -167,7 +167,7 @@ def is_setting(name: str) -> bool:
 
 def documented_connections() -> dict[str, int]:
     """The connections that the manual counts for a parent: at `most`, and when `idle`."""
-    page = " ".join((ROOT / "docs" / "service.md").read_text(encoding="utf-8").split())
+    page = " ".join((ROOT / "docs" / "running.md").read_text(encoding="utf-8").split())
     told = re.search(r"at most `(?P<most>\d+) \+ processes`.*? idle supervisor uses `(?P<idle>\d+) \+ processes`", page)
     assert told
     return {name: int(count) for name, count in told.groupdict().items()}

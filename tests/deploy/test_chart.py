@@ -301,7 +301,7 @@ def test_a_value_that_cannot_work_is_refused_with_its_cause(value: str, message:
 
 def test_the_values_on_the_page_of_the_chart_render() -> None:
     default = chart()
-    for page in ("kubernetes.md", "kubernetes-reference.md", "fleet.md"):
+    for page in ("kubernetes.md", "reference/kubernetes.md", "reference/multiple-databases.md"):
         for example in examples(page, __file__):
             assert chart(**yaml.safe_load(example.code)) != default
 

@@ -273,7 +273,7 @@ async def test_events_go_to_the_broker_and_come_back_as_jobs(stack: Stack, prome
 
 
 def test_an_image_derived_as_the_containers_page_says_has_its_handlers(stack: Stack, tmp_path: Path) -> None:
-    recipe, _ = examples("container-reference.md", __file__)
+    recipe, _ = examples("reference/containers.md", __file__)
     (tmp_path / "Dockerfile").write_text(recipe.code)
     (tmp_path / "requirements.txt").write_text("iniconfig==2.0.0\n")  # our own tests pin another version
     (tmp_path / "handlers").mkdir()
@@ -319,7 +319,7 @@ def test_the_ports_of_the_database_and_of_each_replica_can_be_published_on_loopb
 
 
 def test_the_documented_connection_string_names_the_published_port(stack: Stack) -> None:
-    _, command = examples("container-reference.md", __file__)
+    _, command = examples("reference/containers.md", __file__)
     config = json.loads(stack.compose("-f", "deploy/compose/ports.yaml", "config", "--format", "json"))
     [port] = config["services"]["db"]["ports"]
 

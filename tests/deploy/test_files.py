@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from manual.pages import all_pages, prose, targets
+from manual.pages import address, all_pages, prose, targets
 from supervisor.parent.common import MAX_SHARED_LINKS
 from supervisor.settings import unknown_variables
 from tests.deploy import shipped
@@ -19,7 +19,7 @@ COMPOSE = (ROOT / "compose.yaml").read_text(encoding="utf-8")
 EXAMPLE = (ROOT / ".env.example").read_text(encoding="utf-8")
 DOCKERFILE = (ROOT / "Dockerfile").read_text(encoding="utf-8")
 OPERATIONS = (ROOT / "docs" / "operations.md").read_text(encoding="utf-8")
-CONTAINERS = (ROOT / "docs" / "container-reference.md").read_text(encoding="utf-8")
+CONTAINERS = (ROOT / "docs" / "reference/containers.md").read_text(encoding="utf-8")
 PAGES = [ROOT / "README.md", *all_pages()]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
 
@@ -103,7 +103,7 @@ def test_the_error_for_an_unknown_extra_lists_the_known_ones() -> None:
     assert ", dashboard, " in done.stderr
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
+@pytest.mark.parametrize("page", PAGES, ids=address)
 def test_links_of_a_page_lead_somewhere(page: Path) -> None:
     for path, anchor in re.findall(r"\]\((?!https?:)([^)#]*)(?:#([^)]*))?\)", prose(page.read_text(encoding="utf-8"))):
         target = page.parent / path if path else page
@@ -119,13 +119,17 @@ def test_settings_that_the_pages_name_exist() -> None:
 
 def test_the_index_leads_to_every_page() -> None:
     index = (ROOT / "docs" / "index.md").read_text(encoding="utf-8")
-    left_out = [page.name for page in PAGES[1:] if page.name != "index.md" and f"({page.name})" not in index]
+    left_out = [name for name in map(address, PAGES[1:]) if name != "index.md" and f"({name})" not in index]
     assert left_out == [], "add a line to docs/index.md"
 
 
 def test_metrics_that_scalers_and_the_operations_page_ask_for_exist() -> None:
     known = set(
-        re.findall(r"^\| `(supervisor_\w+)`", (ROOT / "docs" / "metrics.md").read_text(encoding="utf-8"), re.MULTILINE)
+        re.findall(
+            r"^\| `(supervisor_\w+)`",
+            (ROOT / "docs" / "reference/metrics.md").read_text(encoding="utf-8"),
+            re.MULTILINE,
+        )
     )
     scalers = [path.read_text(encoding="utf-8") for path in (ROOT / shipped.KUBERNETES).rglob("*.yaml")]
     asked = set(re.findall(r"\((supervisor_\w+)", "".join(scalers)))

@@ -115,7 +115,7 @@ if FULL:
             assert run("sha256sum", "--check", "SHA256SUMS", cwd=clone / "dist" / VERSION).count(VERSION) == 3
             assert run("git", "rev-parse", "HEAD", cwd=clone) in run("docker", "inspect", image)
             shell = ("docker", "run", "--rm", "--network=none", "--entrypoint=sh", f"{image}-runtime", "-ec")
-            run(*shell, 'cd "$(supervisor files)"; ls docs/settings.md handlers/lab.py')
+            run(*shell, 'cd "$(supervisor files)"; ls docs/reference/settings.md handlers/lab.py')
             assert "EXTRAS=dashboard,nats,webhook,mcp" in run(*shell, "! supervisor mcp 2>&1")
         finally:
             run("docker", "rmi", image, f"{image}-runtime")

@@ -37,7 +37,7 @@ def found(document: dict[str, Any], check: str, level: str) -> list[str]:
 
 @pytest.mark.completeness
 def test_the_page_names_every_check() -> None:
-    page = (ROOT / "docs" / "doctor.md").read_text()
+    page = (ROOT / "docs" / "reference/doctor.md").read_text()
     named = re.findall(r"^\| `([\w-]+)` \| ", page.partition("| Check |")[2], re.MULTILINE)
     assert {check.name for check in CHECKS} | {"handlers", "database"} == set(named)
 

@@ -1,1 +1,1 @@
-"""Durable jobs: the law of docs/durable.md."""
+"""Durable jobs: the law of docs/workflows.md."""

@@ -118,7 +118,7 @@ def terminals(db: Database, tmp_path: Path) -> Iterator[Terminals]:
 
 def test_from_the_first_step_to_a_signal(db: Database, terminals: Terminals) -> None:
     """The service is stopped while the job waits, and the order is charged once."""
-    page = blocks("durable.md", terminals.place)
+    page = blocks("workflows.md", terminals.place)
     enqueue, show, signal, show_again = page["commands"].splitlines()
     running = terminals.start(words(page["service"]))
     assert terminals.command(enqueue) == "job 1 enqueued\n"
@@ -135,8 +135,8 @@ def test_from_the_first_step_to_a_signal(db: Database, terminals: Terminals) -> 
 
 
 def test_a_signal_with_a_wrong_value_is_repaired(db: Database, terminals: Terminals) -> None:
-    page = blocks("durable.md", terminals.place)
-    repair = blocks("workflow-reference.md", terminals.place)["repair"]
+    page = blocks("workflows.md", terminals.place)
+    repair = blocks("reference/workflows.md", terminals.place)["repair"]
     terminals.start(words(page["service"]))
     terminals.command(page["commands"].splitlines()[0])
     terminals.command("""supervisor signal approval:7 '"yes"'""")
@@ -166,7 +166,7 @@ def test_a_customer_switches_to_invoices_while_the_workflow_waits(stage: Stage, 
         return bool(stage.effects)
 
     names = declared(
-        "durable.md", block, tmp_path, pays_by_invoice=pays_by_invoice,
+        "workflows.md", block, tmp_path, pays_by_invoice=pays_by_invoice,
         charge=partial(stage.do, "charge"), send_invoice=partial(stage.do, "invoice"),
     )  # fmt: skip
     stage.id = names["bill"].enqueue(stage.conn, 7).id
@@ -174,12 +174,12 @@ def test_a_customer_switches_to_invoices_while_the_workflow_waits(stage: Stage, 
     if block == "right":
         stage.done()
     else:
-        [printed] = [one.code for one in examples("durable.md", __file__) if one.language == "text"]
+        [printed] = [one.code for one in examples("workflows.md", __file__) if one.language == "text"]
         assert stage.error("step").startswith(" ".join(printed.split()))
 
 
 def test_documents_are_rendered_in_branches(stage: Stage, tmp_path: Path) -> None:
-    names = declared("durable.md", "parallel", tmp_path, render=stage.do)
+    names = declared("workflows.md", "parallel", tmp_path, render=stage.do)
     stage.id = names["documents"].enqueue(stage.conn, 7).id
     assert sorted(stage.go().done()) == ["invoice 7", "label 7"]
 
@@ -189,7 +189,7 @@ def test_a_failure_handler_deletes_the_download(stage: Stage, tmp_path: Path) ->
         raise Cancel("not a CSV file")
 
     names = declared(
-        "endings.md", "failure_handler", tmp_path, download=partial(stage.do, "download"), load_rows=load_rows,
+        "sagas.md", "failure_handler", tmp_path, download=partial(stage.do, "download"), load_rows=load_rows,
         delete_file=partial(stage.do, "delete"),
     )  # fmt: skip
     names["run_import"].enqueue(stage.conn, "rows.csv")
@@ -208,7 +208,7 @@ def test_a_trip_reverses_the_leg_that_succeeded(stage, tmp_path, full, other):
         return leg
 
     agency = SimpleNamespace(book=book, cancel=cancelled.append, find=lambda leg, idempotency_key: None)
-    names = declared("endings.md", "trip", tmp_path, agency=agency)
+    names = declared("sagas.md", "trip", tmp_path, agency=agency)
     trip = names["book_trip"].enqueue(conn).id
     drain(conn)
     assert booked == cancelled == [other]
@@ -229,8 +229,8 @@ def test_a_trip_with_a_bug_is_dead_and_reverses_a_booking_whose_reply_was_lost(s
     agency = SimpleNamespace(
         book=book, cancel=cancelled.append, find=lambda _, idempotency_key: bookings[idempotency_key]
     )
-    names = declared("endings.md", "trip", tmp_path, agency=agency)
-    book_all = declared("endings.md", "fail_fast", tmp_path, **names)["book_all"]
+    names = declared("sagas.md", "trip", tmp_path, agency=agency)
+    book_all = declared("sagas.md", "fail_fast", tmp_path, **names)["book_all"]
     fast_trip = workflow("trip.fast", compensate={"legs": names["cancel_leg"]})(book_all)
     trip = (fast_trip if fails_fast else names["book_trip"]).enqueue(conn).id
     drain(conn, ahead=60)  # the example's compensate_after
@@ -238,8 +238,8 @@ def test_a_trip_with_a_bug_is_dead_and_reverses_a_booking_whose_reply_was_lost(s
 
 
 def test_a_conversation(db: Database, terminals: Terminals) -> None:
-    blocks("durable.md", terminals.place)
-    page = blocks("workflow-reference.md", terminals.place)
+    blocks("workflows.md", terminals.place)
+    page = blocks("reference/workflows.md", terminals.place)
     enqueue, no, _, yes, show = page["commands"].splitlines()
     tried = terminals.command("""supervisor try draft.review '{"draft": 1}' --handlers review"""
                               """ --message 'verdict="no"' --message 'verdict="yes"'""")  # fmt: skip
@@ -263,7 +263,7 @@ def test_a_poem_is_read_while_it_is_written(terminals: Terminals) -> None:
 
 
 def test_an_order_that_is_cancelled_is_undone(db: Database, terminals: Terminals) -> None:
-    page = blocks("endings.md", terminals.place)
+    page = blocks("sagas.md", terminals.place)
     enqueue, cancel = page["commands"].splitlines()
     terminals.start(words(page["service"]))
     terminals.command(enqueue)
@@ -275,7 +275,7 @@ def test_an_order_that_is_cancelled_is_undone(db: Database, terminals: Terminals
 
 
 def test_a_reminder_beside_a_wait(db, tmp_path):
-    blocks("workflow-reference.md", tmp_path)
+    blocks("reference/workflows.md", tmp_path)
     script = [sys.executable, "-c", SIGNED_LATE, db.conninfo]
     done = warm.run(script, cwd=tmp_path, env=environment(tmp_path), text=True, timeout=60)
     assert done.stdout.splitlines() == ["please sign contract 7"] * 2 + ["contract 7 is filed", "done"], done.stderr
@@ -312,7 +312,7 @@ def test_an_agent_of_pydantic_ai_and_its_approval(db: Database, terminals: Termi
 
 
 def test_jobs_a_transaction_and_a_sleep(db: Database, tmp_path: Path) -> None:
-    blocks("durable.md", tmp_path)
+    blocks("workflows.md", tmp_path)
     done = warm.run(
         [sys.executable, "-c", TWO_WEEKS_LATER, db.conninfo],
         cwd=tmp_path, env=environment(tmp_path), text=True, timeout=60,
@@ -322,7 +322,7 @@ def test_jobs_a_transaction_and_a_sleep(db: Database, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("fault", [False, True])
 def test_the_tests_of_a_durable_handler(server: Server, tmp_path: Path, fault: bool) -> None:
-    blocks("durable.md", tmp_path)
+    blocks("workflows.md", tmp_path)
     page = blocks("testing.md", tmp_path)
     assert {"test_handler.py", "test_enqueue.py", "test_drain.py", "test_orders.py", "test_deaths.py"} <= page.keys()
     (tmp_path / "conftest.py").write_text('pytest_plugins = ["supervisor.testing.pytest"]\n')

@@ -52,7 +52,7 @@ class Ran:
 
 
 class Cli:
-    """Runs commands with an environment of its own, and with the rights that docs/roles-reference.md gives to each."""
+    """Runs commands with an environment of its own, and with the rights that docs/reference/roles.md gives to each."""
 
     def __init__(self, run_dir: Path, **env: str) -> None:
         self.command = COMMAND

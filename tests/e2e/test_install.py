@@ -50,7 +50,7 @@ def test_an_installation_is_whole_and_gets_extras_without_its_source(
     def follow_the_remedy_of(command: str) -> None:
         user.types(user.types(command, code=exit_codes.CONFIG).stderr.rpartition(" run ")[2])
 
-    user.types('cd "$(supervisor files)"; ls docs/settings.md deploy/systemd/*.service handlers/lab.py')
+    user.types('cd "$(supervisor files)"; ls docs/reference/settings.md deploy/systemd/*.service handlers/lab.py')
     if FULL:
         follow_the_remedy_of("supervisor demo")
         user.types("supervisor demo")

@@ -12,7 +12,7 @@ from typing import NamedTuple
 import psycopg
 import pytest
 
-from manual.pages import DOCS, ROOT, Block, blocks, prose, written
+from manual.pages import DOCS, ROOT, Block, address, blocks, prose, written
 from supervisor.db.schema.rights import PURPOSES
 from tests.support import block_checks, jobs, warm
 from tests.support.database import Database
@@ -22,7 +22,7 @@ RUN_HERE = ("python", "sql", "sh")
 OUTPUT = ("text", "console")
 FOLLOWED = "tutorial.md"  # tests/support/tutorial.py does what each of its blocks says
 SAGA = "examples/saga/README.md"
-PAGES = {page.name: page for page in written()} | {SAGA: DOCS / SAGA}
+PAGES = {address(page): page for page in written()} | {SAGA: DOCS / SAGA}
 
 
 def unmarked(page: str) -> list[Block]:
@@ -101,26 +101,26 @@ client = AsyncMock()
 client.summarize.return_value.usage.total_tokens = 1200
 """
 STAGES = {
-    "command-reference.md": Stage(jobs=job_41),
+    "reference/commands.md": Stage(jobs=job_41),
     "cron.md": Stage(sql="select supervisor.add_schedule('report.daily', 'report.daily', '0 3 * * *')"),
     "dashboard.md": Stage(
         settings={"SUPERVISOR_DASHBOARD_TOKEN": TOKEN},
         afterwards=f"{WITH_A_CLIENT}assert client.get('/ops/jobs/jobs.json', headers={BEARER}).status_code == 200",
     ),
-    "debugging.md": Stage(jobs=a_failure),
-    "doctor.md": Stage(exit_codes=(0, 3)),  # it warns, because the servers of the tests have fsync off
-    "durable.md": Stage(
+    "troubleshooting.md": Stage(jobs=a_failure),
+    "reference/doctor.md": Stage(exit_codes=(0, 3)),  # it warns, because the servers of the tests have fsync off
+    "workflows.md": Stage(
         "job_id = conn.execute(\"select id from supervisor.enqueue('draft.review')\").fetchone()[0]",
         "create table orders (id int, approved_by text); create table drafts (id int, approved_by text)",
     ),
     "enqueue.md": Stage(SEND_WELCOME, "create table customer (id int)"),
     "fastapi.md": Stage(afterwards=WITH_A_CLIENT + "pass"),
-    "handler-reference.md": Stage(A_DOCUMENT, "create table document (id int, text text)"),
+    "reference/handlers.md": Stage(A_DOCUMENT, "create table document (id int, text text)"),
     "handlers.md": Stage(
         A_POOL_AND_A_WORKER + "from unittest.mock import Mock\npayments = Mock()", "create table report (id int)"
     ),
     "outbox.md": Stage(sql="create table orders (id int, total int)"),
-    "queue-reference.md": Stage(A_MODEL),
+    "reference/queues.md": Stage(A_MODEL),
     "retries.md": Stage("from unittest.mock import AsyncMock, Mock\nbilling, videos = AsyncMock(), Mock()"),
     "roles.md": Stage(jobs=job_41, roles=("shop_web", "shop_jobs", *(f"supervisor_{purpose}" for purpose in PURPOSES))),
 }

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from manual.pages import DOCS, GENERATED, INDEX, ROOT, all_pages, anchor, written
+from manual.pages import DOCS, GENERATED, INDEX, ROOT, address, all_pages, anchor, written
 from manual.words import report
 from supervisor.worker.lifecycle.gevent_check import ADVICE
 
@@ -16,9 +16,9 @@ def test_the_word_count_covers_the_written_pages_only() -> None:
     )
     assert guides.pop(f"in {len(guides) - 1} guides") == sum(guides.values())
     assert reference.pop(f"in {len(reference) - 1} reference pages") == sum(reference.values())
-    assert "durable.md" in guides
-    assert "workflow-reference.md" in reference
-    assert sorted([*guides, *reference]) == sorted(page.name for page in written())
+    assert "workflows.md" in guides
+    assert "reference/workflows.md" in reference
+    assert sorted([*guides, *reference]) == sorted(map(address, written()))
     counts = guides | reference
     assert counts["README.md"] == len((ROOT / "README.md").read_text(encoding="utf-8").split())
     assert not counts.keys() & set(GENERATED)
@@ -31,17 +31,25 @@ def test_a_generated_page_names_its_generator(name: str) -> None:
 
 def test_the_glossaries_define_no_term_twice() -> None:
     design = (ROOT / "supervisor/README.md").read_text(encoding="utf-8").split("## Words")[1].split("\n## ")[0]
-    cells = re.findall(r"(?m)^\| (?!word \|)(.*?) \|", design + (DOCS / "glossary.md").read_text(encoding="utf-8"))
+    cells = re.findall(
+        r"(?m)^\| (?!word \|)(.*?) \|", design + (DOCS / "reference/glossary.md").read_text(encoding="utf-8")
+    )
     terms = [anchor(term) for cell in cells for term in cell.split(", ")]
     assert {"run", "lane-mark"} <= set(terms)
     assert [term for term in terms if terms.count(term) > 1] == []
 
 
 def test_the_index_lists_each_page_by_its_title() -> None:
-    entries = re.findall(r"(?m)^\* \[(.*)\]\(([\w-]+\.md)\): \S", INDEX.read_text(encoding="utf-8"))
+    entries = re.findall(r"(?m)^\* \[(.*)\]\(([\w/-]+\.md)\): \S", INDEX.read_text(encoding="utf-8"))
     titles = [(DOCS / page).read_text(encoding="utf-8").partition("\n")[0] for _, page in entries]
     assert len(entries) == len(all_pages()) - 1
     assert titles == [f"# {title}" for title, _ in entries]
+
+
+def test_the_folder_has_only_the_guides() -> None:
+    guides = re.findall(r"\]\(([\w-]+\.md)\): ", INDEX.read_text(encoding="utf-8").partition("\n## Reference\n")[0])
+    assert sorted(page.name for page in DOCS.glob("*.md")) == sorted([*guides, "index.md", "operations.md"])
+    assert len(guides) + 2 <= 35
 
 
 def test_every_page_advises_the_call_of_gevent_that_workers_support() -> None:

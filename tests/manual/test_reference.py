@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from manual.pages import DOCS, README, anchor, anchors
+from manual.pages import DOCS, README, all_pages, anchor, anchors
 from manual.reference import PAGES, commands, markdown, python, sql
 from supervisor.cli.app import run
 from tests.support.database import Database
@@ -29,7 +29,7 @@ def test_each_public_name_has_a_docstring() -> None:
 @pytest.mark.parametrize("path", [path for path in python.public() if path != "supervisor.django"])
 def test_the_page_has_each_name_of_a_module_as_it_is_imported(path: str) -> None:
     """The page is made from the source. This finds what only exists at run time. Django's names need a project."""
-    module, text = importlib.import_module(path), page("api.md")
+    module, text = importlib.import_module(path), page("reference/api.md")
     own = [name for name, one in vars(module).items() if getattr(one, "__module__", None) == path and name[0] != "_"]
     for name in getattr(module, "__all__", own):
         one = getattr(module, name)
@@ -49,7 +49,7 @@ def test_the_page_has_each_option_that_the_help_prints(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("COLUMNS", "400")
-    sections = {anchor(text.partition("\n")[0]): text for text in re.split(r"(?m)^#+ ", page("cli.md"))}
+    sections = {anchor(text.partition("\n")[0]): text for text in re.split(r"(?m)^#+ ", page("reference/cli.md"))}
     for words in commands.commands():
         assert run([*words.split()[1:], "--help"], "supervisor") == 0
         printed = set(re.findall(r"(?m)^\W{1,8}(--[a-z-]+)", capsys.readouterr().out))
@@ -59,7 +59,7 @@ def test_the_page_has_each_option_that_the_help_prints(
 
 
 def test_an_option_of_many_commands_is_described_once() -> None:
-    rows = re.findall(r"(?m)^\| `--.*", page("cli.md"))
+    rows = re.findall(r"(?m)^\| `--.*", page("reference/cli.md"))
     assert {row for row in rows if rows.count(row) > 3} == set()
     assert sum(row.startswith("| `--older-than ") for row in rows) == 1
 
@@ -80,7 +80,7 @@ def test_the_page_of_sql_agrees_with_a_migrated_database(db: Database) -> None:
 
 
 def test_each_function_that_a_page_calls_is_on_the_page_of_sql() -> None:
-    text = "".join(path.read_text(encoding="utf-8") for path in [README, *DOCS.glob("*.md")])
+    text = "".join(path.read_text(encoding="utf-8") for path in [README, *all_pages()])
     called = set(re.findall(r"\bsupervisor\.(\w+)\(", text)) - set(python.public()["supervisor"])
     assert called - {name for names in sql.FUNCTIONS.values() for name in names} == set()
 
@@ -89,7 +89,7 @@ def test_plain_text_is_not_taken_for_markup() -> None:
     text = "Give *key* as <host>, a*b*c or [x], not `<a>*`.\nSee docs/order.md#keys."
     assert (
         markdown.inline(text)
-        == r"Give `key` as &lt;host>, a\*b\*c or \[x\], not `<a>*`. See [order.md](order.md#keys)."
+        == r"Give `key` as &lt;host>, a\*b\*c or \[x\], not `<a>*`. See [order.md](../order.md#keys)."
     )
 
 

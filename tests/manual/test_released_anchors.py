@@ -5,12 +5,12 @@ import subprocess
 
 import pytest
 
-from manual.moved import MOVED, POINTERS, current, pointer
+from manual.moved import MOVED, RENAMED, current
 from manual.pages import DOCS, ROOT, anchors, targets
 from tests.upgrade.releases import COMMITS, PUBLISHED
 
 SHIPPED = ("supervisor", "handlers", "deploy", "Dockerfile", "compose.yaml", ".env.example", ":!*.md")
-PRINTED = r"\bdocs/([a-z-]+\.md(?:#[\w-]+)?)"
+PRINTED = r"\bdocs/((?:reference/)?[a-z-]+\.md(?:#[\w-]+)?)"
 
 
 def git(*words: str) -> str:
@@ -19,25 +19,15 @@ def git(*words: str) -> str:
 
 def exists(address: str) -> bool:
     page, _, anchor = address.partition("#")
-    if page in POINTERS or not (DOCS / page).exists():
+    if not (DOCS / page).exists():
         return False
     return not anchor or anchor in targets((DOCS / page).read_text(encoding="utf-8"))
-
-
-def opens(address: str) -> bool:
-    """Whether the file has the text at this address, or a link to that text."""
-    page, _, anchor = address.partition("#")
-    if page not in POINTERS:
-        return exists(address)
-    new = current(address)
-    link = f'<a id="{anchor}"></a>[{new}]({new})' if anchor else f"]({new})"
-    return exists(new) and link in (DOCS / page).read_text(encoding="utf-8")
 
 
 def test_links_to_the_pages_and_sections_of_the_last_release_still_work() -> None:
     """If you remove a page or rename a heading, add it to manual/moved.toml."""
     addresses = []
-    for path in git("ls-tree", "--name-only", PUBLISHED, "README.md", "docs/").split():
+    for path in git("ls-tree", "--name-only", PUBLISHED, "README.md", "docs/", "docs/reference/").split():
         if path.endswith(".md"):
             page, text = f"../{path}".removeprefix("../docs/"), git("show", f"{PUBLISHED}:{path}")
             addresses += [page, *(f"{page}#{one}" for one in targets(text) - set(anchors(text)[:1]))]
@@ -47,26 +37,22 @@ def test_links_to_the_pages_and_sections_of_the_last_release_still_work() -> Non
 
 @pytest.mark.parametrize("release", COMMITS)
 def test_the_links_that_a_release_prints_still_work(release: str) -> None:
-    """Users open a printed path in a clone or in `supervisor files`, where nothing redirects them."""
+    """Released alerts link to docs/operations.md, where nothing redirects. Other paths need only be in moved.toml."""
     text = git("grep", "-hIF", ".md", COMMITS[release], "--", *SHIPPED)
     paths = set(re.findall(PRINTED, text))
     assert "operations.md#supervisorabsent" in paths
-    assert sorted(one for one in paths if not opens(one)) == []
+    assert sorted(one for one in paths if not exists(one if one.startswith("operations.md") else current(one))) == []
     links = re.findall(r"\(([a-z-]+\.md(?:#[\w-]+)?)\)", text)  # these become links of the generated pages
     assert sorted(one for one in links if not exists(current(one))) == []
 
 
 def test_the_links_that_this_code_prints_need_no_redirect() -> None:
     paths = set(re.findall(PRINTED, git("grep", "-hIF", ".md", "--", *SHIPPED)))
-    assert "command-reference.md#dry-runs" in paths
+    assert "reference/commands.md#dry-runs" in paths
     assert sorted(one for one in paths if not exists(one)) == []
 
 
 def test_each_move_leads_from_a_place_that_is_gone_to_one_that_exists() -> None:
     moves = {f"{page}#{anchor}": new for page, found in MOVED.items() for anchor, new in found.items()}
+    moves |= RENAMED
     assert {old: new for old, new in moves.items() if exists(old) or not exists(new)} == {}
-
-
-def test_the_pointer_pages_are_current() -> None:
-    stale = [page for page in POINTERS if (DOCS / page).read_text(encoding="utf-8") != pointer(page)]
-    assert stale == [], "run `make docs`"

@@ -11,21 +11,24 @@ from pathlib import Path
 
 import pytest
 
-from manual.moved import MOVED
+from manual.moved import MOVED, RENAMED
 from manual.pages import INDEX, README, ROOT, all_pages, anchors, targets
+from manual.pages import address as page_address
 from manual.site import DeadLink, build
 from manual.site.dialect import GITHUB
 from manual.site.search import vocabulary
 from tests.manual.questions import HELD_OUT, TUNING
 from tests.support.browser import PHONE, Browser, started
 
-PAGES = {"index": README, "pages": INDEX} | {page.stem: page for page in all_pages() if page != INDEX}
+PAGES = {"index": README, "pages": INDEX} | {
+    page_address(page).removesuffix(".md").replace("/", "-"): page for page in all_pages() if page != INDEX
+}
 
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
     target = tmp_path_factory.mktemp("manual") / "site"
-    build(ROOT, target, MOVED)
+    build(ROOT, target, MOVED, RENAMED)
     return target
 
 
@@ -118,11 +121,11 @@ def test_a_dead_link_fails_the_build(tmp_path: Path, link: str, said: str) -> No
 
 def test_each_page_and_anchor_that_any_file_names_exists() -> None:
     """Errors, alerts, docstrings and deployment files send their readers to pages."""
-    pattern = r"(^|[^[:alnum:]/_-]|\.\./)docs/[a-z-]+\.md(#[[:alnum:]_-]+)?"
+    pattern = r"(^|[^[:alnum:]/_-]|\.\./)docs/(reference/)?[a-z-]+\.md(#[[:alnum:]_-]+)?"
     lines = subprocess.check_output(["git", "grep", "-oIE", pattern, "--", ":!tests/manual"], cwd=ROOT, text=True)
-    named = set(re.findall(r"(?m)^(.*?):.*docs/([a-z-]+\.md)#?(.*)$", lines))
+    named = set(re.findall(r"(?m)^(.*?):.*docs/([a-z/-]+\.md)#?(.*)$", lines))
     assert ("deploy/prometheus/supervisor.rules.yml", "operations.md") in {one[:2] for one in named}
-    known = {page.name: {"", *targets(page.read_text(encoding="utf-8"))} for page in all_pages()}
+    known = {page_address(page): {"", *targets(page.read_text(encoding="utf-8"))} for page in all_pages()}
     assert sorted(one for one in named if one[2] not in known.get(one[1], ())) == []
 
 
@@ -144,7 +147,11 @@ def chromium() -> Iterator[Browser]:
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "page"),
-    [("pgbouncer", "postgresql.html"), ("wait_for_first", "api.html"), ("SUPERVISOR_LEASE_S", "settings.html")],
+    [
+        ("pgbouncer", "postgresql.html"),
+        ("wait_for_first", "reference-api.html"),
+        ("SUPERVISOR_LEASE_S", "reference-settings.html"),
+    ],
 )
 def test_the_search_finds_a_page_without_another_host(chromium: Browser, address: str, words: str, page: str) -> None:
     chromium.fresh()
@@ -168,7 +175,10 @@ def test_the_search_finds_a_page_without_another_host(chromium: Browser, address
         ("results.html#progress", "handlers.html#report-progress"),
         ("results.html#unknown", "handlers.html#results"),
         ("saga.html#the-steps", "file-docs-examples-saga-README.html#the-steps"),
-        ("operations.html#sizing", "service.html#sizing"),
+        ("operations.html#sizing", "running.html#sizing"),
+        ("durable.html#sleep", "workflows.html#sleep"),
+        ("api.html#enqueue", "reference-api.html#enqueue"),
+        ("check.html#what-it-runs", "changing-workflows.html#what-code-the-check-runs"),
         ("pages.html#durable-jobs", "pages.html#workflows"),
         ("operations.html#supervisorabsent", "operations.html#supervisorabsent"),
     ],
@@ -197,7 +207,7 @@ fetch("search.json").then(async (response) => {
 MISTYPED = [
     ("kuberntes", {"kubernetes"}),
     ("pgboun", {"postgresql"}),
-    ("<b>Debezium?! (*", {"outbox", "outbox-reference"}),
+    ("<b>Debezium?! (*", {"outbox", "reference-outbox"}),
 ]
 
 
@@ -226,7 +236,7 @@ def test_the_vocabulary_of_the_search_names_places_that_exist(site: Path) -> Non
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["index", "durable", "settings"])
+@pytest.mark.parametrize("name", ["index", "workflows", "reference-settings"])
 def test_a_page_fits_a_phone_and_follows_its_dark_mode(chromium: Browser, address: str, name: str) -> None:
     chromium.fresh()
     chromium.size(*PHONE)

@@ -178,7 +178,7 @@ async def test_a_broker_that_hangs_is_seen_while_nothing_goes_or_comes(
 async def test_the_number_of_connections_matches_the_manual(
     db: Database, nats: Nats, name: str, role: Starter, page: str, relay: int, consumer: int
 ) -> None:
-    """docs/service.md, Sizing: alone, and without a page as they are beside the workers of a service."""
+    """docs/running.md, Sizing: alone, and without a page as they are beside the workers of a service."""
     await ground(nats, name).open()
     settings = {"consume_url": nats.url, "consume": f"{name}=order", "consumer": f"c-{name}"}
     for one in (role("relay", outbox_url=nats.url, health_port=page), role("consume", **settings, health_port=page)):

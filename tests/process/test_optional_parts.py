@@ -11,7 +11,7 @@ Start = Callable[..., Service]
 
 
 def test_a_service_without_its_optional_parts_runs_jobs(db: Database, service: Start) -> None:
-    """Zero turns each of these off (docs/settings.md). The service runs until it is stopped."""
+    """Zero turns each of these off (docs/reference/settings.md). The service runs until it is stopped."""
     one = service(
         processes=1,
         vacuum_rows=0,

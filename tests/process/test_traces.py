@@ -293,8 +293,8 @@ def test_a_broken_processor_harms_no_job(db: Database, traced: Traced, provider:
 @pytest.mark.parametrize(
     ("traces", "reason", "remedy"),
     [
-        (f"{TRACED}:raising", "no collector is configured", "docs/logs.md#traces"),
-        (f"{TRACED}:missing", "missing", "docs/logs.md#traces"),
+        (f"{TRACED}:raising", "no collector is configured", "docs/reference/logs.md#traces"),
+        (f"{TRACED}:missing", "missing", "docs/reference/logs.md#traces"),
         ("no_such_module:setup", "no_such_module", "SUPERVISOR_TRACES"),
         ("on", "no exporter 'otlp_proto_grpc'", "exporter"),
     ],

@@ -54,7 +54,7 @@ def unpack(release: str, commit: str, root: Path, old_package: Path) -> None:
         file.write_text(follow_moves(rewordings.reworded(text, new_wording)))
     for file in (root / "manual").rglob("*.py"):  # the test of the public surface imports these
         file.write_text(follow_moves(file.read_text()))
-    for page in root.glob("docs/*.md"):
+    for page in root.glob("docs/**/*.md"):
         text = page.read_text()
         for old, new in QUOTED_OUTPUT.items():
             text = text.replace(old, new)

@@ -1,4 +1,4 @@
-"""Gives each service and command of the tests the least rights that docs/roles-reference.md says it needs.
+"""Gives each service and command of the tests the least rights that docs/reference/roles.md says it needs.
 
     the owner's address --as_documented("jobs", "retry")--> the address of a login that is only an operator
 
@@ -23,7 +23,7 @@ import pytest
 from tests.support.database import SCHEMA, Database
 from tests.support.servers import LOGINS, ROLE
 
-PAGE: Final = Path(__file__).resolve().parents[2] / "docs" / "roles-reference.md"
+PAGE: Final = Path(__file__).resolve().parents[2] / "docs" / "reference/roles.md"
 OWNER: Final = "owner"
 _OWNERS_ADDRESS: Final = re.compile(rf"(?<=://){ROLE}(?=:)|(?<=\buser=){ROLE}\b")
 
@@ -66,7 +66,7 @@ def as_documented(env: dict[str, str], words: Sequence[str]) -> dict[str, str]:
     if db is None or (roles is None and not _is_command(words)):
         return env
     if roles is None:
-        pytest.fail(f"docs/roles-reference.md#commands gives no role to `supervisor {' '.join(words[:2])}`")
+        pytest.fail(f"docs/reference/roles.md#commands gives no role to `supervisor {' '.join(words[:2])}`")
     schema = words[words.index("--schema") + 1] if "--schema" in words else env.get("SUPERVISOR_SCHEMA", SCHEMA)
     return {**env, "SUPERVISOR_DATABASE_URL": as_login(db, db.conninfo, roles, schema)}
 

@@ -74,7 +74,7 @@ class Service:
             arguments: Further words of its command line.
             root: The directory whose `supervisor` it runs; another one holds another release.
             under: A program, with its arguments, that becomes the service.
-            roles: Those of its login, such as logins.OWNER. None: what docs/roles-reference.md gives to such a service.
+            roles: Those of its login, such as logins.OWNER. None: what docs/reference/roles.md gives to such a service.
             settings: Named as in the settings module; None leaves the default.
         """
         self.db = db

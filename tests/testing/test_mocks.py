@@ -109,7 +109,7 @@ def test_a_result_that_no_worker_could_store_is_still_refused(fake):
 
 
 def test_the_example_of_the_manual(tmp_path):
-    blocks("durable.md", tmp_path)
+    blocks("workflows.md", tmp_path)
     [example] = examples("testing.md", __file__)
     script = f"{example.code}\ntest_the_order_is_charged()"
     subprocess.run([sys.executable, "-c", script], env=environment(tmp_path), check=True)

@@ -290,7 +290,7 @@ def test_each_variable_that_is_no_setting_is_named_with_the_nearest_one() -> Non
         assert f"did you mean {setting}?" in line
         assert line.isprintable()
     [line] = unknown_variables({"SUPERVISOR_THREADS_PER_CORE": "4"})
-    assert "docs/settings.md" in line
+    assert "docs/reference/settings.md" in line
     others = {
         "SUPERVISOR_SERVICE_HOST": "10.0.0.1",
         "SUPERVISOR_HEALTH_SERVICE_PORT_HTTP": "9090",
@@ -431,7 +431,7 @@ def test_settings_reach_workers_with_their_secrets_still_hidden() -> None:
 
 
 def test_the_page_of_settings_is_current() -> None:
-    page = Path(__file__).parents[2] / "docs" / "settings.md"
+    page = Path(__file__).parents[2] / "docs" / "reference/settings.md"
     assert page.read_text(encoding="utf-8") == document(), "run python -m supervisor.settings"
 
 

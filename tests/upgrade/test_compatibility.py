@@ -67,7 +67,9 @@ def test_release_0_10_comes_after_0_9(db, is_exact):
 
 
 def test_the_manual_has_the_table_and_one_module_asks_for_each_point():
-    rows = re.findall(r"^\| `(\w+)` \| (.+) \| (.+) \| (.+) \|$", (ROOT / "docs/legacy.md").read_text(), re.MULTILINE)
+    rows = re.findall(
+        r"^\| `(\w+)` \| (.+) \| (.+) \| (.+) \|$", (ROOT / "docs/reference/legacy.md").read_text(), re.MULTILINE
+    )
     latest_first = sorted(compatibility.POINTS.items(), key=lambda item: item[1].since, reverse=True)
     assert rows == [(name, *point[:3]) for name, point in latest_first]
     lists = ("compatibility.py", "function_files.py")  # the second names the folder follow_ups

@@ -21,7 +21,7 @@ select p.oid, p.proname, format('select 1 from supervisor.%I(%s)', p.proname,
 @pytest.mark.parametrize("release", ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0"])
 def test_the_prediction_is_right_for_every_documented_function(blank_db, release):
     restore(blank_db, release)
-    manual = (ROOT / "docs/sql.md").read_text()
+    manual = (ROOT / "docs/reference/sql.md").read_text()
     calls = {oid: call for oid, name, call in blank_db.rows(CALLS) if f"supervisor.{name}(" in manual}
     assert len(calls) > 10
     with blank_db.connect() as conn, conn.transaction(force_rollback=True):

@@ -10,13 +10,14 @@ import subprocess
 import sys
 from pathlib import Path
 
+from manual.pages import all_pages
 from tests.support.service import ROOT
 
 RELEASED = Path(__file__).with_name("surface.txt")
 
 
 def documented(items):
-    words = set(re.findall(r"\w+", " ".join(page.read_text() for page in ROOT.glob("docs/*.md"))))
+    words = set(re.findall(r"\w+", " ".join(page.read_text() for page in all_pages())))
     return {item for item in items if words.issuperset(re.findall(r"\w+", item.partition(" ")[2]))}
 
 

@@ -20,7 +20,7 @@ _SMALL: Final = re.compile(
     r"[A-Z]+\.md | tests/README\.md | docs/.+\.md | tests/(?!support/)(.+/)?test_\w+\.py | bench/(?!tools/|__init__).+",
     re.VERBOSE,
 )
-SHARED_SECTIONS: Final = {"docs/roles-reference.md": "Commands"}
+SHARED_SECTIONS: Final = {"docs/reference/roles.md": "Commands"}
 """The parts of pages that count as shared test code. tests/support/logins.py reads this one for each command."""
 
 

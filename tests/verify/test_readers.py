@@ -4,6 +4,7 @@ import re
 
 import pytest
 
+from manual.pages import address, all_pages
 from tests.support.service import ROOT
 from tests.verify.readers import NOT_THE_WHOLE_TREE, ONLY_NAMING, Readers, sources_of
 
@@ -85,7 +86,7 @@ def test_other_tests_are_not_readers(file, source):
 def test_in_this_suite_a_page_voids_each_test_file_that_names_it_and_little_else():
     sources = sources_of(ROOT)
     readers = Readers(sources)
-    for page in ("README.md", *(f"docs/{file.name}" for file in ROOT.glob("docs/*.md"))):
+    for page in ("README.md", *(f"docs/{address(file)}" for file in all_pages())):
         voided = readers.of([page])
         named = re.compile(rf'"(docs/)?{re.escape(page.removeprefix("docs/"))}"').search
         naming = {file for file, text in sources.items() if "/test_" in file and named(text)}

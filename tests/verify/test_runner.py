@@ -178,7 +178,7 @@ def with_pages(project):
     project.edit("tests/test_pages.py", READING)
     project.edit("tests/test_nested.py", NESTING)
     project.edit("lowest.sh", f"echo lowest >> build/ran; PREFIX=old- {sys.executable} -m pytest tests/test_pages.py")
-    project.edit("docs/roles-reference.md", "# Roles\n\n## Commands\n")
+    project.edit("docs/reference/roles.md", "# Roles\n\n## Commands\n")
     for name in ("docs/page_one.md", "docs/page_two.md", "docs/page_unread.md"):
         project.edit(name)
     return project
@@ -221,7 +221,7 @@ def test_a_voided_test_that_has_failed_or_has_not_run_stays_due_after_further_ch
         *((file, True) for file in ("README.md", "docs/page_new.md", "tests/db/test_new.py", "bench/drain.py")),
         *((file, False) for file in ("supervisor/a.py", "supervisor/README.md", "constraints.txt", "Makefile")),
         *((file, False) for file in ("tests/db/conftest.py", "tests/db/shared.py", "tests/support/test_a.py")),
-        *((file, False) for file in ("bench/tools/ports.py", "docs/examples/a.py", "docs/roles-reference.md")),
+        *((file, False) for file in ("bench/tools/ports.py", "docs/examples/a.py", "docs/reference/roles.md")),
     ],
 )
 def test_only_pages_test_files_and_benchmarks_make_a_small_change(with_pages, file, is_small):

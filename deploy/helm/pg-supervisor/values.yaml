@@ -10,18 +10,18 @@ imagePullSecrets: []
 # Replaces the image's entry point in all pods. For Django: [python, manage.py, supervisor] (docs/django.md#deploy).
 command: []
 # The preStop hook of the pods that run jobs. Empty: [supervisor, drain, --wait], which also works with manage.py. If
-# `command` begins with the path of a Python, the hook uses that Python (docs/kubernetes-reference.md#the-prestop-hook).
+# `command` begins with the path of a Python, the hook uses that Python (docs/reference/kubernetes.md#the-prestop-hook).
 drainCommand: []
 
 # An existing Secret that contains the database URL.
 database:
   secret: supervisor-database  # with `command`, it may be empty: manage.py then uses the project's database
   key: url
-# To serve several databases, list their names (docs/fleet.md). Each gets its own pods and its own scaler. The Secret's
+# To serve several databases, list their names (docs/reference/multiple-databases.md). Each gets its own pods and its own scaler. The Secret's
 # key above must then contain the list of named URLs, in the format of SUPERVISOR_DATABASES.
 databases: []
 
-# Any setting from docs/settings.md, except secrets. Changing one restarts the pods.
+# Any setting from docs/reference/settings.md, except secrets. Changing one restarts the pods.
 settings:
   SUPERVISOR_LOG_FORMAT: json
   SUPERVISOR_PROCESSES: 1

@@ -78,4 +78,4 @@ class DjangoDemand:
             if all(database.has_pool for database in self.databases)
             else "lower SUPERVISOR_CONCURRENCY or SUPERVISOR_PROCESSES, or limit Django with OPTIONS['pool']"
         )
-        return f"{first}. Or connect through a pooler, or raise the limit. See docs/service.md#connections"
+        return f"{first}. Or connect through a pooler, or raise the limit. See docs/running.md#connections"

@@ -100,7 +100,7 @@ async def leases(context: Context) -> Iterable[Verdict]:
             "lease or got interrupted three times in a row "
             f"(ids {', '.join(map(str, ids))}), and may never finish",
             "if the log has lease.renewal_failed, set SUPERVISOR_LISTEN_DATABASE_URL to a URL that bypasses any "
-            "pooler, or raise SUPERVISOR_LEASE_S. Otherwise see docs/service.md#long-jobs-and-frequent-deploys",
+            "pooler, or raise SUPERVISOR_LEASE_S. Otherwise see docs/running.md#long-jobs-and-frequent-deploys",
         )
         for kind, count, ids in (await context.db.often_interrupted_jobs(limit=limits.max_rows_per_lane * 10))[
             :_MAX_NAMES

@@ -104,7 +104,7 @@ async def patches(context: Context) -> Iterable[Verdict]:
     return (
         [
             *verdicts,
-            note(f"off: {', '.join(off_names)}", "docs/patches.md explains the effect of turning them off"),
+            note(f"off: {', '.join(off_names)}", "docs/reference/patches.md explains the effect of turning them off"),
         ]
         if off_names
         else verdicts

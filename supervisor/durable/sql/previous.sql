@@ -22,7 +22,7 @@ begin
 end
 $fn$;
 
--- beyond_0_3: check whether release 0.3.0 can replay a workflow, before you downgrade (docs/legacy.md).
+-- beyond_0_3: check whether release 0.3.0 can replay a workflow, before you downgrade (docs/reference/legacy.md).
 --
 -- Returns  null if it can. Otherwise, why it would confuse the recorded steps or change their idempotency keys.
 create or replace function {schema}.beyond_0_3(p_id bigint) returns text
@@ -94,7 +94,7 @@ begin
 end
 $fn$;
 
--- beyond_previous: check whether release 0.2.0 can replay a workflow, before you downgrade (docs/legacy.md). That
+-- beyond_previous: check whether release 0.2.0 can replay a workflow, before you downgrade (docs/reference/legacy.md). That
 -- release identifies a step only by its name and by how many times the name has been used.
 --
 -- Returns  null if it can. Otherwise, why its replay would diverge from the recorded steps.

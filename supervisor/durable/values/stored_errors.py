@@ -40,7 +40,7 @@ from supervisor.model.steps import FROM_TEXT
 MAX_BYTES: Final = 64 * 1024
 ONLY_ERROR_TEXT_RECORDED: Final = (
     "release 0.2.0 recorded only the text of this step's error, which strict replay cannot restore. Declare the "
-    'handler with `replay="inferred"` (see docs/legacy.md#steps-in-handlers), and retry the job'
+    'handler with `replay="inferred"` (see docs/reference/legacy.md#steps-in-handlers), and retry the job'
 )
 FromText = Callable[[str, Refuse], BaseException]
 

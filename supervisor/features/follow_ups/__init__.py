@@ -9,6 +9,6 @@ of this feature is in sql/. Start with sql/when_dead.sql.
 Always true: a follow-up is enqueued in the transaction that marks its job as dead or cancelled. Nothing in that job's
 data can make the enqueue fail.
 
-Elsewhere: the guide (docs/endings.md); the handler's argument `Ended` (model/ended.py); running compensations
+Elsewhere: the guide (docs/sagas.md); the handler's argument `Ended` (model/ended.py); running compensations
 (durable/calls/undo.py).
 """

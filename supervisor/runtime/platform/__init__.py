@@ -21,7 +21,7 @@ Always true: implementations are chosen by feature detection. A file, line or fi
 under gVisor, means that the fact is unknown, and the fallback applies. No other package uses these facilities directly.
 Every module here can be imported on Windows.
 
-Elsewhere: limitations for users (docs/platform-reference.md); workers without a fork
+Elsewhere: limitations for users (docs/reference/platforms.md); workers without a fork
 (parent/workers/processes/spare.py).
 """
 

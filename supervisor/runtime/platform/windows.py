@@ -2,7 +2,7 @@
 
 Always true: an unsupported operation is rejected before it imports a module that Windows lacks, or changes anything.
 
-Elsewhere: its event loops (loops.py); what works there (docs/platform-reference.md).
+Elsewhere: its event loops (loops.py); what works there (docs/reference/platforms.md).
 """
 
 import functools

@@ -109,7 +109,7 @@ def start(settings: Settings, worker: str) -> Traces:
         if error.name and not error.name.startswith("opentelemetry"):
             remedy = "check SUPERVISOR_TRACES=module:function"
     except Exception as error:  # the user's function or an exporter failed
-        reason, remedy = repr(error), "see docs/logs.md#traces"
+        reason, remedy = repr(error), "see docs/reference/logs.md#traces"
     else:
         add_field_source(_current_ids)
         return _Traces(provider, worker, settings.trace_relation)

@@ -63,7 +63,7 @@ def _turn_off(patch: patches.Patch, failure: Exception | None = None, *, quietly
             if failure
             else "a library has replaced or changed something that this patch relies on",
             did="turned the patch off, and continues" if patch.broken else "continues with the rest of the patch",
-            remedy="see docs/patches.md for what is lost. If you have just upgraded a library, go back to its previous "
-            f"version. To do without the patch, set {patches.VARIABLE}={patch.name}",
+            remedy="see docs/reference/patches.md for what is lost. If you have just upgraded a library, go back to "
+            f"its previous version. To do without the patch, set {patches.VARIABLE}={patch.name}",
             exc_info=failure,
         )

@@ -25,7 +25,7 @@ DIFFERENCES = {
     ),
     "remove": "`jobs correct --remove` cannot remove a positional argument: change `args` instead.",
 }
-"""Why a task differs from a handler, as docs/django-reference.md says it."""
+"""Why a task differs from a handler, as docs/reference/django.md says it."""
 
 COVERED = set()
 

@@ -34,5 +34,5 @@ def test_each_option_function_and_command_has_a_row():
 
 
 def test_the_reference_gives_the_reason_for_each_difference():
-    page = " ".join((ROOT / "docs/django-reference.md").read_text().split())
+    page = " ".join((ROOT / "docs/reference/django.md").read_text().split())
     assert [reason for reason in DIFFERENCES.values() if reason not in page] == []

@@ -1,7 +1,7 @@
 """Runs a program twice, the second time with some steps moved into child jobs, and compares values and net effects.
 
 Both forms are interrupted in the same way, repaired, and retried until they succeed. Every workflow is a saga that also
-reverses its child workflows. As docs/workflow-reference.md says, a failed child job raises JobsFailed, and a retry
+reverses its child workflows. As docs/reference/workflows.md says, a failed child job raises JobsFailed, and a retry
 keeps child jobs without a compensation. So the status of a failure is not compared, and a repeated key counts once.
 """
 

@@ -1,7 +1,7 @@
 """`manage.py supervisor ...`: every command of `supervisor`, with Django set up.
 
     manage.py supervisor run       runs the handlers and tasks of all installed apps
-    manage.py supervisor status    and so on: docs/debugging.md
+    manage.py supervisor status    and so on: docs/troubleshooting.md
 
 If SUPERVISOR_DATABASE_URL is not set, the database is the project's own, or the one of `--database ALIAS`. If
 SUPERVISOR_HANDLERS is not set, the handlers are in the `tasks` modules of the installed apps.
