@@ -24,7 +24,7 @@ Settings, from the environment:
     AGENT_MODEL    the name of the model there
     AGENT_KEY      the API key, if one is needed. Or set AGENT_KEY_FILE to a file that contains it
 
-The page for users: docs/streams.md#ai-agents, with a model to try it.
+The page for users: docs/agents.md, with a model to try it.
 
 Always true: the API key never appears in a payload, step, error or log, and is sent only to AGENT_URL.
 """

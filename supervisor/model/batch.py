@@ -61,7 +61,7 @@ class Batch(list[T]):
 
     One call counts as one running job towards `SUPERVISOR_CONCURRENCY`, and all jobs in a batch have the same timeout.
     A job whose payload does not match the item type becomes dead, and is left out of the batch.
-    See docs/handlers.md#batch-handlers.
+    See docs/batches.md.
 
     Attributes:
         jobs: The `Job` for each item, in the same order. Use it to check whether one job was cancelled

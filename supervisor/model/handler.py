@@ -218,7 +218,7 @@ def handler(
             JSON according to the function's return annotation. By default it is not stored.
         max_result_bytes: The maximum size of the result as JSON. A larger result makes the job dead.
         batch: Process up to this many jobs in one call (at most 1,000). The function then takes a `Batch`. See
-            docs/handlers.md#batch-handlers.
+            docs/batches.md.
         batch_by: The header, or list of headers, that jobs must have in common to share a batch, such as `"tenant"`.
             Other headers, such as a request id, may differ. Jobs that the handler enqueues inherit these headers, and
             any other inherited headers that are equal across the batch. An empty list lets any jobs share a batch. By

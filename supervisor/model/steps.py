@@ -185,9 +185,9 @@ class StepName(NamedTuple):
 
 AGENT_NOT_STRICT: Final = (
     "steps_of does not work in a workflow or with strict replay. Write `await run_agent(job, agent.run(...))`. If jobs "
-    'are in progress, keep `@handler(..., replay="inferred")` (see docs/streams.md#use-pydantic-ai)'
+    'are in progress, keep `@handler(..., replay="inferred")` (see docs/agents.md#use-pydantic-ai)'
 )
-USE_RUN_AGENT: Final = "write `await run_agent(job, agent.run(...))` (see docs/streams.md#use-pydantic-ai)"
+USE_RUN_AGENT: Final = "write `await run_agent(job, agent.run(...))` (see docs/agents.md#use-pydantic-ai)"
 
 
 class Series(Protocol):

@@ -282,7 +282,7 @@ def test_a_reminder_beside_a_wait(db, tmp_path):
 
 
 def test_an_agent_with_a_fake_model(db: Database, terminals: Terminals) -> None:
-    page = blocks("streams.md", terminals.place)
+    page = blocks("agents.md", terminals.place)
     parrot = terminals.place / "parrot.py"
     port = str(free_port())
     parrot.write_text((ROOT / "docs/examples/parrot.py").read_text().replace("8400", port))
@@ -301,7 +301,7 @@ def test_an_agent_with_a_fake_model(db: Database, terminals: Terminals) -> None:
 
 def test_an_agent_of_pydantic_ai_and_its_approval(db: Database, terminals: Terminals) -> None:
     """The command that it prints for the person is the one that lets it go on."""
-    blocks("streams.md", terminals.place)
+    blocks("agents.md", terminals.place)
     terminals.start(words("supervisor run --handlers shop"))
     terminals.command("""supervisor enqueue shop.answer '{"question": "May I send it back?"}'""")
     wait_until(lambda: db.value(WAITING) == 1, 20, "the job waits")

@@ -65,7 +65,7 @@ async def greet(job: AsyncJob) -> None:
 
 def test_the_error_for_an_agent_in_a_workflow_names_the_right_decorator() -> None:
     """Tests and `check` find the mistake in the source, and a worker finds it when the agent starts."""
-    remedy = '`@handler(..., replay="inferred")` (see docs/streams.md#use-pydantic-ai)'
+    remedy = '`@handler(..., replay="inferred")` (see docs/agents.md#use-pydantic-ai)'
     with pytest.raises(InvalidHandler, match=re.escape(remedy)):
         run(workflow("a.greet.workflow")(greet))
     ran = run(handler("a.greet.strict", replay="strict")(greet))

@@ -137,7 +137,7 @@ def test_a_run_in_a_test_is_a_call_for_one_job() -> None:
 
 
 def test_the_example_of_the_page_works_as_it_is_printed() -> None:
-    [application] = examples("handlers.md", __file__)
+    [application] = examples("batches.md", __file__)
 
     async def write_to_index(texts: dict[int, str]) -> set[int]:
         return {id_ for id_, text in texts.items() if not text}
