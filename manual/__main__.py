@@ -9,11 +9,13 @@ from manual.pages import DOCS, ROOT
 
 def reference() -> None:
     """Write the pages that are made from the source."""
-    from manual.reference import PAGES
+    from manual.reference import PAGES, schema
 
     for name, document in PAGES.items():
         (DOCS / name).write_text(document(), encoding="utf-8")
         print(f"wrote {DOCS / name}")
+    schema.write()
+    print(f"wrote {schema.FILE}")
 
 
 def site() -> None:

@@ -7,8 +7,9 @@ import re
 import pytest
 
 from manual.pages import DOCS, README, all_pages, anchor, anchors
-from manual.reference import PAGES, commands, markdown, python, sql
+from manual.reference import PAGES, commands, markdown, python, schema, sql
 from supervisor.cli.app import run
+from supervisor.db.schema.migrate import migrate
 from tests.support.database import Database
 
 
@@ -19,6 +20,14 @@ def page(name: str) -> str:
 @pytest.mark.parametrize("name", PAGES)
 def test_a_generated_page_is_current(name: str) -> None:
     assert page(name).splitlines() == PAGES[name]().splitlines(), "run `make docs`"
+
+
+def test_the_file_of_the_schema_is_current_and_begins_with_the_jobs(blank_db: Database) -> None:
+    migrate(blank_db.conninfo)
+    text = schema.FILE.read_text(encoding="utf-8")
+    assert text.splitlines() == schema.document(blank_db.connect()).splitlines(), "run `make docs`"
+    assert re.findall(r"table (\w+) \(", text)[:3] == ["job", "history", "dead_letter"]
+    assert "create index job_lane on job (queue, priority, run_at, (id + 0));" in text
 
 
 def test_each_public_name_has_a_docstring() -> None:
