@@ -114,6 +114,7 @@ def show(db: DatabaseOptions, job_id: JobId, decrypt: Decrypt = False, as_json: 
     from supervisor.cli import output
     from supervisor.control import lost_calls
     from supervisor.control.describe import describe
+    from supervisor.control.handler_steps import step_error
     from supervisor.db.queries import gates as gates_sql
     from supervisor.db.queries import set_aside as set_aside_sql
     from supervisor.features.follow_ups.queries import child_counts
@@ -149,7 +150,8 @@ def show(db: DatabaseOptions, job_id: JobId, decrypt: Decrypt = False, as_json: 
             "messages": [_document(message._asdict()) for message in mailbox.first],
             "messages_all": mailbox.total,
         }
-        output.print_json({**row, **details, "steps": [_document(step) for step in steps], **messages})
+        step_documents = [_document(step | {"last_error": step_error(step)}) for step in steps]
+        output.print_json({**row, **details, "steps": step_documents, **messages})
         return
     _show(output.console(), job, gate, children, forecast, set_aside, notices)
     if mailbox.total:

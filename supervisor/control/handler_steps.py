@@ -116,9 +116,7 @@ def steps_of(row: Mapping[str, Any]) -> list[HandlerStep]:
 
 def _handler_step(row: Mapping[str, Any], step: Mapping[str, Any]) -> HandlerStep:
     began, ended = step["began_at"], step["ended_at"]
-    error, text = step["last_error"] or "", step["value"] or ""
-    if error.startswith((CALL_WAIT_PREFIX, EARLY_COMPENSATION_PREFIX)):  # a note, not a failure
-        error = ""
+    error, text = step_error(step) or "", step["value"] or ""
     if step.get("needs_answer"):
         problem = (
             "its recorded result is no longer valid" if step["state"] == "done" else "its result could not be stored"
@@ -174,6 +172,12 @@ def _handler_step(row: Mapping[str, Any], step: Mapping[str, Any]) -> HandlerSte
         has_child_in_doubt=(label, step.get("undone_at")) in row.get("gathers_in_doubt", ()),
         **{name: step.get(name) for name in ("item", "follow_up", "undone_at")},
     )
+
+
+def step_error(step: Mapping[str, Any]) -> str | None:
+    """The error of the step's last failed attempt. The same column may instead have a note about a compensation."""
+    error: str | None = step["last_error"]
+    return None if error and error.startswith((CALL_WAIT_PREFIX, EARLY_COMPENSATION_PREFIX)) else error
 
 
 def call_wait_text(step: Mapping[str, Any]) -> str | None:

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, Unpack
 
 from supervisor import adapters
 from supervisor.control import missed_tasks, paging
-from supervisor.control.handler_steps import steps_of
+from supervisor.control.handler_steps import step_error, steps_of
 from supervisor.control.jobs import ids_of
 from supervisor.control.selection import JobFilter, select, with_filter
 from supervisor.db.queries.details import fetch_job_details
@@ -282,7 +282,7 @@ def _job_info(row: Mapping[str, Any]) -> JobInfo:
                 handler_step.began_at,
                 handler_step.ended_at,
                 handler_step.failures,
-                step["last_error"],
+                step_error(step),
                 step["until"],
                 step["signal"],
                 tuple(step["jobs"] or ()),

@@ -22,3 +22,17 @@ class LostCall(NamedTuple):
     ended_s: float | None
     interrupted: bool
     wait_s: float | None
+
+
+class StepEnd(NamedTuple):
+    """The end of an unfinished step.
+
+    Attributes:
+        ended_s: As in `LostCall`.
+        is_rejected: Whether its only attempt raised `Reject`.
+        was_idle: Whether it had raised an error, and was waiting for its next attempt.
+    """
+
+    ended_s: float | None
+    is_rejected: bool
+    was_idle: bool

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from supervisor.model.ended import EndedStep
     from supervisor.model.items import Item
     from supervisor.model.job_options import Seconds
-    from supervisor.model.lost_call import LostCall
+    from supervisor.model.lost_call import LostCall, StepEnd
     from supervisor.model.new_job import NewJob
 
 
@@ -73,7 +73,7 @@ class TransactionInStep(ABC):
 class LostCallSteps(Protocol):
     """The steps of a compensation job for calls without a result. durable/calls/lost_calls.py describes the methods."""
 
-    def end_of_step(self, name: str, number: int) -> tuple[float | None, bool]: ...
+    def end_of_step(self, name: str, number: int) -> StepEnd: ...
     def step(self, name: str, lost: LostCall, function: Callable[..., Any], *args: Any) -> Any: ...
 
 

@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from supervisor.model.new_job import NewJob
 
 _MAX_RUNS: Final = 10_000
+_MAX_OUTAGE_RUNS: Final = 100
 _NO_TRANSACTION: Final = (
     "The connection is not in a transaction, as in Django's TransactionTestCase, so each trial keeps its rows. "
     "Call `survives` inside a transaction, such as `transaction.atomic()`, or delete the rows in `reset`."
@@ -220,12 +221,16 @@ class _Trials:
         yield from runs.declare_follow_ups()
         unsent_signals = dict(self.signals)
         messages = list(self.messages)
+        outage_runs = 0
         for _ in range(_MAX_RUNS):
             ran: Ran | None = yield from runs.next()
             if ran is not None:
                 kinds[ran.id] = ran.kind
                 if isinstance(ran.exception, NeedsPsycopg) or (ran.id == job_id and ran.event == "unknown"):
                     raise AssertionError(str(ran.exception))
+                outage_runs = outage_runs + 1 if ran.event == "unavailable" else 0
+                if outage_runs > _MAX_OUTAGE_RUNS:
+                    raise AssertionError(f"{self.job.kind} never ends: a dependency stays unavailable ({ran.error})")
                 if ran.id != awaited_id or ran.status == "queued":
                     continue
             unfinished_ids = [

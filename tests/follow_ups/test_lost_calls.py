@@ -1,6 +1,7 @@
 """With `compensate_after`, a compensation waits for a call that may still take effect. Without it, it warns."""
 
 import asyncio
+import json
 import time
 from contextlib import suppress
 
@@ -16,6 +17,7 @@ from supervisor import (
     Retry,
     SyncJob,
     cancel_jobs,
+    get_job,
     handler,
     reschedule_jobs,
     retry_jobs,
@@ -250,6 +252,83 @@ def test_other_compensations_neither_wait_nor_warn(db, case):
         drain(order.conn)
     assert order.undone == [None, "box"]
     assert not [line for line in logs if line["event"].startswith("compensation.")]
+
+
+@pytest.mark.parametrize("form", ["sync step", "async child"])
+def test_a_call_that_only_waits_for_its_retry_is_not_called_interrupted(db, form):
+    async def charge() -> str:
+        raise Retry(after=WAIT_S)
+
+    undone, pay = [], handler("lost.pay")(charge)
+
+    def refund(payment: str | None, child: ChildJob | None) -> None:
+        undone.append(payment)
+
+    @workflow("lost.sleeps")
+    def sleeps(job: SyncJob) -> str:
+        job.sleep("nap", WAIT_S)
+        return "payment"
+
+    @workflow("lost.order", compensate={"charges": refund, "charge": refund})
+    def order(job: SyncJob) -> None:
+        if "child" in form:
+            job.gather("charges", [pay.new_job(), sleeps.new_job()])
+        job.step("charge", charge, attempts=3)
+
+    conn = db.connect()
+    order_id = order.enqueue(conn).id
+    drain(conn)
+    cancel_jobs(conn, order_id)
+    with capture_logs() as logs:
+        drain(conn)
+    assert undone == [None] * (2 if "child" in form else 1)
+    assert not [line for line in logs if line["event"].startswith("compensation.")]
+
+
+@pytest.mark.parametrize("errors", [[], [ValueError("the bank said 503")]])
+def test_the_warning_is_not_an_error_of_the_step(db, cli, errors):
+    async def charge() -> str:
+        await asyncio.Event().wait()
+
+    def refund(payment: str | None) -> None:
+        if remaining:
+            raise remaining.pop()
+
+    @workflow("lost.order", compensate={"charge": refund}, max_attempts=1)
+    async def order(job: AsyncJob) -> None:
+        await job.step("charge", charge, timeout=0.05)
+
+    conn, remaining = db.connect(), list(errors)
+    order.enqueue(conn)
+    with capture_logs() as logs:
+        compensation = drain(conn)[-1].id
+        drain(conn, ahead=20)
+    assert [line["event"] for line in logs].count("compensation.early") == 1
+    step = get_job(conn, compensation).steps[0]
+    shown = json.loads(cli("jobs", "show", str(compensation), "--json").out)["steps"][0]
+    assert step.last_error == shown["last_error"]
+    assert "the bank said 503" in step.last_error if errors else step.last_error is None
+
+
+def test_a_rejection_says_nothing_about_the_other_calls_of_a_task_group(db):
+    async def redeem() -> None:
+        raise Declined("the voucher has expired")
+
+    async def charge() -> str:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(asyncio.Event().wait())
+            group.create_task(redeem())
+
+    def refund(payment: str | None) -> None:
+        undone.append(payment)
+
+    @workflow("lost.order", compensate={"charge": refund}, compensate_after=WAIT_S)
+    async def order(job: AsyncJob) -> None:
+        await job.step("charge", charge)
+
+    conn, undone = db.connect(), []
+    order.enqueue(conn)
+    assert (drain(conn)[-1].event, undone) == ("snoozed", [])
 
 
 @pytest.mark.parametrize("value", [-1, float("inf"), float("nan"), "30", True])

@@ -106,6 +106,15 @@ def test_survives_lets_an_outage_pass(conn: psycopg.Connection[Any]) -> None:
     assert len(calls) > 3
 
 
+def test_survives_gives_up_on_an_outage_that_never_ends(conn: psycopg.Connection[Any]) -> None:
+    @handler("outage.lasting", needs="bank")
+    def lasting() -> None:
+        raise ConnectionError("no route to the bank")
+
+    with pytest.raises(AssertionError, match=r"never ends: a dependency stays unavailable.*no route to the bank"):
+        survives(conn, lasting.new_job())
+
+
 async def test_an_outage_passes_with_asyncpg(open_async: Any, shop: Database) -> None:
     @handler("outage.asyncpg", needs="bank")
     async def failing() -> None:

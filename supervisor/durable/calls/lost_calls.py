@@ -17,6 +17,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from supervisor.model.ended import decrypt_value
+from supervisor.model.lost_call import StepEnd
 from supervisor.model.steps import CALL_WAIT_PREFIX, EARLY_COMPENSATION_PREFIX, FIND_AFTER_S
 from supervisor.runtime.encryption import unseal
 from supervisor.runtime.log import get_logger
@@ -41,11 +42,12 @@ class LostCalls:
         self._now_s = 0.0  # the latest time that the database has reported
         self._waited_until_s = 0.0
 
-    def end_of_step(self, name: str, number: int) -> tuple[float | None, bool]:
-        """Return when an unfinished step of the workflow ended, and whether its only attempt was rejected."""
+    def end_of_step(self, name: str, number: int) -> StepEnd:
+        """Return how an unfinished step of the workflow ended."""
         step = self._unfinished.get((name, number), {})
         identity = decrypt_value(step.get("identity")) or {}
-        return step.get("stopped_s"), identity.get("rejected", False) and not step.get("interrupted")
+        is_rejected = identity.get("rejected", False) and not step.get("interrupted")
+        return StepEnd(step.get("stopped_s"), is_rejected, step.get("was_idle", False))
 
     def step(self, name: str, lost: LostCall, function: Callable[..., Any], *args: Any) -> Any:
         """Run the compensation *function* of *lost* as the step *name*."""
@@ -65,7 +67,7 @@ class LostCalls:
         self._note_wait_of(call)
         if lost.wait_s is not None:
             await self._pause(call, lost, lost.wait_s)
-        elif lost.interrupted and lost.ended_s is not None:
+        elif lost.interrupted and lost.ended_s is not None and not call.stored.failures:  # keep a real error
             await self._warn(call, lost.subject, lost.ended_s)
 
     async def _pause(self, call: Call, lost: LostCall, wait_s: float) -> None:

@@ -42,7 +42,7 @@ from supervisor.model.backoff import Backoff, BackoffFunction, evaluate_backoff
 from supervisor.model.compensation import Compensation
 from supervisor.model.hooks import Provided
 from supervisor.model.losses import PLAIN_DATA_HINT, first_loss, first_type_change, has_iterator, is_same_plain_data
-from supervisor.model.outcome import InDoubt, Outcome, Reject, decisive_error, is_failure
+from supervisor.model.outcome import InDoubt, Outcome, Reject, is_failure
 from supervisor.model.return_values import ReturnCodec, Unfit, Unstorable
 from supervisor.model.steps import Found, Waiting, inside_step
 from supervisor.runtime import encryption
@@ -360,8 +360,9 @@ class StepFunction:
         else:
             call.ends("failed", stored_errors.encode(error), ran_s, text)
             call.error, call.pause_s = error, min_pause_s or None
-            if call.compensation is not None:  # a rejection says nothing about an earlier attempt
-                _mark_rejected(call, isinstance(decisive_error(error), Reject) and not attempt.is_repeat)
+            # A rejection says nothing about an earlier attempt, or about the other calls of a task group.
+            if call.compensation is not None:
+                _mark_rejected(call, isinstance(error, Reject) and not attempt.is_repeat)
             await self._at_conductor(conductor.end(call))
 
 
