@@ -278,6 +278,7 @@ def _show(
     from supervisor.cli import output
     from supervisor.control.family_notices import lines_of
     from supervisor.control.handler_steps import steps_of
+    from supervisor.control.lost_calls import shows_wait
     from supervisor.control.story import display_status, time_of
     from supervisor.features.forecast.estimate import format_forecast
     from supervisor.runtime.tracebacks import shorten_traceback, with_full_errors
@@ -372,7 +373,7 @@ def _show(
     out.print(grid)
     if steps:
         out.print(_steps_table(steps))
-    if row["status"] in ("dead", "cancelled"):
+    if row["status"] in ("dead", "cancelled") and not shows_wait(notices):
         for step in steps:
             if step.asks:
                 out.print(Text(f"to resolve step {step.name}, run one of:", style="bold"))

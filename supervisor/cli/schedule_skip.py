@@ -90,6 +90,11 @@ def skip(
             f"a Celery entry whose timing is unknown counts as having run at {_format_time(limit)}, so an interval "
             "starts anew then. To use the timing in beat_schedule, pass --celery APP"
         )
+    if settings.celery is not None or "django_celery_beat" in sys.modules:
+        print_notice(
+            "of Celery's schedules, this covers only beat_schedule. For django-celery-beat, see "
+            "docs/reference/cron.md#celery-schedules-after-a-restore"
+        )
     if as_json:
         output.print_json({"until": limit, "dry_run": dry_run, "schedules": [runs._asdict() for runs in due]})
     else:
@@ -98,7 +103,10 @@ def skip(
 
 def _parse_until(text: str) -> datetime | None:
     """None stands for the database's clock. Raises ValueError."""
-    return None if text.strip().lower() == "now" else parse_datetime(text).astimezone(UTC)
+    text = text.strip()
+    if text.upper().endswith(" UTC"):  # as the dashboard prints it
+        text = f"{text[:-4].strip()}Z"
+    return None if text.lower() == "now" else parse_datetime(text).astimezone(UTC)
 
 
 def _load_beat_timings(settings: Settings) -> BeatTimings:

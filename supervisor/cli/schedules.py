@@ -6,6 +6,7 @@ Always true: a bad cron expression, time zone or policy is refused before any st
 from __future__ import annotations
 
 import json
+import shlex
 import warnings
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -148,7 +149,7 @@ def add(
         warn_of_unknown_arguments(conn, schema, kind, [text])
         return is_new
 
-    _run_and_report(db, name, dry_run, as_json, store, "added", "changed", ticks)
+    _run_and_report(db, name, dry_run, as_json, store, "added", "changed", ticks, is_definition=True)
 
 
 @with_database_options
@@ -298,6 +299,8 @@ def _run_and_report(
     changed_text: str,
     unchanged_text: str,
     ticks: Sequence[datetime] = (),
+    *,
+    is_definition: bool = False,
 ) -> None:
     """Send *command*, and print the next runs. *ticks* stand for them if this role may not read the entry."""
     from supervisor.cli import output
@@ -311,6 +314,9 @@ def _run_and_report(
         print_notice(warning)
     if current and current.problem is None:  # the command may have set only the interval or only the time zone
         warn_of_schedule(name, None, current.cron, current.tz)
+    if current and current.set_at and is_definition:
+        command_line = f"supervisor schedules unset {shlex.quote(name)}"
+        print_notice(f"an operator's override still applies: remove it with `{command_line}`")
     if current:
         ticks = next_runs(current, len(ticks) or 1)
     if as_json:

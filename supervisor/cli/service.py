@@ -31,7 +31,8 @@ def run(
         ),
     ] = None,
     exclude_queues: Annotated[
-        str | None, typer.Option(metavar="QUEUES", help="Queues to leave to other supervisors: video,reports.")
+        list[str] | None,
+        typer.Option(metavar="QUEUES", help="Queues to leave to other supervisors: video,reports. Repeatable."),
     ] = None,
     processes: Annotated[
         int | None, typer.Option("--processes", "-p", help="Number of workers (default: the number of CPUs).")
@@ -98,7 +99,7 @@ def run(
             celery=celery,
             celery_threads=celery_threads,
             queues=queues,
-            exclude_queues=exclude_queues,
+            exclude_queues=",".join(exclude_queues) if exclude_queues else None,
             processes=processes,
             concurrency=concurrency,
             prefetch=prefetch,

@@ -22,7 +22,7 @@ from supervisor.features.cron import listing
 from supervisor.features.cron.api import set_schedule, unset_schedule
 from supervisor.features.cron.queries import Schedule
 from supervisor.model.cron import Timetable, read_timing
-from supervisor.runtime.durations import parse_seconds
+from supervisor.runtime.durations import parse_seconds, parse_with_units
 
 TIMING_COMMANDS: Final = ("set", "unset")
 
@@ -82,6 +82,8 @@ def _override(conn: Conn, schema: str, current: Schedule, fields: Mapping[str, s
 def _cron_or_interval(text: str) -> tuple[str | None, float | None]:
     word, _, length = text.partition(" ")
     if word.lower() not in ("every", "@every"):
+        if not length and parse_with_units(word) is not None:
+            raise InvalidSchedule("cron", f"is not a cron expression: for an interval, write every {word}")
         return text, None
     try:
         return None, parse_seconds(length.strip())

@@ -164,3 +164,10 @@ def test_an_added_interval_shows_its_next_ticks(cli: Cli, db: Database) -> None:
     assert "up to 10 min later" in cli("schedules", "set", "poll", "--every", "2d").out
     assert "every 2d, jitter 10 min" in cli("schedules", "list").out
     cli("schedules", "add", "poll", "k", "--cron", "*/90 * * * *").refused(exit_codes.USAGE, "use every")
+
+
+def test_adding_a_schedule_again_says_that_an_override_still_applies(db, cli):
+    add = ("schedules", "add", "report 7", "t.effect", "--cron", "0 6 * * *", "--database-url", db.conninfo)
+    assert "override" not in cli(*add).err
+    cli("schedules", "set", "report 7", "--cron", "0 9 * * *")
+    assert "`supervisor schedules unset 'report 7'`" in cli(*add).err

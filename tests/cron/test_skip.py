@@ -98,11 +98,25 @@ def test_a_schedule_whose_zone_this_machine_lacks_is_left_to_a_supervisor_to_pla
 
 
 @pytest.mark.parametrize(
-    "until", ["2026-03-28 12:00:00.5+00", " 2026-03-28T21:00+09:00 ", "2026-03-28 13:00:00 +0100", "2026-03-28 21:00"]
+    "until",
+    [
+        "2026-03-28 12:00:00.5+00",
+        " 2026-03-28T21:00+09:00 ",
+        "2026-03-28 13:00:00 +0100",
+        "2026-03-28 21:00",
+        "2026-03-28 12:00:00 UTC",
+    ],
 )
 def test_a_time_may_be_written_as_postgresql_or_our_commands_print_it(db, cli, until):
     overdue(db, "a")
     assert skip(cli, until=until, TZ="Asia/Tokyo")["a"]["last"] == "2026-03-28T12:00:00+00:00"
+
+
+def test_other_schedulers_of_celery_are_mentioned_only_to_its_users(db, cli):
+    def notices(*words):
+        return cli("schedules", "skip", "--until", LOST, *words).err
+
+    assert ("django-celery-beat" in notices("--celery", "shop:app"), notices()) == (True, "")
 
 
 def test_a_time_that_is_unclear_or_in_the_future_is_refused(db, cli):

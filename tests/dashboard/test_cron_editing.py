@@ -204,7 +204,7 @@ def test_the_preview_refuses_what_saving_refuses_and_a_read_only_dashboard_refus
             ({"cron": "*/90 * * * *"}, "use every"), ({"cron": "0 0 30 2 *"}, "never be due"),
             ({"cron": "every week"}, "is not a duration"), ({"cron": "every 0.5s"}, "whole seconds"),
             ({"cron": "every"}, "is not a duration"), ({"tz": "../Mars"}, "time zone"), ({"tz": "\0"}, "NUL"),
-            ({"order": "pause"}, "one of set, unset"),
+            ({"order": "pause"}, "one of set, unset"), ({"cron": "90m"}, "write every 90m"),
         ):  # fmt: skip
             response = edit(page, "bill:00001", ask=ask, **fields)
             assert (response.status_code, reason in response.json()["reason"]) == (400, True), response.text

@@ -227,6 +227,24 @@ def test_the_wait_is_explained_for_both_jobs_and_is_no_failure(db, cli, dashboar
     assert not [text for text in texts() if "compensate_after" in text]
 
 
+def test_nobody_is_asked_about_a_step_whose_compensation_waits(db, cli, dashboard):
+    """An answer would resume the cancelled order."""
+    order = Order(db, "sync step", "hangs", compensate_after=WAIT_S)
+    order.start()
+    db.execute(
+        "update supervisor.step set state = 'begun', last_error = null where job_id = %s and name = 'charge'",
+        [order.id],
+    )
+
+    def is_asked():
+        shown, page = cli("jobs", "show", str(order.id)).out, dashboard().get(f"/jobs/{order.id}").text
+        return "to resolve step" in shown, "Mark as done" in page
+
+    assert is_asked() == (False, False)
+    cancel_jobs(order.conn, order.compensation)
+    assert is_asked() == (True, True)
+
+
 @pytest.mark.parametrize("form", FORMS)
 def test_without_the_option_the_log_and_the_pages_warn_after_an_interruption(db, cli, dashboard, form):
     order, page = Order(db, form, "hangs"), dashboard()

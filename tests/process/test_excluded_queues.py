@@ -21,7 +21,7 @@ def test_an_excluded_queue_is_left_to_another_supervisor(db, service, cli):  # n
 
     enqueue(db, "t.noop", queue="video")  # before the start, so a poll finds it
     options = {"processes": 1, "watch_every_s": 0.2, "health_port": "auto"}
-    short = service(name="short", arguments=["--exclude-queues", "video, reports"], **options)
+    short = service(name="short", arguments=["--exclude-queues", "video, video", "--exclude-queues=reports"], **options)
     [video] = enqueue(db, "t.noop", queue="video")  # alone, so it could be claimed by its id
     enqueue(db, "t.noop", queue="video", run_at="2020-01-01T00:00:00Z", priority=-5)  # behind the marks
     for count, queue in enumerate(["default", "new", "videos"], 1):
