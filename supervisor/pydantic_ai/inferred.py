@@ -170,7 +170,7 @@ def _with_fields(error: ModelAPIError) -> ModelAPIError:
 def steps_of(job: Job, *, stream: str | None = None) -> Iterator[None]:
     """Record the model calls and tool calls of agents in this block as steps of `job`.
 
-    This is for [handlers with inferred replay](legacy.md#agents-in-handlers). In new code, use `run_agent`.
+    This is for handlers with inferred replay (docs/reference/legacy.md#agents-in-handlers). New code uses `run_agent`.
 
     Each agent needs the `JobDurability` capability. You can call it with `run`, `run_stream`, `run_stream_events` or
     `iter`. After a crash, the agent resumes at the first call that was not recorded.

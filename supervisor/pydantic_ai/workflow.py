@@ -67,7 +67,7 @@ async def run_agent(job: Job, run: Awaitable[T], *, stream: str | None = None) -
         result = await run_agent(job, agent.run(question))
 
     The agent needs the `JobDurability` capability. Exceptions from the agent reach the workflow unchanged. A recorded
-    result may have up to 16 MiB. See [the guide](../agents.md#use-pydantic-ai).
+    result may have up to 16 MiB. See docs/agents.md#use-pydantic-ai.
 
     Args:
         run: `agent.run(...)`, without `await`. To use `run_stream`, `run_stream_events` or `iter`, pass the coroutine
