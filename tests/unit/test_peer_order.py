@@ -75,7 +75,7 @@ def test_a_burst_of_one_job_for_each_supervisor_misses_at_most_one():
 class Supervisor:
     """A supervisor with one worker. It is its own link, connection and worker."""
 
-    load, is_computing = 0, False
+    load, is_computing, free_slots = 0, False, 10
 
     def __init__(self, world, queues=ALL, kinds=("k",), *, is_old=False):
         self.world, self.queues, self.kinds, self.is_old = world, queues, kinds, is_old
@@ -101,6 +101,7 @@ class Supervisor:
                 own=own,
                 peers=peers.for_job,
                 is_computing=lambda: self.is_computing,
+                free_slots=lambda: self.free_slots,
                 waker=self.waker,
             )
             self.notifications.handle_single_job = deferred.handle_job
@@ -337,6 +338,18 @@ async def test_a_claim_by_id_passes_no_deferred_job_that_is_more_urgent(priority
         world.enqueue(priority=0)
         named = {wake.job for one in world.supervisors for wake in one.wakes}
         assert named == {world.last_id - 1, world.last_id if by_id else None}
+
+
+@pytest.mark.parametrize("queue", ["q", "other"])
+@in_virtual_time
+async def test_a_claim_by_id_does_not_take_the_last_slot_from_a_deferred_job(queue):
+    """The later job could keep that slot for hours."""
+    async with fleet(20) as world:
+        for one in world.supervisors:
+            one.free_slots = 1
+        world.enqueue(queue)
+        world.enqueue()
+        assert {wake.job for one in world.supervisors for wake in one.wakes} == {world.last_id - 1, None}
 
 
 @pytest.mark.parametrize("seed", range(8))

@@ -32,7 +32,8 @@ async def page(answers: SharedAnswers, params: Mapping[str, str], *, data_only: 
     position = list_position(params)
     data = await answers.read_cached(f"schedules {position!r}", 1.0, lambda: _load_data(answers, position))
     if data_only and data["next"] is not None and position.keys().isdisjoint(params):
-        data = data | await answers.read_cached("first schedules", 1.0, lambda: _load_first_of_all(answers))
+        first = await answers.read_cached("first schedules", 1.0, lambda: _load_first_of_all(answers))
+        data = {name: value for name, value in data.items() if name not in ("previous", "next")} | first
     return Page("schedules.html", "Schedules", data, refresh_s=5.0)
 
 
@@ -43,7 +44,6 @@ async def _load_first_of_all(answers: SharedAnswers) -> dict[str, Any]:
     return {
         "schedules": [describe_schedule(schedule) for schedule in schedules],
         "left_out": max(0, sum(counts[:4]) - MAX_SHOWN),
-        "next": None,
     }
 
 

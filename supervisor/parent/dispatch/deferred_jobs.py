@@ -9,7 +9,8 @@ job that is still there shows that the order does not work at present: peers are
 supervisor then claims the next hundred jobs at once.
 
 Always true: a deferred job is forgotten only if the database says that it cannot be claimed. Any other one reaches the
-waker within 95 ms, also if the check fails or gets no answer. A claim by id passes no deferred job that is more urgent.
+waker within 95 ms, also if the check fails or gets no answer. A claim by id passes no deferred job that is more
+urgent, and does not take one of the last slots from any.
 
 Elsewhere: who is first, and how long the others wait (peer_order.py); who the peers are (peers.py).
 """
@@ -33,6 +34,7 @@ from supervisor.runtime.pauses import wait_at_most
 
 ANSWER_TIMEOUT_S: Final = 0.02
 RACED_JOBS: Final = 100
+_LAST_SLOTS: Final = 3  # most deferred jobs have been claimed long ago, so not each needs a slot
 
 log = get_logger("waker")
 
@@ -49,6 +51,7 @@ class DeferredJobs:
     Args:
         peers: Called once for each job.
         is_computing: Returns whether every worker that has room is busy computing.
+        free_slots: Returns how many more jobs the workers could start.
     """
 
     def __init__(
@@ -59,6 +62,7 @@ class DeferredJobs:
         own: Claimant,
         peers: Callable[[], Sequence[Claimant]],
         is_computing: Callable[[], bool],
+        free_slots: Callable[[], int],
         waker: Waker,
     ) -> None:
         self._link = link
@@ -66,6 +70,7 @@ class DeferredJobs:
         self._own = own
         self._peers = peers
         self._is_computing = is_computing
+        self._free_slots = free_slots
         self._waker = waker
         self._jobs: dict[int, _Deferred] = {}
         self._check_at = math.inf
@@ -90,8 +95,13 @@ class DeferredJobs:
                 self._check_moved.set()
             return
         # Without the id, the worker reads its lanes in order.
-        would_pass = any(job.lane.priority < lane.priority for job in self._jobs.values())
-        self._waker.wake_for_job(lane.queue, [lane], due_at, None if would_pass else job_id)
+        self._waker.wake_for_job(lane.queue, [lane], due_at, None if self._must_keep_order(lane) else job_id)
+
+    def _must_keep_order(self, lane: Lane) -> bool:
+        """Whether a deferred job is more urgent than one of *lane*, or may need a slot that this one would take."""
+        if any(job.lane.priority < lane.priority for job in self._jobs.values()):
+            return True
+        return bool(self._jobs) and self._free_slots() <= min(len(self._jobs), _LAST_SLOTS)
 
     async def run(self) -> None:
         """Check the deferred jobs whenever the wait for one of them ends, until cancelled."""

@@ -164,7 +164,13 @@ class Dispatch:
         own = Claimant(common.id, common.settings.served_queues)  # foreign kinds never get this far
         peers = Peers(common.links, common.schema, common.id)
         deferred = DeferredJobs(
-            common.links, common.schema, own=own, peers=peers.for_job, is_computing=self._is_computing, waker=self.waker
+            common.links,
+            common.schema,
+            own=own,
+            peers=peers.for_job,
+            is_computing=self._is_computing,
+            free_slots=self._free_slots,
+            waker=self.waker,
         )
         wake_at_once, notifications.handle_single_job = notifications.handle_single_job, deferred.handle_job
         try:
@@ -176,6 +182,11 @@ class Dispatch:
 
     def _is_computing(self) -> bool:
         return all(worker.board.is_computing for worker in self._wakeable_workers() if worker.hungry or worker.woken_at)
+
+    def _free_slots(self) -> int:
+        slots = self._workers.least_slots
+        workers = (worker for worker in self._wakeable_workers() if worker.hungry or worker.woken_at)
+        return sum(max(1, slots - len(worker.board.read_summary().started)) for worker in workers)
 
     # ---- lanes and wake-ups
 

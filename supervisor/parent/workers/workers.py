@@ -122,6 +122,11 @@ class Workers:
 
     # ---- lifecycle
 
+    @property
+    def least_slots(self) -> int:
+        """How many jobs a worker can be sure to run at once. A job on the main thread has its worker to itself."""
+        return 1 if self._handlers is not None and self._handlers.main_thread_kinds else self.slots.count
+
     def start(self) -> None:
         """Start the monitoring tasks. The processes themselves start with `start_processes`."""
         common, fleet, start = self._common, self.fleet, self._background.start
