@@ -196,7 +196,7 @@ def test_an_excluded_queue_is_not_active_and_gets_no_failure_handler(db, service
             """select supervisor.celery_follow_up('{"kind": "celery.ended.celery"}', %s) ->> 'queue'""", [queue]
         )
 
-    service(name="short", celery=APP, handlers="", processes=1, queues="celery,*", exclude_queues="feeds")
+    service(name="short", celery=APP, handlers="", processes=1, exclude_queues="feeds")
     wait_until(inspect(timeout=0.01).ping, PATIENCE_S)
     names = {one["name"] for one in inspect().active_queues()["celery@short"]}
     assert ("mail" in names, "feeds" in names) == (True, False)

@@ -303,6 +303,30 @@ def test_a_call_that_only_waits_for_its_retry_is_not_called_interrupted(db, form
     assert not [line for line in logs if line["event"].startswith("compensation.")]
 
 
+def test_a_child_whose_own_timeout_has_interrupted_a_step_gets_the_warning(db):
+    async def charge() -> str:
+        await asyncio.Event().wait()
+
+    @workflow("lost.pay")
+    async def pay(job: AsyncJob) -> str:
+        async with job.timeout(0.2):
+            return await job.step("charge", charge)
+
+    def refund(payment: str | None, child: ChildJob) -> None: ...
+
+    @workflow("lost.order", compensate={"charges": refund})
+    def order(job: SyncJob) -> None:
+        job.gather("charges", [pay.new_job()])
+
+    conn = db.connect()
+    order_id = order.enqueue(conn).id
+    with capture_logs() as logs:
+        drain(conn)
+        cancel_jobs(conn, order_id)
+        drain(conn)
+    assert [line["event"] for line in logs].count("compensation.early") == 1
+
+
 @pytest.mark.parametrize("errors", [[], [ValueError("the bank said 503")]])
 def test_the_warning_is_not_an_error_of_the_step(db, cli, errors):
     async def charge() -> str:

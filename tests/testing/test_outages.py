@@ -31,11 +31,11 @@ def test_each_drain_runs_a_waiting_job_once(conn: psycopg.Connection[Any], outag
         if is_down:
             raise Unavailable("bank", retry_after=600) if outage == "retry_after" else ConnectionError()
 
-    @workflow("outage.order", needs="bank")
+    @workflow("drained.order", needs="bank")
     def order(job: Job) -> None:
         job.step("charge", call_bank)
 
-    charge = order if outage == "step" else handler("outage.charge", needs="bank")(call_bank)
+    charge = order if outage == "step" else handler("drained.charge", needs="bank")(call_bank)
     if outage == "closed":
         close_need(conn, "bank")
     charge.enqueue(conn)
@@ -50,7 +50,7 @@ def test_each_drain_runs_a_waiting_job_once(conn: psycopg.Connection[Any], outag
 def test_an_unavailable_dependency_gets_one_probe_in_each_call(conn: psycopg.Connection[Any]) -> None:
     is_down = True
 
-    @handler("outage.probed", needs="bank")
+    @handler("drained.probed", needs="bank")
     def probed() -> None:
         if is_down:
             raise ConnectionError
@@ -68,22 +68,22 @@ def test_an_unavailable_dependency_gets_one_probe_in_each_call(conn: psycopg.Con
 
 
 def test_a_failed_job_does_not_run_again_while_a_slow_one_outlasts_its_pause(conn: psycopg.Connection[Any]) -> None:
-    @handler("outage.failing", needs="bank")
+    @handler("drained.failing", needs="bank")
     def failing() -> None:
         raise ConnectionError
 
-    @handler("outage.slow")
+    @handler("drained.slow")
     def slow() -> None:
         time.sleep(1.2)  # the first pause is a second
 
     failing.enqueue(conn)
     slow.enqueue(conn)
 
-    assert [ran.kind for ran in drain(conn, ahead=DAY)] == ["outage.failing", "outage.slow"]
+    assert [ran.kind for ran in drain(conn, ahead=DAY)] == ["drained.failing", "drained.slow"]
 
 
 def test_a_pause_that_the_provider_asks_for_must_be_covered_by_one_call(conn: psycopg.Connection[Any]) -> None:
-    @handler("outage.limited", needs="bank")
+    @handler("drained.limited", needs="bank")
     def limited() -> None:
         raise Unavailable("bank", retry_after=5400)
 
@@ -95,7 +95,7 @@ def test_a_pause_that_the_provider_asks_for_must_be_covered_by_one_call(conn: ps
 def test_survives_lets_an_outage_pass(conn: psycopg.Connection[Any]) -> None:
     calls: list[None] = []
 
-    @handler("outage.recovering", needs="bank")
+    @handler("drained.recovering", needs="bank")
     def recovering() -> None:
         calls.append(None)
         if len(calls) <= 3:
@@ -107,7 +107,7 @@ def test_survives_lets_an_outage_pass(conn: psycopg.Connection[Any]) -> None:
 
 
 def test_survives_gives_up_on_an_outage_that_never_ends(conn: psycopg.Connection[Any]) -> None:
-    @handler("outage.lasting", needs="bank")
+    @handler("drained.lasting", needs="bank")
     def lasting() -> None:
         raise ConnectionError("no route to the bank")
 
@@ -116,7 +116,7 @@ def test_survives_gives_up_on_an_outage_that_never_ends(conn: psycopg.Connection
 
 
 async def test_an_outage_passes_with_asyncpg(open_async: Any, shop: Database) -> None:
-    @handler("outage.asyncpg", needs="bank")
+    @handler("drained.asyncpg", needs="bank")
     async def failing() -> None:
         raise ConnectionError
 

@@ -211,7 +211,8 @@ begin
         return p_job;
     end if;
     if (select not bool_or(p.detail -> 'queues' ?| array['*', p_queue] and (p.detail -> 'excluded_queues' ? p_queue) is not true)
-               and bool_or(p.detail -> 'queues' ? v_usual_queue and v.kinds ? (p_job ->> 'kind'))
+               and bool_or(p.detail -> 'queues' ?| array['*', v_usual_queue] and (p.detail -> 'excluded_queues' ? v_usual_queue) is not true
+                           and v.kinds ? (p_job ->> 'kind'))
           from {schema}.parent p join {schema}.handler_version v on v.digest = p.detail ->> 'handlers'
          where p.expires_at > clock_timestamp() and v.kinds ? 'celery.accumulate') then
         return p_job;

@@ -201,9 +201,10 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
     # A job that is due already would only lose its place in the queue.
     is_due_later = not row["waiting"] and row["run_at"] > datetime.now(UTC)
     can_retry = row["status"] in ("dead", "cancelled") and row["reason"] != "committed"
-    may_answer = can_retry and not lost_calls.shows_wait(compensation_lines)
-    unanswered_steps = [step for step in steps if step.asks and may_answer]
+    unanswered_steps = [step for step in steps if step.asks and can_retry]
     needs_answer = any(step.state == "no value" or row["reason"] == "in_doubt" for step in unanswered_steps)
+    if lost_calls.shows_wait(compensation_lines):
+        unanswered_steps = []
     handled = row["reason"] == "handled"
     start_steps = retry.restartable_steps(steps)
     caught_timeouts = _caught_timeouts(row, steps)

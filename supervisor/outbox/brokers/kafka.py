@@ -236,7 +236,7 @@ class _OnceAMinute(logging.Filter):
 
     def filter(self, record: logging.LogRecord) -> bool:
         """Whether the message is logged."""
-        return record.levelno < logging.WARNING or self._throttle.allow(record.getMessage()) is not None
+        return record.levelno < logging.WARNING or self._throttle.allow(f"{record.msg} {record.args}") is not None
 
 
 _CONSUMER_LOGGERS: Final = ("aiokafka", "aiokafka.consumer.fetcher", "aiokafka.consumer.group_coordinator")

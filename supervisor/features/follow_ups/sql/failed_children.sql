@@ -78,7 +78,7 @@ begin
                                                              and (s.failures > 0 or s.kind = 'jobs' or {durable.was_interrupted(s)}) offset 0),
                            'was_idle', (m.is_wanted and d.errors -> -1 ? 'by' and (  -- a run that is cancelled adds a later entry
                                            d.errors -> -2 @> jsonb_build_object('event', 'failed', 'claims', d.claims)
-                                               and not d.last_error ^@ any (array[{timeout_prefix}, 'StepTimeout:', 'memory limit:', {recycled_prefix}])
+                                               and not d.last_error ^@ any (array[{timeout_prefix}, 'StepTimeout:', 'TimeoutError:', 'memory limit:', {recycled_prefix}])
                                            or (select bool_and(s.state in ('waiting', 'woken') and s.kind <> 'jobs') from {schema}.step s
                                                 where s.job_id = d.id and s.state <> 'done'))) is true,
                            'steps', (select jsonb_agg(jsonb_build_array(s.name, s.identity) order by s.place) from {schema}.step s
