@@ -11,6 +11,9 @@ CORRECTED = {}
 
 ADDED = {
     "8 django/test_tasks.py::test_settings_of_a_task_become": "a declared timeout adds an internal header",
+    "8,9 doctor/test_command.py::test_the_page_names_every_check": "the check `served` is new",
+    "8,9 process/test_settings.py::test_at_each_end_of_its_range": "it lists all settings, and exclude_queues is new",
+    "8,9 unit/test_settings.py::test_every_list_is_taken": "it lists all lists, and exclude_queues is new",
 }
 """These expect that something is missing or refused."""
 
