@@ -1,6 +1,8 @@
 """Six supervisors do not race for a single job, and no job waits for those that cannot take it.
 
-The poll and the lease outlast every deadline here, so only a wake-up can start a job.
+The poll and the lease outlast every deadline here, so only a wake-up can start a job. The supervisors wait seconds for
+each other instead of milliseconds, so that the counts do not depend on the machine's load.
+tests/unit/test_peer_order.py has the real times.
 """
 
 import signal
@@ -8,7 +10,7 @@ import signal
 import pytest
 
 from tests.support.jobs import enqueue, wait_done
-from tests.support.service import Service
+from tests.support.service import ROOT, Service
 from tests.support.waiting import wait_until
 
 SIZE = 6
@@ -19,6 +21,10 @@ SETTINGS = {
     "poll_every_s": 3600,
     "lease_s": 3600,
 }
+PATIENT = """
+from supervisor.parent.dispatch import deferred_jobs, peer_order
+peer_order.SECOND_WAIT_S, peer_order.LONGEST_WAIT_S, deferred_jobs.ANSWER_TIMEOUT_S = 1.0, 2.0, 10.0
+"""
 PEERS = """
 select count(*)::int from supervisor.parent
  where state = 'ready' and detail @> '{"listening": true, "has_room": true}' and detail ->> 'handlers' is not null
@@ -26,9 +32,13 @@ select count(*)::int from supervisor.parent
 
 
 @pytest.fixture
-def fleet(db):
+def fleet(db, tmp_path):
     """Each supervisor also serves a queue of its own."""
-    services = [Service(db, health_port="auto", queues=f"default,own-{number}", **SETTINGS) for number in range(SIZE)]
+    (tmp_path / "sitecustomize.py").write_text(PATIENT)
+    env = {"PYTHONPATH": f"{tmp_path}:{ROOT}"}
+    services = [
+        Service(db, env=env, health_port="auto", queues=f"default,own-{number}", **SETTINGS) for number in range(SIZE)
+    ]
     try:
         for one in services:
             one.start()
