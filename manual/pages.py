@@ -13,9 +13,9 @@ INDEX: Final = DOCS / "index.md"
 REFERENCE: Final = DOCS / "reference"
 
 #: The pages that `make docs` and `make bench-all` write.
-GENERATED: Final = tuple(
-    f"reference/{name}.md"
-    for name in ("api", "benchmarks", "celery-settings", "cli", "metrics", "patches", "settings", "sql")
+GENERATED: Final = (
+    "metrics.md",
+    *(f"reference/{name}.md" for name in ("api", "benchmarks", "celery-settings", "cli", "patches", "settings", "sql")),
 )
 
 FENCE: Final = re.compile(

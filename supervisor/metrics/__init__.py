@@ -8,7 +8,7 @@
     page.py      makes the page: adds up all files and appends the gauges
 
 Metrics that users create in their handlers work in the same way. Each metric is described where it is created, and
-`python -m supervisor.metrics` writes docs/reference/metrics.md from these descriptions.
+`python -m supervisor.metrics` writes docs/metrics.md from these descriptions.
 
 Elsewhere: serving the page (runtime/health_server.py); reading the values from the database
 (parent/reporting/metrics_refresh.py).

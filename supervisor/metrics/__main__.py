@@ -1,4 +1,4 @@
-"""`python -m supervisor.metrics` writes docs/reference/metrics.md."""
+"""`python -m supervisor.metrics` writes docs/metrics.md."""
 
 from collections.abc import Iterable
 from pathlib import Path
@@ -21,7 +21,7 @@ workers. You can find alert rules in `deploy/prometheus` and a Grafana dashboard
 * **Your own metrics** are included. Create them with prometheus_client at the top level of a handler module.
 * **Label cardinality is limited.** The `queue` and `kind` labels only use names that appear in your handlers and
   settings, up to {MAX_LABELS} each. All other names are reported as `other`.
-* **A [named database](../tenants.md#multiple-databases)** adds a `database` label to every series.
+* **A [named database](tenants.md#multiple-databases)** adds a `database` label to every series.
 * **Counters** start at 0 when the supervisor starts, and keep their values when a worker crashes or is recycled. Once a
   worker has stored the result of a run, the run is counted even if the worker is killed at that moment. In that case,
   the step counter can miss one step.
@@ -58,7 +58,7 @@ down, supervisors keep their counts in memory. If a supervisor is killed, the co
 
 
 def document() -> str:
-    """The text of docs/reference/metrics.md, made from the descriptions of the metrics."""
+    """The text of docs/metrics.md, made from the descriptions of the metrics."""
     return "\n".join(
         [
             _HEAD,
@@ -78,6 +78,6 @@ def _table(title: str, metrics: Iterable[MetricDescription]) -> list[str]:
 
 
 if __name__ == "__main__":
-    target = Path(__file__).resolve().parents[2] / "docs" / "reference/metrics.md"
+    target = Path(__file__).resolve().parents[2] / "docs" / "metrics.md"
     target.write_text(document(), encoding="utf-8")
     print(f"wrote {target}")

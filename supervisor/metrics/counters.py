@@ -1,6 +1,6 @@
 """The metrics that the processes of the service count themselves.
 
-The help text of a metric says what its values mean. Prometheus shows it, and docs/reference/metrics.md is made from it.
+The help text of a metric says what its values mean. Prometheus shows it, and docs/metrics.md is made from it.
 """
 
 from typing import Final, NamedTuple
@@ -15,7 +15,7 @@ BATCH_SIZE_BUCKETS: Final = (0, 1, 2, 5, 10, 20, 50, 100, 200, 500)
 
 
 class MetricDescription(NamedTuple):
-    """The description of a metric, for docs/reference/metrics.md."""
+    """The description of a metric, for docs/metrics.md."""
 
     name: str
     type: str

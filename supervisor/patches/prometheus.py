@@ -1,4 +1,4 @@
-"""Lets a new worker continue the [metrics](metrics.md) of the worker that it replaces, including your own metrics.
+"""Lets a new worker continue the [metrics](../metrics.md) of the worker that it replaces, including your own metrics.
 
 Changes: Sets `ValueClass` and `MmapedDict` in `prometheus_client.values`, and uses private parts of histograms and of
 the multiprocess collector.

@@ -127,7 +127,7 @@ def test_metrics_that_scalers_and_the_operations_page_ask_for_exist() -> None:
     known = set(
         re.findall(
             r"^\| `(supervisor_\w+)`",
-            (ROOT / "docs" / "reference/metrics.md").read_text(encoding="utf-8"),
+            (ROOT / "docs" / "metrics.md").read_text(encoding="utf-8"),
             re.MULTILINE,
         )
     )

@@ -79,7 +79,7 @@ _TUNING = {
     "GDPR request, remove everything about one user": "roles",
     "pause a queue during maintenance": "queues",
     "are acks_late and worker_prefetch_multiplier honoured": "reference-celery-settings from-celery",
-    "prometheus scrape endpoint": "reference-metrics",
+    "prometheus scrape endpoint": "metrics",
     "schedule in my local timezone, what happens when the clocks change": "cron",
     "save to my table and mark the job done atomically": "handlers",
     "how many jobs per second can it handle": "reference-benchmarks",

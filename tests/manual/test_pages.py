@@ -46,10 +46,12 @@ def test_the_index_lists_each_page_by_its_title() -> None:
     assert titles == [f"# {title}" for title, _ in entries]
 
 
-def test_the_folder_has_only_the_guides() -> None:
+def test_the_folder_has_only_the_guides_and_the_pages_for_monitoring() -> None:
     guides = re.findall(r"\]\(([\w-]+\.md)\): ", INDEX.read_text(encoding="utf-8").partition("\n## Reference\n")[0])
-    assert sorted(page.name for page in DOCS.glob("*.md")) == sorted([*guides, "index.md", "operations.md"])
-    assert len(guides) + 2 <= 35
+    assert sorted(page.name for page in DOCS.glob("*.md")) == sorted(
+        [*guides, "index.md", "operations.md", "metrics.md"]
+    )
+    assert len(guides) + 3 <= 35
 
 
 def test_every_page_advises_the_call_of_gevent_that_workers_support() -> None:

@@ -62,7 +62,7 @@ def run(*command: str) -> str:
 
 
 def test_the_metrics_page_matches_the_metrics() -> None:
-    assert (ROOT / "docs" / "reference/metrics.md").read_text() == document(), "run `python -m supervisor.metrics`"
+    assert (ROOT / "docs" / "metrics.md").read_text() == document(), "run `python -m supervisor.metrics`"
 
 
 def test_rules_and_configuration_are_valid() -> None:

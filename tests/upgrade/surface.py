@@ -106,9 +106,7 @@ def sql(conninfo: str) -> Iterator[str]:
 
 def metrics() -> Iterator[str]:
     """The page is generated from the metrics, and another test keeps it current."""
-    return (
-        f"metric {name}" for name in re.findall(r"\bsupervisor_\w+", (ROOT / "docs/reference/metrics.md").read_text())
-    )
+    return (f"metric {name}" for name in re.findall(r"\bsupervisor_\w+", (ROOT / "docs/metrics.md").read_text()))
 
 
 if __name__ == "__main__":
