@@ -59,8 +59,8 @@ The manual
   make docs           regenerate the reference pages from the source
   make site           build the site into build/site; fails on a dead link
   make pictures       regenerate docs/pictures from the running product (needs Chromium)
-  make bench          measure the README's main figures (about 30 minutes), and write build/benchmarks.md
-  make bench-all      rewrite docs/reference/benchmarks.md and the README's figures (three hours); ARGS='--only drain' for less
+  make bench          run the benchmarks (about half an hour), and write build/benchmarks.md
+  make bench-all      the same, but rewrite docs/reference/benchmarks.md and the README's figures; ARGS='--only drain' for less
   make words          count the words of each written page
   make chat           serve the chat example on http://127.0.0.1:8000
 
@@ -173,7 +173,7 @@ debezium-download:
 celery:
 	@sh scripts/venv.sh dev
 	@TEST_FULL=1 .venv/bin/python -m pytest -s tests/celery/upstream.py tests/celery/test_kills.py $(ARGS)
-	@.venv/bin/python -m bench celery
+	@.venv/bin/python -m bench celery --against celery
 
 .PHONY: celery-apps
 celery-apps:
@@ -239,7 +239,7 @@ mixer:
 
 bench:
 	@sh scripts/venv.sh dev
-	@.venv/bin/python -m bench all --headlines --peers celery,dramatiq,procrastinate,pgqueuer,graphile-worker,dbos,django-tasks-db --out build/benchmarks.md $(ARGS)
+	@.venv/bin/python -m bench all --out build/benchmarks.md $(ARGS)
 
 .PHONY: bench-all
 bench-all:

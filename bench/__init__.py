@@ -4,25 +4,29 @@
     python -m bench drain --against pg-boss       run one; --json prints all figures, --chart FILE draws them
     python -m bench all                           run the suite and write docs/reference/benchmarks.md (make bench-all)
 
-ordinary   computing, HTTP, transactions    drawn     random workloads, against pacing off
-inserts    with the job, or separately      scheduled an idle service next to scheduled jobs
-drain      a backlog of no-op jobs          blocked   jobs in front that may not run
-latency    commit to handler start          single    one claim, against a plain statement
-arrivals   jobs that come steadily          idle      a service with nothing to do
-enqueue    singly, in bulk, many writers    memory    beyond shared pages, over many jobs
-options    transactions, keys, steps, logs  pinned    under an old snapshot
-features   keys and tasks, beside others    backlog   at the head of a long queue
-celery     its tasks, here and on Redis     aged      after a year in production
-workflows  orders, fan-outs, conversations  isolated  jobs in processes of their own
-steps      of durable jobs                  costs     calls and round trips per job
-crash, shutdown, outbox, sustained          suite.py  all of them; suite.toml, benchmarks.md.in: its texts
+With a section on the page:
 
-versus.py  this tree against a commit       peers/    bare loops and other queues
-waiting_jobs.py  reads and WAL of a nearly idle supervisor, against a commit
-tools/     what the benches are made of: servers, handlers, probes, figures
+ordinary   computing, HTTP, ORM queries     features   keys and Django's tasks, beside other queues
+inserts    with the job, or separately      workflows  orders, fan-outs, conversations
+celery     its tasks here, on Redis, PGMQ   idle       a service with nothing to do
+drain      a backlog of no-op jobs          options    transactions, keys, steps, logs
+latency    commit to handler start          isolated   jobs in processes of their own
 
-To add a bench, write a module with HELP, `arguments(parser)` and `run(options, say) -> Report`. List it in __main__.py
-and suite.toml, and add a tiny run of it to tests/bench.
+For contributors:
+
+costs      calls and round trips per job    drawn      random workloads, against pacing off
+enqueue    singly, in bulk, many writers    steps      of workflows, and their recovery
+sustained  full load: claims stay HOT updates, and tables stop growing
+
+versus.py        this tree against a commit
+limited.py       the same behind PgBouncer, and under concurrency keys
+waiting_jobs.py  the same for the reads and WAL of a nearly idle supervisor
+suite.py         writes the page; suite.toml and benchmarks.md.in have its texts
+peers/           bare loops and other queues
+tools/           what the benches are made of: servers, handlers, probes, figures
+
+To add a bench, write a module with HELP, `arguments(parser)` and `run(options, say) -> Report`. List it in __main__.py,
+and add a tiny run of it to tests/bench. To give it a section on the page, list it in suite.toml.
 
 Always true: a figure is the median of several rounds, shown with the lowest and the highest. A throughput and its
 baseline are measured in the same run, in turns. The output names the machine and the server's settings.

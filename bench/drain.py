@@ -23,7 +23,7 @@ import psycopg
 from bench.peers.crew import Crew, run_command
 from bench.peers.env import Installed, PeerMissing, install
 from bench.peers.registry import OTHERS, PEERS
-from bench.tools import parts, pgbench
+from bench.tools import pgbench
 from bench.tools.ground import Ground, in_turns, opened, processes_option, row, server_options, until, until_empty
 from bench.tools.jobs import noop
 from bench.tools.report import Chart, Comparison, Report, Say, Shown, Table
@@ -40,10 +40,8 @@ PEER_DEADLINE_S: Final = 60.0
 BARE: Final = "service"
 KEEPING: Final = "service, history"
 PLAIN: Final = "plain SQL"
-_PARTS_OF: Final = 400
-_PARTS_ROUNDS: Final = 60
 # Slow peers get fewer jobs, so that their rounds end in time. The figures are rates and stay comparable.
-_SLOW: Final = {"procrastinate": 2_000, "oban": 10_000}
+_SLOW: Final = {"procrastinate": 2_000}
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,10 +136,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
             return found
 
         rounds = in_turns(list(measure), options.rounds, one)
-        with ground.database("parts") as url:
-            batches = min(_PARTS_ROUNDS, 1 + jobs // 100)  # fewer only in a tiny run
-            made_of = parts.measure(url, min(_PARTS_OF, jobs), batches)
-        return _report(ground, rounds, made_of, {**settings, "jobs": jobs}, others, say)
+        return _report(ground, rounds, {**settings, "jobs": jobs}, others, say)
 
 
 def tried(name: str, measure: Callable[[], Round], *, again: bool, say: Say) -> Round:
@@ -234,7 +229,7 @@ def _wal(conn: psycopg.Connection[Any]) -> int:
 
 
 def _report(
-    ground: Ground, rounds: dict[str, list[Round]], made_of: parts.Found, settings: dict[str, int],
+    ground: Ground, rounds: dict[str, list[Round]], settings: dict[str, int],
     others: dict[str, Installed], say: Say,
 ) -> Report:  # fmt: skip
     rates = {name: Summary.of([one.rate for one in found]) for name, found in rounds.items()}
@@ -275,8 +270,6 @@ def _report(
         ],
     )
     say(table.markdown())
-    profile = _parts(made_of)
-    say(profile.markdown())
     for name in ours:
         say(f"{name}: the parent {readable(cpu[name]['parent'])} us per job")
     first = ours[-1]
@@ -302,31 +295,12 @@ def _report(
         "ratios": {name: {other: one.as_dict() for other, one in found.items()} for name, found in ratios.items()},
         "versions": {name: one.version for name, one in others.items()},
         "rounds": {name: [asdict(one) for one in found] for name, found in rounds.items()},
-        "parts_us": {"worker": made_of.worker, "server": made_of.server},
     }
     queues = {name: [one.rate for one in rounds[name]] for name in others if name != "bare"}
     comparisons = []
     if queues and KEEPING in rounds:
         comparisons.append(Comparison.of_rates("Backlog of empty jobs", [one.rate for one in rounds[KEEPING]], queues))
-    return Report(line, figures, [table, profile], chart, _shown(ratios, cpu, wal), comparisons=comparisons)
-
-
-def _parts(found: parts.Found) -> Table:
-    """The table of a job's processor time by part, on an otherwise idle machine."""
-    sums = (sum(us for part, us in found.worker.items() if part != "task"), sum(found.server.values()))
-    return Table(
-        "what a job is made of",
-        ("part, alone on the machine", "worker CPU us", "server CPU us"),
-        [
-            *(
-                (part, f"{us:.2f}", f"{found.server[part]:.2f}" if part in found.server else "")
-                for part, us in found.worker.items()
-                if part != "task"
-            ),
-            ("empty task (part of run)", f"{found.worker['task']:.2f}", ""),
-            ("total", f"{sums[0]:.2f}", f"{sums[1]:.2f}"),
-        ],
-    )
+    return Report(line, figures, [table], chart, _shown(ratios, cpu, wal), comparisons=comparisons)
 
 
 def ratio(ours: Sequence[Round], theirs: Sequence[Round]) -> Summary:
@@ -340,7 +314,7 @@ def _shown(
     shown = []
     wanted = {
         BARE: {"graphile-worker": 1.2, "bare": 0.85},
-        KEEPING: {"graphile-worker": 1.2, "pg-boss": 1.3, "pgqueuer": 1.5, "oban": 5.0, "procrastinate": 35.0},
+        KEEPING: {"graphile-worker": 1.2, "pg-boss": 1.3, "pgqueuer": 1.5, "procrastinate": 35.0},
     }
     for name, least in wanted.items():
         figure = "drain with history kept" if name == KEEPING else "drain without history"

@@ -35,7 +35,7 @@ ON: Final = "service, wake-ups on"
 OFF: Final = "service, wake-ups off"
 PLAIN: Final = "plain inserts"
 _WARM_S: Final = 1
-_SLOW_BULK: Final = {"procrastinate": 1_000, "oban": 5_000}
+_SLOW_BULK: Final = {"procrastinate": 1_000}
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:

@@ -15,7 +15,7 @@ from typing import Final
 from bench.ordinary import LOADS, OURS, Load, other_queues, queue_options, started
 from bench.peers.env import Installed
 from bench.tools.ground import Ground, in_turns, opened
-from bench.tools.report import Comparison, Report, Say, Shown, Table
+from bench.tools.report import EXACTLY_ONCE, Comparison, Report, Say, Shown, Table
 from bench.tools.slow_server import slow_server
 from bench.tools.stats import Summary, readable
 
@@ -26,9 +26,9 @@ _SEPARATELY: Final = "separately"
 
 @dataclass(frozen=True, slots=True)
 class Form:
-    """One way in which pg-supervisor runs the job. It has no *title* in the overview if `ordinary` has that row."""
+    """One way in which pg-supervisor runs the job, and its *title* in the overview."""
 
-    title: str = ""
+    title: str
     commits_separately: bool = False
     pooler_cleanup: bool = True
     target: float = 0
@@ -40,15 +40,15 @@ class Form:
 
 _FORMS: Final = {
     "direct": {
-        "with the job": Form(),
-        _SEPARATELY: Form("Jobs with one insert, committed separately", commits_separately=True),
+        _SEPARATELY: Form("Jobs with one insert", commits_separately=True),
+        "with the job": Form(f"{EXACTLY_ONCE} insert"),
     },
     "PgBouncer": {
-        "with the job": Form(),
+        _SEPARATELY: Form("Jobs with one insert, behind PgBouncer", commits_separately=True),
+        "with the job": Form(f"{EXACTLY_ONCE} insert, behind PgBouncer"),
         "with the job, no cleanup": Form(
-            "Jobs with one insert, behind PgBouncer without cleanup", pooler_cleanup=False, target=0.9
+            f"{EXACTLY_ONCE} insert, behind PgBouncer without cleanup", pooler_cleanup=False, target=0.9
         ),
-        _SEPARATELY: Form("Jobs with one insert, committed separately, behind PgBouncer", commits_separately=True),
     },
 }
 
@@ -89,8 +89,7 @@ def _report(ground: Ground, rates: dict[str, dict[str, list[float]]], others: di
                 compared = Comparison.of_rates(form.title, by_side[name], {who: by_side[who] for who in others})
                 speeds.append(compared.speed.median)
                 relative = f"{compared.speed.median:.2f} x {compared.other}"
-                if form.title:
-                    comparisons.append(compared)
+                comparisons.append(compared)
                 if form.target:
                     shown.append(
                         Shown.at_least("inserts-pooler", form.title, form.target, compared.other, compared.speed)

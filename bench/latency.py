@@ -23,7 +23,6 @@ from bench.drain import against, peers
 from bench.peers.crew import Crew, run_command
 from bench.peers.env import Installed, install
 from bench.peers.registry import PEERS
-from bench.tools import hops
 from bench.tools.ground import Ground, in_turns, opened, processes_option, server_options, until
 from bench.tools.jobs import SOCKET, mark
 from bench.tools.report import Chart, Comparison, Report, Say, Shown, Table
@@ -35,7 +34,7 @@ _WARM: Final = 20
 _DEADLINE_S: Final = 60.0
 _PAUSE_MS: Final = (5.0, 25.0)
 # These peers get fewer jobs: when a queue polls instead of listening, a job may wait for seconds.
-_SLOW: Final = {"oban": 40, "procrastinate": 200}
+_SLOW: Final = {"procrastinate": 200}
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,10 +73,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
             return found
 
         rounds = in_turns(["service", *others], options.rounds, one)
-        with ground.database("hops") as url:
-            steps = hops.measure(url, jobs, _PAUSE_MS)
-        say("steps: " + ", ".join(f"{step} {took:.2f} ms" for step, took in steps.items()))
-        return _report(ground, rounds, others, steps, {"jobs": jobs, "processes": options.processes}, say)
+        return _report(ground, rounds, others, {"jobs": jobs, "processes": options.processes}, say)
 
 
 def service_round(ground: Ground, own: Installed, jobs: int, processes: int, database: str) -> Round:
@@ -153,8 +149,7 @@ class Ear:
 
 
 def _report(
-    ground: Ground, rounds: dict[str, list[Round]], others: dict[str, Installed], steps: dict[str, float],
-    settings: dict[str, Any], say: Say,
+    ground: Ground, rounds: dict[str, list[Round]], others: dict[str, Installed], settings: dict[str, Any], say: Say,
 ) -> Report:  # fmt: skip
     p50 = {name: Summary.of([one.p50 for one in found]) for name, found in rounds.items()}
     p99 = {name: Summary.of([one.p99 for one in found]) for name, found in rounds.items()}
@@ -174,9 +169,7 @@ def _report(
             for name in rounds
         ],
     )  # fmt: skip
-    made_of = _steps(steps, p50["service"].median, p50["bare"].median)
     say(table.markdown())
-    say(made_of.markdown())
     ratio = p50["service"].median / max(p50["bare"].median, 1e-3)
     line = (
         f"latency: {p50['service'].median:.2f} ms from commit to handler start (p99 {p99['service'].median:.2f} ms) on "
@@ -211,30 +204,14 @@ def _report(
         {
             **ground.facts(),
             "settings": settings,
-            "steps_ms": steps,
             "p50_ms": {name: one.as_dict() for name, one in p50.items()},
             "p99_ms": {name: one.as_dict() for name, one in p99.items()},
             "p50_from_call_ms": {name: one.as_dict() for name, one in call_p50.items()},
             "p99_from_call_ms": {name: one.as_dict() for name, one in call_p99.items()},
             "versions": {name: one.version for name, one in others.items()},
         },
-        [table, made_of],
+        [table],
         chart,
         shown,
         comparisons=comparisons,
-    )
-
-
-def _steps(steps: dict[str, float], service_ms: float, bare_ms: float) -> Table:
-    """The table of steps. The time that they do not explain is Python code in the parent, worker or bare loop."""
-    ours, theirs = steps["notice"] + steps["wake"] + steps["by id"], steps["notice"] + steps["claim"]
-    row = [(step, f"{took:.2f}", "") for step, took in steps.items()]
-    return Table(
-        "what a start is made of",
-        ("step, p50 after a pause", "ms", "measured p50 minus sum"),
-        [
-            *row,
-            ("bare loop: notice + claim", f"{theirs:.2f}", f"{bare_ms - theirs:+.2f}"),
-            ("service: notice + wake + by id", f"{ours:.2f}", f"{service_ms - ours:+.2f}"),
-        ],
     )

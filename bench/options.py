@@ -17,7 +17,7 @@ from typing import Final
 from bench.tools.distance import Distance, delay_option
 from bench.tools.ground import Ground, opened, processes_option, server_options
 from bench.tools.option_rows import ROWS
-from bench.tools.report import Comparison, Report, Say, Shown, Table
+from bench.tools.report import Report, Say, Shown, Table
 from bench.tools.stage import Measured, staged
 from bench.tools.stats import Summary, readable
 
@@ -29,10 +29,6 @@ _HEADLINES: Final = {
     "transaction": "jobs with an insert in `job.transaction()`",
     "order": "ordered jobs of 1,000 keys",
     "order-one": "ordered jobs of one key",
-}
-_COMPARED: Final = {
-    "transaction": ("Job with a transaction and one insert", "psycopg without a queue"),
-    "step": ("Job with one recorded step", "pg-supervisor's empty jobs"),
 }
 
 Rounds = dict[str, list[Measured]]
@@ -143,10 +139,4 @@ def _report(ground: Ground, runs: dict[float, Rounds], options: argparse.Namespa
         },
     }
     line = f"options: {', '.join(rates)} a second ({options.processes} workers{away}; {ground.where()})"
-    near = {name: [one.rate for one in found] for name, found in runs.get(0, {}).items()}
-    comparisons = [
-        Comparison.of_rates(what, near[name], {other: near[str(ROWS[name].base)]})
-        for name, (what, other) in _COMPARED.items()
-        if name in near
-    ]
-    return Report(line, figures, tables, None, shown, comparisons=comparisons)
+    return Report(line, figures, tables, None, shown)

@@ -74,6 +74,11 @@ class Load(NamedTuple):
     commits_separately: bool = False
     pooler_cleanup: bool = True
 
+    @property
+    def is_equal_work(self) -> bool:
+        """Whether pg-supervisor does only what the other queues do. They commit a job's writes separately."""
+        return self.commits_separately or "transaction" not in self.jobs
+
     def limit(self, cores: int) -> float:
         """The jobs per second that the slots and the cores would allow a queue without any overhead."""
         busy_s = {kind: count * self.ms[kind] / 1000 for kind, count in self.jobs.items()}
@@ -86,7 +91,10 @@ LOADS: Final = {
     "http": Load("Jobs that wait 100 ms for HTTP", {"http": 400}),
     "transaction": Load("Jobs with a transaction of 100 ms", {"transaction": 400}),
     "mix": Load(
-        "A mix of computing and waiting jobs", {"compute": 5, "http": 150, "transaction": 150}, has_urgent=True
+        "A mix of computing and waiting jobs",
+        {"compute": 5, "http": 150, "transaction": 150},
+        has_urgent=True,
+        commits_separately=True,
     ),
     "orm": Load("Jobs that make 30 ORM queries", {"orm": 50}, target=0.92),
     "short-http": Load("Jobs that wait 5 ms for HTTP", {"http": 1000}, ms={"http": 5}, target=1),
@@ -145,9 +153,11 @@ def run(options: argparse.Namespace, say: Say) -> Report:
     pythons = {OURS: sys.executable} | {name: one.command[0] for name, one in others.items()}
     with opened(options, say) as ground, slow_server() as port:
 
-        def one(load: Load, delay_ms: float, who: str, _: int) -> Result:
+        def one(load: Load, delay_ms: float, who: str, number: int) -> Result:
             with started(ground, who, pythons[who], load, delay_ms, options.processes, port) as queue:
-                return queue.measure(load, options.processes, options.scale)
+                result = queue.measure(load, options.processes, options.scale)
+            say(f"round {number}: {load.title}, {who}: {readable(result.rate)} jobs/s")
+            return result
 
         found = {
             (name, delay_ms): in_turns(list(pythons), options.rounds, partial(one, LOADS[name], delay_ms))
@@ -328,7 +338,8 @@ def _report(
             compared = Comparison.of_rates(title, rates[OURS], others)
             if load.target:
                 shown.append(Shown.at_least(key, title, load.target, compared.other, compared.speed))
-            comparisons += [] if delay_ms else [compared]
+            if load.is_equal_work and not delay_ms:
+                comparisons.append(compared)
             ratios[title] = compared.speed.median
     table = Table("ordinary", ("workload", "queue", "jobs/s", "spread", "in a burst", "urgent job, ms"), rows)
     say(table.markdown())

@@ -1,11 +1,11 @@
-"""Runs all benches and writes their page: `python -m bench all --out docs/reference/benchmarks.md`.
+"""Runs the benches that suite.toml lists, and writes their page: `python -m bench all`.
 
 The benches run one after another, with the arguments in suite.toml. Each returns its tables and its chart, which fill
 the template benchmarks.md.in. suite.toml supplies each section's introduction, its legend, and what bounds its figures.
 Everything else on the page is generated. Targets are printed, and stay off the page.
 
-Each section names its own commit and machine. So `--only` replaces some sections, and their rows in the overview, and
-keeps the others. `--headlines` measures only the rows that the README shows, which is meant for a page of its own.
+Each section names its own release and machine. So `--only` replaces some sections, and their rows in the overview, and
+keeps the other sections that suite.toml lists.
 
 Always true: a bench that fails is named on the page with its error, and the exit code says so. The page is written
 after each bench, so a run that is interrupted keeps what it has measured.
@@ -25,15 +25,12 @@ from bench.peers.registry import PEERS
 from bench.tools.chart import draw
 from bench.tools.machines_section import Machines
 from bench.tools.readme import with_speed
-from bench.tools.report import Bench, Comparison, Report, Say, as_dict, targets
+from bench.tools.report import EXACTLY_ONCE, Bench, Comparison, Report, Say, as_dict, targets
 
-HELP: Final = "run the benches (all of them take three hours) and write docs/reference/benchmarks.md"
+HELP: Final = "run the benches of the page (about half an hour) and write docs/reference/benchmarks.md"
 _SECTION: Final = re.compile(r"^## ([a-z]+)$.*?(?=^## |\Z)", re.MULTILINE | re.DOTALL)
 _ROW: Final = re.compile(r"^\| \[[^]]+\]\(#([a-z]+)\) \|.*$", re.MULTILINE)
-_OVERVIEW: Final = (
-    "| Benchmark | pg-supervisor | Compared with | Its result | Relative speed |",
-    "|---|---:|---|---:|---:|",
-)
+_COLUMNS: Final = "| pg-supervisor | Compared with | Its result | Relative speed |\n|---|---:|---|---:|---:|"
 _HERE: Final = Path(__file__).resolve().parent
 
 
@@ -48,8 +45,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--readme", type=Path, metavar="FILE", help="summarise the figures between this file's marks")
     parser.add_argument("--figures", type=Path, metavar="FILE", help="write all figures as JSON")
     parser.add_argument("--only", default="", metavar="NAME,...", help="these benches only; the page keeps the others")
-    parser.add_argument("--headlines", action="store_true", help="measure only the rows that the README shows")
-    parser.add_argument("--peers", default="all", metavar="PEER,...", help="other queues to compare with, or none")
+    parser.add_argument("--peers", default="all", metavar="PEER,...", help="compare with these queues only, or none")
     parser.add_argument("--rounds", type=int, metavar="N", help="rounds of the benches that have several")
     parser.add_argument("--small", action="store_true", help="use tiny sizes, only to test the suite itself")
     parser.add_argument("--dir", type=Path, metavar="DIR", help="where the servers' files go (default: temporary)")
@@ -58,8 +54,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace, benches: Mapping[str, Bench], say: Say) -> int:
     """Run the benches and write the page. Return 0 if all succeeded."""
     plan = tomllib.loads((_HERE / "suite.toml").read_text())
-    usual = plan["headlines" if options.headlines else "run"]
-    names = list(filter(None, options.only.split(","))) or list(usual)
+    names = list(filter(None, options.only.split(","))) or list(plan["run"])
     if unknown := [name for name in names if name not in benches]:
         raise SystemExit(f"unknown benches: {', '.join(unknown)}; there are {', '.join(benches)}")
     if unknown := [peer for peer in options.peers.split(",") if peer not in ("all", "none", *PEERS)]:
@@ -69,15 +64,13 @@ def run(options: argparse.Namespace, benches: Mapping[str, Bench], say: Say) -> 
     commands: dict[str, str] = {}
     began = time.monotonic()
     for name in names:
-        words = list((plan["small"] if options.small else plan["run"] | usual).get(name, "").split())
+        words = plan["small" if options.small else "run"].get(name, "").split()
         parser = argparse.ArgumentParser(prog=name)
         benches[name].arguments(parser)
         if options.rounds and "--rounds" in words:
             words[words.index("--rounds") + 1] = str(options.rounds)
-        if name in plan["peers"]["benches"]:
-            known = ("all", *parser.get_default("known_peers"))
-            if chosen := [peer for peer in options.peers.split(",") if peer in known]:
-                words += ["--against", ",".join(chosen)]
+        if chosen := [peer for peer in plan["peers"].get(name, ()) if {"all", peer} & set(options.peers.split(","))]:
+            words += ["--against", ",".join(chosen)]
         commands[name] = " ".join([name, *words])
         if options.dir:
             words += ["--dir", str(options.dir)]
@@ -107,7 +100,9 @@ def _write(
     old = options.out.read_text() if options.out.exists() else ""
     sections, machines = _parts(_SECTION, old), Machines(old)
     for name, report in reports.items():
-        text = [f"## {name}", "", _wrapped(plan["about"].get(name, "")), "", _wrapped(report.line), ""]
+        text = [f"## {name}", "", _wrapped(plan["about"].get(name, "")), ""]
+        if not report.comparisons:  # otherwise the opening tables are its summary
+            text += [_wrapped(report.line), ""]
         for table in report.tables:
             text += [table.markdown(), ""]
         if legend := plan["legend"].get(name):
@@ -122,13 +117,14 @@ def _write(
         sections[name] = "\n".join([*text, _wrapped(method)])
     for name, error in failed.items():
         sections[name] = f"## {name}\n\nThe bench failed: `{error}`"
-    sections = {name: sections[name] for name in (*plan["run"], *sections) if name in sections}
+    sections = {name: sections[name] for name in (*plan["run"], *commands) if name in sections}
     template = (_HERE / "benchmarks.md.in").read_text()
     overview = _overview(old, plan["overview"], reports, failed)
     body = "\n\n".join([*sections.values(), machines.section(sections.values())])
-    options.out.write_text(template.replace("{{overview}}", overview).replace("{{sections}}", body))
+    page = template.replace("{{overview}}", overview).replace("{{sections}}", body)
+    options.out.write_text(page)
     if options.readme:
-        options.readme.write_text(with_speed(options.readme.read_text(), overview, plan["readme_rows"]))
+        options.readme.write_text(with_speed(options.readme.read_text(), page, plan["readme_rows"]))
     if options.figures:
         everything = {name: as_dict(name, report) for name, report in reports.items()}
         options.figures.write_text(json.dumps({"figures": everything, "failed": failed}, indent=2, default=str) + "\n")
@@ -140,14 +136,16 @@ def _parts(pattern: re.Pattern[str], text: str) -> dict[str, str]:
 
 
 def _overview(page: str, order: Sequence[str], reports: dict[str, Report], failed: Collection[str]) -> str:
-    """The table of all comparisons. A bench that has not run keeps its rows from *page*."""
+    """The tables of equal work and of exactly-once writes. A bench that has not run keeps its rows from *page*."""
     rows = []
     for name in order:
         if name in reports:
             rows += [_row(name, one) for one in reports[name].comparisons]
         elif name not in failed:
             rows += [found[0] for found in _ROW.finditer(page) if found[1] == name]
-    return "\n".join([*_OVERVIEW, *rows]) if rows else ""
+    once = [row for row in rows if row.startswith(f"| [{EXACTLY_ONCE}")]
+    tables = {"Equal work": [row for row in rows if row not in once], "More work than the other queue": once}
+    return "\n\n".join("\n".join([f"| {head} {_COLUMNS}", *found]) for head, found in tables.items() if found)
 
 
 def _row(name: str, one: Comparison) -> str:

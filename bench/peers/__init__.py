@@ -4,19 +4,18 @@
     crew.py      a peer's processes, seen from here    shell.py  what all Python programs of peers share
     bare.py      claim + delete by asyncpg, LISTEN     shell.mjs the same for Node
     plain.py     inserts into a table without trigger  own.py    the service's own producer
-    pgqueuer.py, procrastinate.py, oban.py, awa.py, graphile.mjs, pgboss.mjs, bullmq.mjs
+    pgqueuer.py, procrastinate.py, graphile.mjs, pgboss.mjs
     ordinary/                    the programs of the bench `ordinary`, which has commands of its own
-    dbos.py, absurd.py           jobs of many steps, for the bench `steps`
+    dbos.py                      jobs of many steps, for the bench `steps`
     flows.py, dbos_flows.py      workflows that wait, for the bench `workflows`
     django_db.py                 django-tasks-db, for the bench `features`; django_*.py: its project
 
-A peer is one program with six commands, run in the peer's own environment:
+A peer is one program with five commands, run in the peer's own environment:
 
     setup URL                      creates its tables
     fill URL N [CALLS [WARM]]      N jobs by one bulk call, CALLS times over -> {"seconds": ...}; WARM jobs before
     single URL N                   N jobs, one commit each                   -> {"seconds": ...}
     produce URL N LEAST MOST       N jobs, a pause of LEAST-MOST ms before   -> {"called": [ns], "sent": [ns]}
-    arrive URL N RATE              N jobs at random times, RATE a second     -> the same
     work URL CONCURRENCY MODE      {"ready": true}, waits for a line, works until it is killed; in mode `drain`
                                    {"done", "first", "last"} as it goes on, in mode `latency` {"n", "at"} per job
 

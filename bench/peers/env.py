@@ -85,16 +85,12 @@ def _own_version(peer: Peer) -> str:
 
 
 def _python(peer: Peer, home: Path) -> None:
-    if (found := python_for(peer.least)) is None:
-        raise PeerMissing(
-            f"{peer.name} needs Python {'.'.join(map(str, peer.least))}, and none is on the path or in pyenv"
-        )
-    _run([found, "-m", "venv", str(home)], ROOT)
+    _run([sys.executable, "-m", "venv", str(home)], ROOT)
     _run([str(home / "bin" / "python"), "-m", "pip", "install", "--quiet", "--no-input", *peer.packages], home)
 
 
 def python_for(least: tuple[int, int]) -> str | None:
-    """Find a Python that is new enough. Prefer the running one, so that the interpreter does not skew the results."""
+    """Find a Python that is new enough. Prefer the running one."""
     return next((one for one in _pythons() if _version_of(one) >= least), None)
 
 

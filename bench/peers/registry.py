@@ -14,13 +14,12 @@ class Peer:
         kind: "here" runs in the environment of the benches. "python" and "node" get their own.
         program: A module of this package, or a file beside it.
         packages: From PyPI or npm.
-        least: The oldest Python that its current release runs on.
         left: A query for the number of jobs that are not finished.
         processes, concurrency: Its workers in `drain`, and what each runs at once.
         bulk: The maximum number of jobs in one bulk call.
-        durable: Its jobs have steps; only the bench `steps` runs it.
+        durable: Its jobs have steps; only the benches `workflows` and `steps` run it.
         django: It runs Django's tasks; only the bench `features` runs it.
-        redis: Its broker is Redis; only the bench `ordinary` runs it.
+        redis: Its broker is Redis; `drain` and `latency` do not run it.
     """
 
     name: str
@@ -28,7 +27,6 @@ class Peer:
     program: str
     left: str = ""
     packages: tuple[str, ...] = ()
-    least: tuple[int, int] = (3, 11)
     processes: int = 4
     concurrency: int = 50
     bulk: int = 10_000
@@ -59,31 +57,14 @@ _ALL: Final = (
         ("procrastinate", "sqlalchemy", "psycopg[binary]", "uvloop"), concurrency=10,
     ),
     Peer(
-        "oban", "python", "oban", "select count(*) from oban_jobs where state in ('available', 'executing')",
-        ("oban", "psycopg[binary]", "uvloop"), least=(3, 12), concurrency=50,
-    ),
-    Peer(
-        "awa", "python", "awa", "select count(*) from awa.jobs where state in ('available', 'running')",
-        ("awa-pg", "uvloop"), concurrency=200,
-    ),
-    Peer(
-        "bullmq", "node", "bullmq.mjs", "select count(*) from bullmq.job where state in ('waiting', 'active')",
-        ("bullmq", "pg"), concurrency=50,
-    ),
-    Peer(
-        "celery", "python", "celery", packages=("celery", "redis", "packaging", "sqlalchemy", "psycopg[binary]"),
-        redis=True,
+        "celery", "python", "celery",
+        packages=("celery", "kombu[pgmq]", "redis", "packaging", "sqlalchemy", "psycopg[binary]"), redis=True,
     ),
     Peer("dramatiq", "python", "dramatiq", packages=("dramatiq", "redis", "sqlalchemy", "psycopg[binary]"), redis=True),
     Peer(
         "dbos", "python", "dbos",
         "select count(*) from dbos.workflow_status where status in ('ENQUEUED', 'PENDING')",
         ("dbos", "psycopg[binary]", "uvloop"), concurrency=50, durable=True,
-    ),
-    Peer(
-        "absurd", "python", "absurd",
-        "select count(*) from absurd.t_bench where state in ('pending', 'running', 'sleeping')",
-        ("absurd-sdk", "absurdctl", "psycopg[binary]", "uvloop"), concurrency=50, durable=True,
     ),
     Peer(
         "django-tasks-db", "python", "django_db",

@@ -1,4 +1,4 @@
-"""Makes a migrated database look as it does after a year in production. Tests and `bench aged` share it.
+"""Makes a migrated database look as it does after a year in production.
 
     age(conn, YEAR.scaled(0.01))
 

@@ -1,52 +1,14 @@
-"""How fast a service runs the jobs queued in a database, for benches that compare databases or settings.
+"""A backlog of no-op jobs, added with plain SQL."""
 
-The rate leaves out the first and the last tenth of a round's jobs, so the service's start and stop do not affect it.
-The times come from the history, and so from the database's clock.
-"""
-
-import time
-from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 import psycopg
 
-from bench.tools.ground import row
 from bench.tools.jobs import noop
-from bench.tools.report import Say
-from bench.tools.service import BenchService
-from bench.tools.stats import Summary, readable
 
 NOTE: Final = "x" * 100
-_DEADLINE_S: Final = 180.0
-_STEP: Final = 1_000_000  # a statement's rows are kept for its trigger until its end
 SETTINGS: Final = {"concurrency": 10}
-BEYOND: Final = 2_000  # extra jobs, because those that a service holds when it stops are not counted
-
-
-@dataclass(frozen=True, slots=True)
-class Case:
-    """What is compared: a database, and the settings of the service on it."""
-
-    name: str
-    url: str
-    settings: dict[str, Any]
-
-
-def emptied(case: Case, jobs: int) -> float:
-    """Run *jobs* of the queued jobs, and return the jobs per second."""
-    with psycopg.connect(case.url, autocommit=True) as watch:
-        # Jobs run in the order of their ids, so this round's ids are above all ids in the history.
-        floor = row(watch, "select coalesce(max(id), 0) from supervisor.history")[0]
-        with BenchService(case.url, **SETTINGS, **case.settings) as service:
-            began = time.monotonic()
-            while (done := row(watch, "select count(*) from supervisor.history where id > %s", [floor])[0]) < jobs:
-                service.check()
-                took = time.monotonic() - began
-                if took > _DEADLINE_S:
-                    raise RuntimeError(f"{case.name}: {done} of {jobs} jobs after {_DEADLINE_S:g} s: {service.tail()}")
-                # Counting slows the service down, so count rarely while the end is far away.
-                time.sleep(min(2.0, max(0.1, took * (jobs - done) / done * 0.6)) if done else 0.1)
-        return middle(watch, floor, jobs)
+_STEP: Final = 1_000_000  # a statement's rows are kept for its trigger until its end
 
 
 def add(url: str, jobs: int) -> None:
@@ -61,44 +23,3 @@ def add(url: str, jobs: int) -> None:
                 " from generate_series(%s::int, %s::int) n",
                 [noop.kind, NOTE, first, min(jobs, first + _STEP - 1)],
             )
-
-
-def settle(url: str) -> None:
-    """Vacuum, analyze and checkpoint a filled database."""
-    with psycopg.connect(url, autocommit=True) as conn:
-        conn.execute("vacuum (freeze, analyze) supervisor.job")
-        conn.execute("vacuum (freeze, analyze) supervisor.history")
-        conn.execute("checkpoint")
-
-
-def compared(case: str, base: str, rates: dict[str, list[float]]) -> Summary:
-    """Divide the rate of *case* by that of *base* in each round, and summarise the ratios."""
-    return Summary.of([one / other for one, other in zip(rates[case], rates[base], strict=True)])
-
-
-def rate_rows(rates: dict[str, list[float]], base: str, say: Say) -> list[tuple[str, ...]]:
-    """Print and return the rows of a table: name, jobs/s, spread, ratio."""
-    rows: list[tuple[str, ...]] = []
-    for name, found in rates.items():
-        one = Summary.of(found)
-        ratio = compared(name, base, rates)
-        rows.append(
-            (name, readable(one.median), f"{readable(one.low)}-{readable(one.high)}",
-             "-" if name == base else f"{ratio.median:.2f} x ({ratio.low:.2f}-{ratio.high:.2f})")
-        )  # fmt: skip
-        say("  ".join(rows[-1]))
-    return rows
-
-
-def middle(conn: psycopg.Connection[Any], floor: int, jobs: int) -> float:
-    """Return jobs a second between the first tenth and the last of the *jobs* above the id *floor*."""
-    count, seconds = row(
-        conn,
-        "select count(*), extract(epoch from max(finished_at) - min(finished_at))::float8 from ("
-        " select finished_at, row_number() over (order by finished_at) as n from supervisor.history"
-        " where id > %s) h where n between %s and %s",
-        [floor, jobs // 10, jobs - jobs // 10],
-    )
-    if not seconds:
-        raise RuntimeError(f"{jobs} jobs are too few to time")
-    return float(count / seconds)

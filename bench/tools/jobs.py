@@ -80,23 +80,9 @@ async def one_step(job: Job, n: int, account: int, note: str) -> None:
     await job.step("step", step, n, 0)
 
 
-@workflow("bench.gather")
-async def gather(job: Job, members: int) -> None:
-    """Start jobs that do nothing, and wait for them."""
-    await job.gather("all", [noop.new_job(n, "") for n in range(members)])
-
-
 @workflow("bench.wait")
 async def wait(job: Job, n: int) -> None:
     """Wait for a signal that never comes."""
-    await job.wait_for(f"bench:{n}")
-
-
-@workflow("bench.approved")
-async def approved(job: Job, n: int) -> None:
-    """Two steps, and then a wait for a signal that never comes."""
-    await job.step("reserve", step, n, 0)
-    await job.step("charge", step, n, 1)
     await job.wait_for(f"bench:{n}")
 
 
@@ -108,9 +94,3 @@ async def woken(job: Job, n: int, until: float | None) -> None:
     else:
         await job.sleep_until("time", datetime.fromtimestamp(until, UTC))
     _report(f"{n * MARKS} {time.monotonic_ns()} {os.getpid()}")
-
-
-@handler("bench.hold", max_crashes=1_000)
-async def hold(seconds: float) -> None:
-    """Run for a while."""
-    await asyncio.sleep(seconds)

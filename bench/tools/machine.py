@@ -5,6 +5,7 @@ import platform
 import statistics
 import subprocess
 import time
+import tomllib
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +15,7 @@ _TICK_S = 1 / os.sysconf("SC_CLK_TCK")
 def facts(directory: Path) -> dict[str, Any]:
     """The code, the machine, and the disk under *directory*."""
     return {
+        "release": _release(),
         "commit": _commit(),
         "cpu": _cpu_model(),
         "cores": len(os.sched_getaffinity(0)),
@@ -60,6 +62,12 @@ def _stat(pid: int) -> list[str]:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     except OSError:
         return []
+
+
+def _release() -> str:
+    """The release that this tree is, or is going to be."""
+    project = tomllib.loads((Path(__file__).resolve().parents[2] / "pyproject.toml").read_text())["project"]
+    return str(project["version"])
 
 
 def _commit() -> str:

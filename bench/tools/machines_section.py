@@ -17,13 +17,14 @@ class Machines:
         self._numbers: dict[str, int] = {text: int(number) for number, text in _ENTRY.findall(page)}
 
     def measured_on(self, figures: Mapping[str, Any]) -> str:
-        """The sentence that ends the section of a report with these *figures*."""
+        """The sentence that ends the section of a report with these *figures*. scripts/release.py reads it."""
         facts = {**figures.get("machine", {}), **figures.get("postgresql", {})}
-        commit = facts.pop("commit", "unknown")
+        release = facts.pop("release", "unknown")
+        facts.pop("commit", None)  # a rebase can destroy it
         of_run = "".join(f", {key} {facts.pop(key)}" for key in _OF_THE_RUN if key in facts)
         unused = next(number for number in itertools.count(1) if number not in self._numbers.values())
         number = self._numbers.setdefault(", ".join(f"{key} {value}" for key, value in facts.items()), unused)
-        return f"Measured at commit {commit} on [machine {number}](#machines){of_run}."
+        return f"Measured with release {release} on [machine {number}](#machines){of_run}."
 
     def section(self, others: Iterable[str]) -> str:
         """The list of the machines that the *others* name."""

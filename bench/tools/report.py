@@ -7,11 +7,13 @@ import argparse
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from statistics import median
-from typing import Any, Literal, Protocol, Self
+from typing import Any, Final, Literal, Protocol, Self
 
 from bench.tools.stats import Summary, readable
 
 Say = Callable[[str], None]
+EXACTLY_ONCE: Final = "Exactly-once"
+"""The first word of each comparison in which pg-supervisor does more than the other queue."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,7 +121,7 @@ class Report:
     """The result of a bench.
 
     Attributes:
-        line: The result in one line, for the page of benchmarks.
+        line: The result in one line. The page shows it if there are no comparisons.
         figures: All measured values, as JSON data.
         tables, chart: The same values for readers.
         shown: The targets of this bench.

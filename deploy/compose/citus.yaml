@@ -1,4 +1,4 @@
-# Four Citus servers for `make citus` and `python -m bench.shards`. They have no passwords and keep no data.
+# Four Citus servers for `make citus`. They have no passwords and keep no data.
 #
 #   docker compose -f deploy/compose/citus.yaml up --wait
 #   export TEST_CITUS_URLS="$(printf 'postgresql://postgres@127.0.0.1:%s/postgres ' 9700 9701 9702 9703)"

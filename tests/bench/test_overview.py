@@ -3,6 +3,7 @@
 import argparse
 import re
 import tomllib
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -25,8 +26,8 @@ PICKUP_ROW = "| [Pickup](#latency) | 1.00 ms | fast | 3.00 ms | **3.0 x** (2.0 t
 
 def bench(result):
     def arguments(parser):
-        parser.set_defaults(known_peers=())
-        parser.add_argument("--rounds")
+        for option in set(re.findall(r"--[a-z-]+", " ".join(PLAN["run"].values()))):
+            parser.add_argument(option, nargs="?")
 
     def run(options, say):
         if isinstance(result, Exception):
@@ -55,15 +56,36 @@ def rows_after(place, **results):
 )  # fmt: skip
 def test_the_readme_judges_its_chosen_rows_by_their_range(tmp_path, rates, verdict, speed):
     chosen = Comparison.of_rates("Backlog of empty jobs", rates, {"fast": [10, 10, 10]})
-    _, readme = rows_after(tmp_path, latency=PICKUP, drain=chosen)
-    assert readme.endswith(f"rounds. It is **{verdict}** for empty jobs ({speed}x fast). {END}")
+    _, readme = rows_after(tmp_path, latency=PICKUP, drain=chosen, ordinary=BACKLOG)
+    assert f"rounds. pg-supervisor is **{verdict}** for empty jobs ({speed}x fast). Its worst" in readme
 
 
-def test_the_readme_names_the_worst_ordinary_row_although_nobody_chose_it():
-    rows = [("Good jobs", "ordinary", 0.9), ("Bad jobs", "ordinary", 0.3), ("Steps", "options", 0.1)]
+def test_the_readme_names_the_worst_equal_work_although_nobody_chose_it_and_exactly_once_separately():
+    rows = [("Good jobs", "ordinary", 0.9), ("Bad jobs", "latency", 0.3), ("Exactly-once insert", "inserts", 0.1)]
     page = "\n".join(f"| [{what}](#{name}) | 1/s | fast | 2/s | **{x} x** ({x} to {x}) |" for what, name, x in rows)
-    readme = " ".join(with_speed(BEGIN + END, page, {}).split())
-    assert readme.endswith(f"rounds. Its worst ordinary workload is bad jobs (0.3x fast). {END}")
+    _, equal, once, _ = with_speed(BEGIN + END, page, {"Exactly-once insert": "directly"}).split("\n\n")
+    assert " ".join(equal.split()).endswith('rounds. Its worst result is for "Bad jobs" (0.3x fast).')
+    assert " ".join(once.split()).endswith("single inserts run at 0.1x fast directly.")
+
+
+def test_exactly_once_rows_have_a_table_of_their_own(tmp_path):
+    rows_after(tmp_path, inserts=replace(BACKLOG, what="Exactly-once insert"))
+    rows_after(tmp_path, drain=BACKLOG)
+    equal, _, more = (tmp_path / "page.md").read_text().partition("| More work than the other queue |")
+    assert BACKLOG_ROW in equal
+    assert "[Exactly-once insert]" not in equal
+    assert "[Exactly-once insert]" in more
+
+
+def test_a_section_that_the_suite_no_longer_lists_leaves_the_page(tmp_path):
+    (tmp_path / "page.md").write_text("## retired\n\nold figures\n\n## idle\n\nkept figures\n")
+    rows_after(tmp_path, drain=BACKLOG)
+    assert re.findall(r"^\w+ figures$", (tmp_path / "page.md").read_text(), re.MULTILINE) == ["kept figures"]
+
+
+def test_the_page_is_short_and_has_the_sections_of_the_suite():
+    assert re.findall(r"^## ([a-z]+)$", PAGE.read_text(), re.MULTILINE) == list(PLAN["run"])
+    assert len(PAGE.read_text().split()) <= 4000
 
 
 def test_the_readme_has_the_figures_of_the_page():
@@ -73,18 +95,23 @@ def test_the_readme_has_the_figures_of_the_page():
 def test_each_machine_that_is_still_named_is_described_once():
     machines = Machines("* Machine 1: cpu old\n* Machine 2: cpu kept\n")
     facts = [{"cpu": "kept", "load_1min": 1}, {"cpu": "new", "load_1min": 2}, {"cpu": "new", "load_1min": 3}]
+    facts[-1] |= {"release": "1.2.3", "commit": "abc"}
     sections = [machines.measured_on({"machine": one}) for one in facts]
-    assert sections[-1] == "Measured at commit unknown on [machine 3](#machines), load_1min 3."
+    assert sections[-1] == "Measured with release 1.2.3 on [machine 3](#machines), load_1min 3."
     assert machines.section(sections) == "## Machines\n\n* Machine 2: cpu kept\n* Machine 3: cpu new"
 
 
-def test_the_headlines_name_benches_and_options_that_exist():
-    benches = dict(re.findall(r"^\| \[([^]]+)\]\(#(\w+)\)", PAGE.read_text(), re.MULTILINE))
-    assert {benches[title] for title in PLAN["readme_rows"]} == PLAN["headlines"].keys()
-    for name, words in PLAN["headlines"].items():
-        parser = argparse.ArgumentParser()
-        BENCHES[name].arguments(parser)
-        assert parser.parse_args(words.split()).rounds == 3
+def test_the_readme_chooses_rows_that_exist():
+    assert PLAN["readme_rows"].keys() <= set(re.findall(r"^\| \[([^]]+)\]", PAGE.read_text(), re.MULTILINE))
+
+
+@pytest.mark.parametrize("name", PLAN["run"])
+def test_each_section_has_three_rounds_and_options_and_peers_that_exist(name):
+    parser = argparse.ArgumentParser()
+    BENCHES[name].arguments(parser)
+    parser.parse_args(PLAN["small"][name].split())
+    assert parser.parse_args(PLAN["run"][name].split()).rounds >= 3
+    assert set(PLAN["peers"].get(name, ())) <= set(parser.get_default("known_peers") or ())
 
 
 def test_a_bench_that_did_not_run_keeps_its_rows(tmp_path):

@@ -10,6 +10,7 @@ import sys
 import tempfile
 from collections.abc import Callable, Iterator
 from dataclasses import replace
+from importlib.metadata import version
 from pathlib import Path
 
 import pytest
@@ -30,8 +31,6 @@ SMALL: dict[str, tuple[str, set[str] | None]] = {
     ),
     "drawn": ("--workloads 1 --seconds 0.2 --processes 1", {"drawn-off"}),
     "inserts": ("--scale 0.02 --rounds 1 --processes 1", set()),
-    "scheduled": ("--jobs 100 --seconds 0.5 --settle 0.2 --processes 1", set()),
-    "single": ("--jobs 20 --rounds 1", set()),
     "options": (
         "--jobs 40 --rounds 1 --processes 1 --no-trips",
         {f"options-{name}" for name, row in ROWS.items() if row.least},
@@ -39,45 +38,33 @@ SMALL: dict[str, tuple[str, set[str] | None]] = {
     "features": ("--rows order-one,django --jobs 20 --rounds 1 --processes 1", set()),
     "costs": ("--only empty --jobs 20 --cpu", set()),
     "latency": ("--jobs 20 --rounds 1 --processes 1", {"latency-bare"}),
-    "arrivals": ("--rates 50 --seconds 0.4 --rounds 1 --processes 1 --delay-ms 1", set()),
     "fleet": ("--sizes 1,2 --seconds 0.5 --settle 0.2 --versus none", set()),
     "workflows": ("--orders 10 --rounds 1 --processes 1", set()),
     "enqueue": (
         "--singles 20 --bulk 500 --rounds 1 --writers 1 --seconds 1",
         {"enqueue-writers", "enqueue-copy"},
     ),
-    "pinned": ("--jobs 3000 --probes 20 --processes 1", {"pinned-ratio", "pinned-rate", "pinned-p99"}),
-    "backlog": ("--backlog 3000,4000 --jobs 1000 --rounds 1 --processes 1", {"backlog-3000", "backlog-4000"}),
-    "aged": (
-        "--scale 0.0001 --days 3 --jobs 10 --rounds 1",
-        {"aged-work", "aged-look", "aged-search", "aged-locks", "aged-gather"},
-    ),
-    "blocked": ("--blocked 300 --claims 20 --rounds 1", None),
     "idle": ("--seconds 2 --settle 1 --waiting 20 --processes 1", {"idle-queries", "idle-cpu", "idle-connections"}),
     "sustained": (
         "--minutes 0.05 --partitions 2 --processes 1",
         {"sustained-rate", "sustained-hot", "sustained-growth", "sustained-vacuum", "sustained-pause"},
     ),
-    "memory": ("--jobs 400 --steps 2 --processes 1", {"memory", "memory-growth"}),
     "steps": ("--jobs 20 --rounds 1 --kills 1 --waits 1 --processes 2 --against none", {"steps-kill", "steps-wake"}),
     "isolated": ("--jobs 5 --rounds 1 --processes 1 --alone", set()),
-    "shutdown": ("--rounds 1 --processes 1", {"shutdown"}),
+    "celery": ("--jobs 50 --pickups 2 --rounds 1 --processes 1", set()),
 }
 # At the default size, these options replace those above.
 SMALLER = {
     "idle": "--seconds 0.5 --settle 0.2",
-    "pinned": "--jobs 1500",
 }
 # These benches run flat out for a fixed time. They mostly wait if each commit takes so many microseconds.
 COMMIT_DELAY_US = {"enqueue": 3_000, "sustained": 10_000}
 # Sizes that no option sets.
 SMALL_CONSTANTS = {
     "bench.isolated._PICKUPS": 2,
-    **{f"bench.{name}.BEYOND": 100 for name in ("backlog", "pinned")},
     "bench.tools.calls._ROUNDS": 1,
     "bench.tools.calls._WARM": 5,
     "bench.tools.care._OLD_ROWS": 500,
-    "bench.pinned._TIMES": 2,
     "bench.sustained._ADDED": 1_000,
     "bench.sustained._QUEUED": 3_000,
     "bench.sustained.SETTINGS": {"concurrency": 10, "prefetch": 10},
@@ -168,7 +155,7 @@ def test_a_row_whose_jobs_do_not_have_their_effect_gives_no_figure(
 def test_every_bench_has_a_test() -> None:
     from bench.__main__ import BENCHES
 
-    elsewhere = {"drain", "crash", "outbox", "celery"}  # tests/e2e/test_bench.py, and `make celery`
+    elsewhere = {"drain"}  # tests/e2e/test_bench.py
     assert BENCHES.keys() == SMALL.keys() | elsewhere
 
 
@@ -185,26 +172,30 @@ def test_the_suite_makes_the_page_of_what_it_measured(
     page, readme = place / "page.md", place / "README.md"
     kept = "| [Backlog of empty jobs](#drain) | 1/s | kept | 2/s | **0.50 x** (0.40 to 0.60) |"
     readme.write_text(f"before\n{BEGIN}\nold figures\n{END}\nafter\n")
-    page.write_text(f"# Benchmarks\n\n{kept}\n\n## drain\n\n| kept |\n\nkept\n\n## shutdown\n\nold figures\n")
+    page.write_text(f"# Benchmarks\n\n{kept}\n\n## drain\n\n| kept |\n\nkept\n\n## idle\n\nold figures\n")
     files = ("--out", page, "--readme", readme, "--figures", place / "figures.json")
-    said = bench("all", "--small", "--only", "backlog,shutdown,idle", "--peers", "none", *files)
+    said = bench("all", "--small", "--only", "latency,inserts,idle", "--peers", "none", *files)
     text = page.read_text()
     assert list(place.glob("bench-*")) == [], "the files of its servers and services are gone"
     assert "{{" not in text
-    assert "(page/backlog.svg)" in text
+    assert "(page/latency.svg)" in text
     assert re.search(r"\| target +\| +wanted", said), "targets are printed"
     assert "| target " not in text
-    assert "**What limits performance.** The parent process polls" in text
-    assert re.search(r"Measured at commit ([0-9a-f]{7,}|unknown)", " ".join(text.split()))
-    assert "## shutdown" in text
-    assert "## drain\n\n| kept |\n\nkept\n\n## backlog" in text, "what was not measured again stays"
+    assert "**What limits performance.** Only the parent process listens" in text
+    assert " ".join(text.split()).count(f"Measured with release {version('pg-supervisor')} on") == 3
+    assert "## idle" in text
+    assert "## drain\n\n| kept |\n\nkept\n\n## latency" in text, "what was not measured again stays"
     assert "old figures" not in text
     found = json.loads((place / "figures.json").read_text())
-    assert found["figures"].keys() == {"backlog", "shutdown", "idle"}
+    assert found["figures"].keys() == {"latency", "inserts", "idle"}
     assert found["failed"] == {}
     short = readme.read_text()
     assert short.startswith(f"before\n{BEGIN}\n")
-    assert " ".join(short.split()).endswith(f"rounds. It is **slower** for empty jobs (0.50x kept). {END} after")
+    assert re.search(
+        r"rounds\. Its worst result is for empty jobs \(0\.50x kept\)\. When idle, a supervisor with \d+ workers uses "
+        rf"\d+ MB of memory, \d+ connections and .* queries a second\. {END} after$",
+        " ".join(short.split()),
+    )
     assert "old figures" not in short
     assert "cores shared" not in short
 
