@@ -44,6 +44,7 @@ PLACES: Final = {
 NOT_INHERITED: Final = ("SUPERVISOR_", "PG", "PYTHON", "PYTEST_", "TEST_", "MAKEFLAGS")
 """Prefixes of the variables that could point a trial at a real database, or change which tests run."""
 UNRELEASED: Final = "## Unreleased\n"
+BENCHMARKS: Final = "docs/reference/benchmarks.md"
 
 
 class Refused(Exception):
@@ -115,6 +116,15 @@ def verification() -> str:
     if not record.exists():
         raise Refused("`make verify` has not passed for this commit. Run it, or release without it: ARGS=--unverified")
     return record.read_text()
+
+
+def older_benchmarks(version: str) -> dict[str, str]:
+    """The sections of the benchmarks that were not measured with *version*, each with the release that it names."""
+    found: dict[str, str] = {}
+    for name, text in re.findall(r"^## ([a-z]+)$(.*?)(?=^## |\Z)", (ROOT / BENCHMARKS).read_text(), re.M | re.S):
+        named = re.search(r"Measured with release (\S+)", " ".join(text.split()))
+        found[name] = named[1] if named else "no release"
+    return {name: release for name, release in found.items() if release != version}
 
 
 def commit_version(clone: Path, version: str) -> str:
@@ -194,6 +204,10 @@ def write_sums(made: Path) -> None:
 def release(version: str, helm: str, work: Path, *, unverified: bool = False) -> None:
     """Make the release, using the empty directory *work* for temporary files."""
     check(version, helm)
+    if older := older_benchmarks(version):
+        listed = ", ".join(f"{name} ({release})" for name, release in older.items())
+        print(f"{BENCHMARKS} has sections that are older than {version}: {listed}")
+        print(f"to measure them again: make bench-all ARGS='--only {','.join(older)}'")
     print("releasing without `make verify`" if unverified else verification(), flush=True)
     clone, made, notes = work / "clone", work / "made", changes(version)
     run("git", "clone", ROOT, clone)

@@ -66,6 +66,15 @@ def test_the_newest_heading_may_already_name_the_release(clone: Path) -> None:
     assert "already" in refusal(clone, VERSION)
 
 
+def test_benchmarks_of_other_releases_are_listed(clone: Path) -> None:
+    (clone / "docs/reference/benchmarks.md").write_text(
+        f"## How to read\n\n## drain\n\nMeasured with\nrelease {VERSION} on it.\n\n"
+        "## idle\n\nMeasured with release 96.0.0 on it.\n\n## celery\n\nThe bench failed.\n\n## Machines\n"
+    )
+    script = runpy.run_path(str(clone / "scripts/release.py"))
+    assert script["older_benchmarks"](VERSION) == {"idle": "96.0.0", "celery": "no release"}
+
+
 @pytest.mark.slow
 def test_an_unverified_or_failing_tree_is_refused(clone: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "docker").symlink_to("/bin/true")
