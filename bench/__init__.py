@@ -17,6 +17,7 @@ For contributors:
 costs      calls and round trips per job    drawn      random workloads, against pacing off
 enqueue    singly, in bulk, many writers    steps      of workflows, and their recovery
 sustained  full load: claims stay HOT updates, and tables stop growing
+fleet      what 1, 5 and 20 supervisors cost the database, against a release
 
 versus.py        this tree against a commit
 limited.py       the same behind PgBouncer, and under concurrency keys
