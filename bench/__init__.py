@@ -16,6 +16,8 @@ For contributors:
 
 costs      calls and round trips per job    drawn      random workloads, against pacing off
 enqueue    singly, in bulk, many writers    steps      of workflows, and their recovery
+arrivals   jobs that come steadily          pinned     under an old snapshot
+crash      how soon the jobs of a killed worker are queued again
 sustained  full load: claims stay HOT updates, and tables stop growing
 fleet      what 1, 5 and 20 supervisors cost the database, against a release
 

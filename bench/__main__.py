@@ -7,8 +7,10 @@ import sys
 from pathlib import Path
 
 from bench import (
+    arrivals,
     celery,
     costs,
+    crash,
     drain,
     drawn,
     enqueue,
@@ -20,6 +22,7 @@ from bench import (
     latency,
     options,
     ordinary,
+    pinned,
     steps,
     suite,
     sustained,
@@ -38,6 +41,9 @@ BENCHES: dict[str, Bench] = {
     "costs": costs,
     "latency": latency,
     "fleet": fleet,
+    "arrivals": arrivals,
+    "pinned": pinned,
+    "crash": crash,
     "workflows": workflows,
     "enqueue": enqueue,
     "idle": idle,

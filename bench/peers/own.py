@@ -4,6 +4,7 @@ BENCH_KIND=bench.mark adds jobs whose handlers report when they start.
 """
 
 import os
+import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
@@ -28,6 +29,19 @@ class _Producer:
             self._handler.enqueue_many(self._conn, [{"n": n, "note": NOTE} for n in range(count)])
 
 
+class _AsyncProducer:
+    """For several connections on one event loop."""
+
+    def __init__(self, conn: psycopg.AsyncConnection[Any]) -> None:
+        self._conn = conn
+
+    async def one(self, n: int) -> None:
+        await mark.enqueue(self._conn, n=n, note=NOTE)
+
+    async def many(self, count: int) -> None:
+        await mark.enqueue_many(self._conn, [{"n": n, "note": NOTE} for n in range(count)])
+
+
 class Own:
     """The service."""
 
@@ -36,8 +50,12 @@ class Own:
 
     @asynccontextmanager
     async def producer(self, url: str) -> AsyncIterator[Producer]:
-        with psycopg.connect(url, autocommit=True) as conn:
-            yield _Producer(conn)
+        if sys.argv[1] == "arrive":
+            async with await psycopg.AsyncConnection.connect(url, autocommit=True) as one_of_several:
+                yield _AsyncProducer(one_of_several)
+        else:
+            with psycopg.connect(url, autocommit=True) as conn:
+                yield _Producer(conn)
 
     async def work(self, url: str, concurrency: int, clock: Clock) -> None:
         raise SystemExit("the service's workers are run by bench/tools/service.py")

@@ -9,6 +9,7 @@ export const FEATURE = process.env.BENCH_FEATURE
 export const LIMIT = Number(process.env.BENCH_LIMIT)
 export const KEYS = Number(process.env.BENCH_KEYS)
 const REPORT_EVERY_MS = 50
+const CONNECTIONS = 4
 
 // The key of job n for FEATURE.
 let unique = 0
@@ -53,6 +54,23 @@ class Clock {
   }
 }
 
+async function arrive (producers, count, rate) {
+  const called = []
+  const sent = []
+  const arrivals = Float64Array.from({ length: count }, () => Math.random() * count / rate).sort().entries()
+  const began = now()
+  await Promise.all(producers.map(async (producer) => {
+    for (const [n, at] of arrivals) {
+      const ms = at * 1e3 - (now() - began) / 1e6
+      if (ms >= 0.5) await sleep(ms)
+      called[n] = now()
+      await producer.one(n)
+      sent[n] = now()
+    }
+  }))
+  return { called, sent }
+}
+
 export async function main (program) {
   const [command, url, ...words] = process.argv.slice(2)
   if (command === 'setup') {
@@ -82,6 +100,10 @@ export async function main (program) {
       sent.push(now())
     }
     report({ called, sent })
+  } else if (command === 'arrive') {
+    const producers = [producer]
+    while (producers.length < CONNECTIONS) producers.push(await program.producer(url))
+    report(await arrive(producers, count, rest[0]))
   } else {
     throw new Error(`no such command: ${command}`)
   }

@@ -11,7 +11,7 @@ import random
 import sys
 import time
 from collections.abc import Callable, Coroutine
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from typing import Any, Protocol
 
 NOTE = os.environ.get("BENCH_NOTE", "")  # all are set by bench/tools/workload.py
@@ -22,6 +22,7 @@ STEPS = 10
 LONG_STEPS, LONG_S = 999, 0.1  # longer than the bench kills processes
 MARKS = 1_000
 _REPORT_EVERY_S = 0.05
+_CONNECTIONS = 4
 _unique = itertools.count()
 
 
@@ -133,6 +134,8 @@ def main(program: Program) -> None:
         run(_single(program, url, int(words[0])))
     elif command == "produce":
         run(_produce(program, url, int(words[0]), float(words[1]), float(words[2])))
+    elif command == "arrive":
+        run(_arrive(program, url, int(words[0]), float(words[1])))
     elif command == "work":
         run(program.work(url, int(words[0]), Clock(words[1])))
     else:
@@ -156,6 +159,24 @@ async def _single(program: Program, url: str, count: int) -> None:
         for n in range(count):
             await producer.one(n)
         report({"seconds": time.monotonic() - began})
+
+
+async def _arrive(program: Program, url: str, count: int, rate: float) -> None:
+    called, sent = [0] * count, [0] * count
+    arrivals = enumerate(sorted(random.uniform(0, count / rate) for _ in range(count)))
+
+    async def add(producer: Producer) -> None:
+        for n, at in arrivals:
+            await asyncio.sleep(began + at - time.monotonic())
+            called[n] = time.monotonic_ns()
+            await producer.one(n)
+            sent[n] = time.monotonic_ns()
+
+    async with AsyncExitStack() as stack:
+        producers = [await stack.enter_async_context(program.producer(url)) for _ in range(_CONNECTIONS)]
+        began = time.monotonic()
+        await asyncio.gather(*map(add, producers))
+    report({"called": called, "sent": sent})
 
 
 async def _produce(program: Program, url: str, count: int, least_ms: float, most_ms: float) -> None:

@@ -94,3 +94,9 @@ async def woken(job: Job, n: int, until: float | None) -> None:
     else:
         await job.sleep_until("time", datetime.fromtimestamp(until, UTC))
     _report(f"{n * MARKS} {time.monotonic_ns()} {os.getpid()}")
+
+
+@handler("bench.hold", max_crashes=1_000)
+async def hold(seconds: float) -> None:
+    """Run for a while."""
+    await asyncio.sleep(seconds)

@@ -38,6 +38,8 @@ SMALL: dict[str, tuple[str, set[str] | None]] = {
     "features": ("--rows order-one,django --jobs 20 --rounds 1 --processes 1", set()),
     "costs": ("--only empty --jobs 20 --cpu", set()),
     "latency": ("--jobs 20 --rounds 1 --processes 1", {"latency-bare"}),
+    "arrivals": ("--rates 50 --seconds 0.4 --rounds 1 --processes 1 --delay-ms 1", set()),
+    "pinned": ("--jobs 3000 --probes 20 --processes 1", {"pinned-ratio", "pinned-rate", "pinned-p99"}),
     "fleet": ("--sizes 1,2 --seconds 0.5 --settle 0.2 --versus none", set()),
     "workflows": ("--orders 10 --rounds 1 --processes 1", set()),
     "enqueue": (
@@ -55,12 +57,15 @@ SMALL: dict[str, tuple[str, set[str] | None]] = {
 }
 # At the default size, these options replace those above.
 SMALLER = {
+    "pinned": "--jobs 1500",
     "idle": "--seconds 0.5 --settle 0.2",
 }
 # These benches run flat out for a fixed time. They mostly wait if each commit takes so many microseconds.
 COMMIT_DELAY_US = {"enqueue": 3_000, "sustained": 10_000}
 # Sizes that no option sets.
 SMALL_CONSTANTS = {
+    "bench.pinned.BEYOND": 100,
+    "bench.pinned._TIMES": 2,
     "bench.isolated._PICKUPS": 2,
     "bench.tools.calls._ROUNDS": 1,
     "bench.tools.calls._WARM": 5,
@@ -155,7 +160,7 @@ def test_a_row_whose_jobs_do_not_have_their_effect_gives_no_figure(
 def test_every_bench_has_a_test() -> None:
     from bench.__main__ import BENCHES
 
-    elsewhere = {"drain"}  # tests/e2e/test_bench.py
+    elsewhere = {"drain", "crash"}  # tests/e2e/test_bench.py
     assert BENCHES.keys() == SMALL.keys() | elsewhere
 
 
