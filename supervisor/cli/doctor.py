@@ -199,6 +199,7 @@ def _show(report: Report, *, quiet: bool, count_passed: bool) -> None:
 
     from supervisor.cli import output
     from supervisor.doctor import Level
+    from supervisor.runtime.formatting import count_with_noun
 
     out = output.console()
 
@@ -226,10 +227,8 @@ def _show(report: Report, *, quiet: bool, count_passed: bool) -> None:
         failed = {finding.check for finding in report.findings if finding.level is not Level.OK}
         passed = {finding.check for finding in report.findings} - failed
         if passed:
-            out.print(
-                f"{len(passed)} {'check' if len(passed) == 1 else 'checks'} passed: --verbose lists them",
-                style=STYLES["ok"],
-            )
+            checks = count_with_noun(len(passed), "check", "checks")
+            out.print(f"{checks} passed: --verbose lists them", style=STYLES["ok"])
     counts = report.counts()
     totals = [f"{counts[level]} {level}{'s' if counts[level] != 1 else ''}" for level in ("problem", "warning", "note")]
     out.print(", ".join(totals), style=STYLES[report.worst])

@@ -65,7 +65,7 @@ def cause_of(
         return None
     serving = [supervisor for supervisor in live_supervisors if ServedQueues.reported(supervisor).include(depth.queue)]
     if not serving:
-        is_excluded = any(depth.queue in ServedQueues.reported(one).excluded for one in live_supervisors)
+        is_excluded = any(depth.queue in ServedQueues.reported(report).excluded for report in live_supervisors)
         return _EXCLUDED if is_excluded else _UNSERVED
     reports = [name for supervisor in serving for name in supervisor["bottlenecks"]]
     limits = {} if settings is None else _limits(settings, depth.running or 0, len(reports), ended_in_minute)

@@ -66,7 +66,9 @@ class ServedQueues(NamedTuple):
 
 def unserved_queues(queues: Collection[str], supervisors: Collection[ServedQueues]) -> list[str]:
     """Those of *queues* that none of the running *supervisors* serves, in order. Empty if no supervisor runs."""
-    return sorted(queue for queue in queues if supervisors and not any(one.include(queue) for one in supervisors))
+    if not supervisors:
+        return []
+    return sorted(queue for queue in queues if not any(served.include(queue) for served in supervisors))
 
 
 class Lane(NamedTuple):

@@ -1,6 +1,6 @@
 """Checks of the jobs: whether a supervisor runs them, and what dead supervisors and workers have left behind."""
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from supervisor.db.queries.doctor import identifier
 from supervisor.doctor.context import Context
@@ -48,12 +48,7 @@ async def presence(context: Context) -> Iterable[Verdict]:
                 f"(select from {identifier(context.schema)}.parent p where p.id = w.parent and p.expires_at > now())`",
             )
         )
-    other_queues = unserved_queues(late_queues, [context.settings.served_queues])
-    if other_queues and facts.live_supervisors:
-        supervisors = await context.db.supervisors()
-        known = [one.served_queues for one in supervisors if one.alive and "queues" in one.detail]  # from 0.5.0 on
-        other_queues = [queue for queue in other_queues if not any(served.include(queue) for served in known)]
-    if other_queues and facts.live_supervisors:
+    if facts.live_supervisors and (other_queues := await _left_to_nobody(context, late_queues)):
         verdicts.append(
             note(
                 f"jobs are due in {_format_names(other_queues)}, which a supervisor with these settings does not run",
@@ -73,11 +68,21 @@ async def presence(context: Context) -> Iterable[Verdict]:
 async def served(context: Context) -> Iterable[Verdict]:
     """Finds late queues that no running supervisor serves, although these settings do. `presence` has the others."""
     own_queues = [queue for queue in await _late_queues(context) if context.settings.served_queues.include(queue)]
-    running = [one.served_queues for one in await context.db.supervisors() if one.alive]
+    running = [supervisor.served_queues for supervisor in await context.db.supervisors() if supervisor.alive]
     if queues := unserved_queues(own_queues, running):
         remedy = "start a supervisor that serves these queues: `supervisor status` shows who serves which"
         return [note(f"jobs are due in {_format_names(queues)}, which no running supervisor serves", remedy)]
     return [ok("no job is late because the running supervisors leave out its queue")]
+
+
+async def _left_to_nobody(context: Context, queues: Collection[str]) -> list[str]:
+    """Those of *queues* that neither these settings nor, as far as it reports, a running supervisor serves."""
+    own = context.settings.served_queues
+    if not (other_queues := unserved_queues(queues, [own])):
+        return []
+    supervisors = await context.db.supervisors()
+    reporting = [parent for parent in supervisors if parent.alive and "queues" in parent.detail]  # from 0.5.0 on
+    return unserved_queues(other_queues, [own, *(parent.served_queues for parent in reporting)])
 
 
 async def _late_queues(context: Context) -> dict[str, float]:

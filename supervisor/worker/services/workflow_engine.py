@@ -84,11 +84,17 @@ def load() -> None:
         import supervisor.durable.worker.step_store  # noqa: F401
     from supervisor.worker.services import job_services
 
-    if this_worker.run_options.replay != "strict" or any(one.replay == "inferred" for one in registry().values()):
+    if _may_infer(registry()):
         job_services.inferred_root()
     if not _loaded:
         job_services.before_import.append(_refuse_replaced_files)
     _loaded = True
+
+
+def _may_infer(handlers: Mapping[str, Handler[...]]) -> bool:
+    """Whether inferred replay is this worker's default, or one of its *handlers* asks for it."""
+    is_default = this_worker.run_options.replay != "strict"
+    return is_default or any(handler.replay == "inferred" for handler in handlers.values())
 
 
 def _refuse_replaced_files() -> None:
@@ -109,7 +115,7 @@ def run_services() -> type[WorkerRunServices]:
 
 def around_start_hooks(handlers: Mapping[str, Handler[...]]) -> AbstractContextManager[None]:
     """A block around the application's start hooks, which installs the engine's patches if *handlers* need them."""
-    if not _loaded or (this_worker.run_options.replay == "strict" and all(one.is_strict for one in handlers.values())):
+    if not (_loaded and _may_infer(handlers)):
         return nullcontext()
     from supervisor.durable.inferred import watch
 
