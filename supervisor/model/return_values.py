@@ -35,6 +35,9 @@ from supervisor.runtime.formatting import with_article
 DEFAULT_MAX_BYTES: Final = 64 * 1024
 MAX_RESULT_BYTES: Final = 8 * 1024 * 1024
 MAX_RESULT_RETENTION_S: Final = 366 * 86_400.0
+NONE_MARK_S: Final = 1e-6
+"""Added to the retention of a Django task's None. After a result has been deleted, its expiry time is all that the
+history knows of it, and `task_job` (db/queries/tasks.sql) must still tell a None from a lost value."""
 
 _CONFIG: Final = ConfigDict(ser_json_bytes="base64", val_json_bytes="base64", ser_json_inf_nan="constants")
 
@@ -148,10 +151,10 @@ class ResultEncoder:
     Attributes:
         retention_s: How long each result is kept, in seconds.
         max_bytes: The most bytes that a result may have as JSON text.
-        none_expires: Whether the history records an expiry also if the result is None.
+        marks_none: Whether a result that is None gets NONE_MARK_S.
     """
 
-    none_expires = True
+    marks_none = False
 
     def __init__(
         self, kind: str, fn: Callable[..., object], *, retention_s: float, max_bytes: int, per_batch_item: bool = False

@@ -15,6 +15,7 @@ from psycopg.conninfo import conninfo_to_dict
 import supervisor.django.handlers  # noqa: F401  # as a worker does
 from supervisor import result_of
 from supervisor.django import interface
+from supervisor.errors import ResultGone
 from supervisor.runtime import encryption
 from supervisor.testing import drain
 from tests.django.test_tasks import KEY
@@ -113,6 +114,19 @@ def test_reading_an_expired_value_warns_unless_it_was_none(django_conn, shop, ca
         assert value is None
         assert f"{add.module_path} (id {zero.id}) has expired" in warning
     assert warnings_of(nothing.get_result(none.id)) == (None, [])
+
+
+def test_a_none_expires_like_any_other_result(django_conn, shop):
+    none = nothing.enqueue()
+    drain(django_conn)
+    assert shop.value("select date_trunc('second', result_until - finished_at) from supervisor.jobs") == timedelta(
+        days=1
+    )
+
+    shop.execute(EXPIRE)
+
+    with pytest.raises(ResultGone):
+        result_of(shop.connect(), int(none.id))
 
 
 def test_a_result_is_copied_and_pickled_as_djangos_own(django_conn, shop):

@@ -2,15 +2,16 @@
 --
 -- Params   id.
 -- Returns  one JSON document, so that the codecs of the caller's library do not matter. `value` is what the task
---          returned; null if that is not kept. `has_expired`: whether it was kept, but no longer is. No row if there
---          is no such job.
+--          returned; null if that is not kept. `has_expired`: whether it was kept, but no longer is. That is false
+--          for a None, which is kept one microsecond longer (NONE_MARK_S). No row if there is no such job.
 -- Locks    none.
 -- Index    job_pkey, dead_letter_pkey, history_id, result_pkey.
 select row_to_json(task)::text
   from (select j.id, j.status, j.kind, j.queue, j.priority, j.attempts, j.created_at, j.run_at, j.started_at, j.finished_at,
                j.locked_by, j.waits_for, j.last_error, j.errors, j.payload,
                (select r.value from {schema}.result r where r.job_id = j.id and r.expires_at > now()) as value,
-               j.result_until <= now() as has_expired
+               j.result_until <= now()
+                   and mod(extract(microseconds from j.result_until - j.finished_at) - 1, 1000) <> 0 as has_expired
           from {schema}.jobs_of(array[%(id)s::bigint]) j) task
 
 

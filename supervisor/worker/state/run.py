@@ -37,7 +37,7 @@ from supervisor.model.hooks import hooks
 from supervisor.model.inherited import batch_key
 from supervisor.model.outcome import Outcome
 from supervisor.model.progress_timeout import PROGRESS_HEADER, progress_timeout_of
-from supervisor.model.return_values import MAX_RESULT_BYTES, ResultEncoder, returns_nothing
+from supervisor.model.return_values import MAX_RESULT_BYTES, NONE_MARK_S, ResultEncoder, returns_nothing
 from supervisor.model.steps import CHILD_RESULT_RETENTION_S, EXACT_RESULT_SEPARATOR, PARENT_HEADER
 from supervisor.model.task_rules import TaskRules
 from supervisor.model.transitions import JobEvent
@@ -356,15 +356,13 @@ class Run:
 
         If the handler's own transaction finishes a gathered job before the result is known, this returns "" and sets
         `must_store_result`. A later call returns the result, or "" again if there will be none.
-
-        The retention is negated if the history is to record no expiry (`finish_with_results`).
         """
         returns = self.returns
         if returns is None or self.handler is None:
             return None, 0.0
-        sign = 1 if returns.none_expires or self.result not in (None, "null") else -1
+        mark_s = NONE_MARK_S if returns.marks_none and self.result in (None, "null") else 0.0
         if not self._is_gathered:
-            return seal(self.result or "null"), sign * returns.retention_s
+            return seal(self.result or "null"), returns.retention_s + mark_s
         is_unknown = self.result is None and not _returns_nothing(self.handler)
         if self.finishing:
             self.must_store_result = is_unknown
@@ -376,7 +374,7 @@ class Run:
         if is_unknown:
             return ("", kept_s) if self.must_store_result else (None, 0.0)
         exact = "" if self.exact_result is None else EXACT_RESULT_SEPARATOR + seal(self.exact_result)
-        return seal(self.result or "null") + exact, sign * kept_s
+        return seal(self.result or "null") + exact, kept_s + mark_s
 
     @property
     def revoked_success(self) -> Outcome | None:

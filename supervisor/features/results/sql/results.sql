@@ -6,8 +6,7 @@
 --
 -- Moves    running -> done for (ids, claims).
 -- Params   p_session, p_ids, p_claims, p_took, p_keep: as in work. p_values: JSON texts; null: no result. p_for_s: how
---          many seconds each result is kept, or null. Both are parallel to p_ids. A negated number keeps the result as
---          long, but leaves result_until null: nothing is lost with it, because a Django task has returned None.
+--          many seconds each result is kept, or null. Both are parallel to p_ids.
 -- Exact    A child job's text may be followed by EXACT_RESULT_SEPARATOR (model/steps.py) and the form for its workflow.
 -- Owed     An empty text means that a child job is finishing before its result is known. The run then calls again, with
 --          the result, or with the empty text if there is none.
@@ -36,8 +35,7 @@ begin
         returning {job_as_history}, j.gated, j.started_at, array_position(p_ids, j.id) as place),
     archived as (
         insert into {schema}.history (finished_at, started_at, result_until, steps, {history_columns})
-        select v_now, v_now - make_interval(secs => p_took[g.place]),
-               case when p_for_s[g.place] >= 0 then v_now + make_interval(secs => p_for_s[g.place]) end,
+        select v_now, v_now - make_interval(secs => p_took[g.place]), v_now + make_interval(secs => p_for_s[g.place]),
                {seam.steps_for_history(gone, g, p_ids, p_keep)},
                {g.history_columns}
           from gone g
@@ -45,7 +43,7 @@ begin
     stored_results as (
         insert into {schema}.result as r (job_id, value, exact, stored_at, expires_at, owed_by, owed_claims)
         select g.id, {results.both_forms(p_values[g.place])},
-               v_now, v_now + make_interval(secs => abs(p_for_s[g.place])),
+               v_now, v_now + make_interval(secs => p_for_s[g.place]),
                case when p_values[g.place] = '' then p_session end, case when p_values[g.place] = '' then p_claims[g.place] end
           from gone g
          where p_values[g.place] is not null
