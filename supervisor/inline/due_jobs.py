@@ -47,6 +47,9 @@ if TYPE_CHECKING:
     from supervisor.model.claims import ClaimedJob
     from supervisor.worker.services.shared_services import SharedServices
 
+MAX_OUTAGE_RUNS: Final = 100
+"""After this many runs without a dependency, the test helpers assume that the outage will not end."""
+
 _ABORTED: Final = Outcome(
     JobEvent.FAILED,
     "the handler returned and left the transaction aborted: it caught the error of a statement, but did not roll back "
@@ -137,7 +140,8 @@ def drain(
         queue: Run only the jobs in this queue.
         ahead: Also run jobs that become due within this time, in seconds or as a `timedelta`. Jobs that fail during
             this call still wait for their retry. While a dependency (`needs=`) counts as unavailable, each call runs
-            one of its jobs as a probe. Call `open_need` to release them all.
+            one of its jobs as a probe. Call `open_need` to release them all. After about 100 probes, one call makes
+            none, so that a loop such as `while drain(...)` ends.
         limit: The maximum number of runs.
 
     Returns:
@@ -173,7 +177,8 @@ def _drain_actions(runs: Runs, ahead_s: float, limit: int) -> Actions[list[Ran]]
     yield from runs.start()
     yield from runs.declare_follow_ups()
     if ahead_s:
-        yield testing_sql.bring_forward(runs.schema, ahead_s, runs.queue)
+        is_long_outage: bool = yield testing_sql.recount_long_outages(runs.schema, MAX_OUTAGE_RUNS)
+        yield testing_sql.bring_forward(runs.schema, ahead_s, runs.queue, in_outages=not is_long_outage)
     skips_time = bool(ahead_s)
     unavailable_ids: list[int] = []
     while len(ran) < limit:

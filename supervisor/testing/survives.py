@@ -24,7 +24,7 @@ from supervisor.client.signals import signal
 from supervisor.db.queries import testing as testing_sql
 from supervisor.db.statements import queue_schema
 from supervisor.durable.queries import steps as steps_sql
-from supervisor.inline.due_jobs import CallbackAction, carry_out
+from supervisor.inline.due_jobs import MAX_OUTAGE_RUNS, CallbackAction, carry_out
 from supervisor.inline.job_services import NeedsPsycopg
 from supervisor.model.bound_handler import BoundHandler
 from supervisor.model.django_task import DjangoTask
@@ -39,7 +39,6 @@ if TYPE_CHECKING:
     from supervisor.model.new_job import NewJob
 
 _MAX_RUNS: Final = 10_000
-_MAX_OUTAGE_RUNS: Final = 100
 _NO_TRANSACTION: Final = (
     "The connection is not in a transaction, as in Django's TransactionTestCase, so each trial keeps its rows. "
     "Call `survives` inside a transaction, such as `transaction.atomic()`, or delete the rows in `reset`."
@@ -229,7 +228,7 @@ class _Trials:
                 if isinstance(ran.exception, NeedsPsycopg) or (ran.id == job_id and ran.event == "unknown"):
                     raise AssertionError(str(ran.exception))
                 outage_runs = outage_runs + 1 if ran.event == "unavailable" else 0
-                if outage_runs > _MAX_OUTAGE_RUNS:
+                if outage_runs > MAX_OUTAGE_RUNS:
                     raise AssertionError(f"{self.job.kind} never ends: a dependency stays unavailable ({ran.error})")
                 if ran.id != awaited_id or ran.status == "queued":
                     continue

@@ -67,6 +67,25 @@ def test_an_unavailable_dependency_gets_one_probe_in_each_call(conn: psycopg.Con
     assert [ran.status for ran in drain(conn, ahead=DAY)] == ["done"] * 4
 
 
+@pytest.mark.parametrize(("jobs", "retry_after"), [(1, None), (1, 600), (2, None), (4, None)])
+def test_a_loop_of_drains_ends_in_an_outage_that_lasts(
+    conn: psycopg.Connection[Any], jobs: int, retry_after: int | None
+) -> None:
+    is_down = True
+
+    @handler("drained.looped", needs="bank")
+    def looped() -> None:
+        if is_down:
+            raise Unavailable("bank", retry_after=retry_after)
+
+    for _ in range(jobs):
+        looped.enqueue(conn)
+
+    assert not all(drain(conn, ahead=DAY) for _ in range(250))
+    is_down = False
+    assert {ran.status for ran in drain(conn, ahead=DAY)} == {"done"}
+
+
 def test_a_failed_job_does_not_run_again_while_a_slow_one_outlasts_its_pause(conn: psycopg.Connection[Any]) -> None:
     @handler("drained.failing", needs="bank")
     def failing() -> None:

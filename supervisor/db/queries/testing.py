@@ -78,7 +78,8 @@ update {schema}.gate_note n
 # noted_at follows its timer, which _ADVANCE_GATES has moved. Otherwise pass_need would not add the next timer. A time
 # that is long past stays where it is, because `survives` skips years again and again.
 _ADVANCE_NEEDS: Final = """
-with d as (select make_interval(secs => %s::float8) as time, clock_timestamp() - interval '1 day' as long_ago),
+with d as (select make_interval(secs => %s::float8) as time, make_interval(secs => %s::float8) as timers,
+                  clock_timestamp() - interval '1 day' as long_ago),
 waits as (
     update {schema}.need_job w
        set since = case when w.since > d.long_ago then w.since - d.time else w.since end,
@@ -87,7 +88,7 @@ waits as (
 update {schema}.need n
    set stage_at = case when n.stage_at > d.long_ago then n.stage_at - d.time else n.stage_at end,
        held_until = case when n.held_until > d.long_ago then n.held_until - d.time else n.held_until end,
-       noted_at = case when n.noted_at <= clock_timestamp() + d.time then least(n.noted_at, clock_timestamp())
+       noted_at = case when n.noted_at <= clock_timestamp() + d.timers then least(n.noted_at, clock_timestamp())
                        else n.noted_at end
   from d
 returning n.name, n.state
@@ -100,6 +101,16 @@ with closed as (
      where n.name = any (%s::text[]) and n.state = 'closed' and n.stage = 0
     returning n.name)
 insert into {schema}.gate_note (at, gate, key) select clock_timestamp(), {need_gate}, c.name from closed c
+"""
+
+# The counts restart at 6, from where on the pauses no longer grow.
+_RECOUNT_LONG_OUTAGES: Final = """
+with outage as (
+    select where exists (select from {schema}.need_job w where w.waits and w.tries >= %s::integer)
+              or exists (select from {schema}.need n where n.state = 'closed' and n.stage >= %s::integer)),
+jobs as (update {schema}.need_job w set tries = 6 from outage where w.tries > 6),
+probes as (update {schema}.need n set stage = 6 from outage where n.state = 'closed' and n.stage > 6)
+select count(*) from outage
 """
 
 # No pause is shorter than a second, so recent rows need no new version in the test's transaction.
@@ -209,14 +220,21 @@ def close_session(schema: str, session: int) -> Operation[None]:
     yield from ask(schema, "close_session", session=session)
 
 
-def bring_forward(schema: str, seconds: float, queue: str | None) -> Operation[None]:
-    """Make jobs due now that would be due within *seconds*."""
+def bring_forward(schema: str, seconds: float, queue: str | None, *, in_outages: bool = True) -> Operation[None]:
+    """Make jobs due now that would be due within *seconds*. Without *in_outages*, the pauses of outages stay."""
+    outage_s = seconds if in_outages else 0.0
     yield from send(schema, _ADVANCE_JOBS, seconds, queue, queue)
     yield from send(schema, _ADVANCE_GATES, seconds, seconds)
-    needs = yield from send(schema, _ADVANCE_NEEDS, seconds)
+    needs = yield from send(schema, _ADVANCE_NEEDS, outage_s, seconds)
     if available := [name for name, state in needs if state != "closed"]:
         yield from let_in(schema)  # this may find that a dependency is unavailable
-        yield from send(schema, _ADVANCE_FIRST_PROBE, seconds, array(available))
+        yield from send(schema, _ADVANCE_FIRST_PROBE, outage_s, array(available))
+
+
+def recount_long_outages(schema: str, runs: int) -> Operation[bool]:
+    """If a job or a dependency has had this many *runs* in an outage, count all runs anew and return True."""
+    [(found,)] = yield from send(schema, _RECOUNT_LONG_OUTAGES, runs, runs)
+    return bool(found)
 
 
 def restart_outage_pauses(schema: str, ids: Sequence[int]) -> Operation[None]:
