@@ -51,7 +51,7 @@ create index job_lane on job (queue, priority, run_at, (id + 0));
 create index job_tags on job using gin (tags) with (fastupdate=off) where tags is not null;
 create unique index job_unique on job (unique_key) where unique_key is not null;
 
--- A row is a finished job; one partition per day (UTC).
+-- A row is a job that has succeeded; one partition per day (UTC).
 create table history (
     id            bigint not null,
     finished_at   timestamptz not null,
@@ -861,7 +861,7 @@ create index step_signal on step (signal, job_id) where state = 'waiting'::text 
 create index step_unsignalled on step (signal, job_id) where (state = any (array['waiting'::text, 'woken'::text])) and signal is not null and value is null;
 create index step_waiting on step (kind, began_at) where state = 'waiting'::text;
 
--- A row is what one try of a step has written to a stream; a chunk, or what became of a part.
+-- A row is a chunk of a stream, or what became of a part.
 create table stream_event (
     job_id bigint not null,
     seq    bigint not null,
@@ -872,7 +872,7 @@ create table stream_event (
     primary key (job_id, stream, seq)
 );
 
--- A row is what one try of a step has written to a stream; a chunk, or what became of a part.
+-- A row is what one attempt of a step has written to a stream.
 create table stream_part (
     job_id      bigint not null,
     claims      bigint not null,

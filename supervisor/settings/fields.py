@@ -420,7 +420,7 @@ class Fields(BaseSettings):
     payload_keys: SecretStr | None = _setting(
         "Comma-separated keys for encrypting payloads, results and steps. The first key is used to encrypt, and any of "
         "the keys can decrypt. Also set this in every application that enqueues jobs or reads results. See "
-        "[roles.md](../encryption.md).",
+        "[encryption.md](../encryption.md).",
         None,
         default_text="nothing is encrypted",
     )
