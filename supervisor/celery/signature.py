@@ -17,8 +17,7 @@ from supervisor.model.task_parameters import TaskParameters
 from supervisor.model.task_signature import TaskSignature, call_in
 
 _SIGNALS_WITH_THE_CALL: Final = frozenset({"task_received", "task_prerun"})
-_LOG_SIGNALS: Final = frozenset({"setup_logging", "after_setup_logger", "after_setup_task_logger"})
-_START_SIGNALS: Final = _LOG_SIGNALS | {"celeryd_init", "worker_init", "celeryd_after_setup", "worker_process_init"}
+_START_SIGNALS: Final = frozenset({"celeryd_init", "worker_init", "celeryd_after_setup", "worker_process_init"})
 """`check` does not send these, so it cannot see which receivers they connect in a worker."""
 
 

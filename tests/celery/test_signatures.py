@@ -51,7 +51,7 @@ def test_the_defaults_of_a_task_are_left_alone(app):
         ("task_prerun", "greet", "may_fail"),
         ("task_received", None, "may_fail"),
         ("worker_process_init", None, "may_fail"),
-        ("after_setup_task_logger", None, "may_fail"),
+        ("after_setup_task_logger", None, "fails"),
         ("task_prerun", "other", "fails"),
         ("task_postrun", None, "fails"),
     ],
