@@ -177,18 +177,26 @@ def _is_called_by_name(function: Callable[..., Any], call: inspect.BoundArgument
     if hasattr(function, "dispatch") and hasattr(function, "registry"):  # `singledispatch` needs a position
         return False
 
+    def parameters_of(wrapper: Callable[..., Any]) -> ParameterList | None:
+        """The parameters that Python enforces, without `self`."""
+        if inspect.isfunction(wrapper):
+            plain, skipped = wrapper, int(inspect.ismethod(function))
+        else:
+            plain, skipped = wrapper.__func__ if inspect.ismethod(wrapper) else type(wrapper).__call__, 1
+        own = own_signature(plain)
+        return None if own is None else ParameterList(own, skipped)
+
     def refuses_positions(wrapper: Callable[..., Any]) -> bool:
-        if (signature_of_wrapper := own_signature(wrapper)) is None:
+        if (own := parameters_of(wrapper)) is None:
             return False
-        own = ParameterList(signature_of_wrapper, 0)
         # A parameter that keywords would not fill either is supplied by an outer decorator.
         needs_keyword = own.missing(call.args, call.kwargs) and not own.missing((), call.arguments)
         return bool(own.surplus(call.args, ()) or needs_keyword)
 
     def decides(wrapper: Callable[..., Any]) -> bool:
         """Whether *wrapper* takes only one form of call, so that the decorators inside it have no say."""
-        own = own_signature(wrapper)
-        return refuses_positions(wrapper) or bool(own and ParameterList(own, 0).surplus((), call.arguments))
+        own = parameters_of(wrapper)
+        return refuses_positions(wrapper) or bool(own and own.surplus((), call.arguments))
 
     return takes_child or refuses_positions(inspect.unwrap(function, stop=decides))
 

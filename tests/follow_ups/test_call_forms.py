@@ -1,7 +1,7 @@
 """A compensation gets its arguments in the way that its decorators expect: by position, or by name."""
 
 from dataclasses import dataclass
-from functools import singledispatch, wraps
+from functools import singledispatch, update_wrapper, wraps
 
 import pytest
 
@@ -99,6 +99,28 @@ def test_a_decorator_that_takes_only_keywords_gets_them(fail_trip):
     fail_trip(outer)
 
     assert calls == [{"booking": booking, "customer": 7} for booking in BOOKINGS]
+
+
+@pytest.mark.parametrize("form", ["method", "object"])
+@pytest.mark.parametrize("takes_positions", [True, False])
+def test_the_signature_of_a_decorator_counts_without_self(fail_trip, form, takes_positions):
+    calls = []
+
+    def any_call(self, *args, **kwargs):
+        calls.append((args, kwargs))
+
+    def only_keywords(self, **kwargs):
+        calls.append(((), kwargs))
+
+    def cancel(self, booking: Flight | Hotel, customer: int) -> None: ...
+
+    wrapper = any_call if takes_positions else only_keywords
+    if form == "method":
+        fail_trip(type("Agency", (), {"cancel": wraps(cancel)(wrapper)})().cancel)
+    else:
+        fail_trip(update_wrapper(type("Audited", (), {"__call__": wrapper})(), by_position))
+
+    assert calls == [((one, 7), {}) if takes_positions else ((), {"booking": one, "customer": 7}) for one in BOOKINGS]
 
 
 def test_a_decorator_that_requires_a_keyword_gets_it(fail_trip):
