@@ -220,15 +220,15 @@ class _Trials:
         yield from runs.declare_follow_ups()
         unsent_signals = dict(self.signals)
         messages = list(self.messages)
-        outage_runs = 0
+        outage_runs: Counter[int] = Counter()
         for _ in range(_MAX_RUNS):
             ran: Ran | None = yield from runs.next()
             if ran is not None:
                 kinds[ran.id] = ran.kind
                 if isinstance(ran.exception, NeedsPsycopg) or (ran.id == job_id and ran.event == "unknown"):
                     raise AssertionError(str(ran.exception))
-                outage_runs = outage_runs + 1 if ran.event == "unavailable" else 0
-                if outage_runs > MAX_OUTAGE_RUNS:
+                outage_runs[ran.id] = outage_runs[ran.id] + 1 if ran.event == "unavailable" else 0
+                if outage_runs[ran.id] > MAX_OUTAGE_RUNS:
                     raise AssertionError(f"{self.job.kind} never ends: a dependency stays unavailable ({ran.error})")
                 if ran.id != awaited_id or ran.status == "queued":
                     continue

@@ -1,5 +1,6 @@
 """`drain(ahead=...)` skips the pauses of jobs that wait for a dependency, and runs none of them twice in one call."""
 
+import sys
 import time
 from datetime import timedelta
 from typing import Any
@@ -132,6 +133,23 @@ def test_survives_gives_up_on_an_outage_that_never_ends(conn: psycopg.Connection
 
     with pytest.raises(AssertionError, match=r"never ends: a dependency stays unavailable.*no route to the bank"):
         survives(conn, lasting.new_job())
+
+
+def test_survives_lets_many_jobs_wait_for_their_dependencies_once(conn: psycopg.Connection[Any], monkeypatch) -> None:
+    monkeypatch.setattr(sys.modules[survives.__module__], "MAX_OUTAGE_RUNS", 2)
+    failed: set[int] = set()
+
+    @handler("drained.tenant_mail", needs="smtp:{tenant}")
+    def mail(tenant: int) -> None:
+        if tenant not in failed:
+            failed.add(tenant)
+            raise ConnectionError
+
+    @workflow("drained.newsletter")
+    def newsletter(job: Job) -> None:
+        job.gather("all", [mail.new_job(tenant) for tenant in range(3)])
+
+    assert survives(conn, newsletter.new_job(), reset=failed.clear)
 
 
 async def test_an_outage_passes_with_asyncpg(open_async: Any, shop: Database) -> None:
