@@ -48,9 +48,9 @@ def ok(message: str) -> Verdict:
     return Verdict(Level.OK, message)
 
 
-def note(message: str, remedy: str = "") -> Verdict:
+def note(message: str, remedy: str = "", *, is_advice: bool = False) -> Verdict:
     """A verdict for what is worth knowing, although nothing is wrong."""
-    return Verdict(Level.NOTE, message, remedy)
+    return Verdict(Level.NOTE, message, remedy, is_advice)
 
 
 def warning(message: str, remedy: str) -> Verdict:

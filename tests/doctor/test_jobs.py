@@ -45,7 +45,8 @@ def test_an_excluded_queue_is_reported_only_while_nobody_serves_it(patient: Pati
     service(processes=1, exclude_queues="bulk")
     enqueue(patient.db.connect(), kind="t.noop", queue="bulk")
     patient.db.wait_for("select count(*)::int from supervisor.lane where queue = 'bulk'", 1)
-    patient.finds("served", NOTE, "jobs are due in bulk, which no running supervisor serves", limits=SOON)
+    unserved = patient.finds("served", NOTE, "jobs are due in bulk, which no running supervisor serves", limits=SOON)
+    assert unserved.is_advice, "--fail-on note passed before this check existed"
     finding = patient.finds("presence", NOTE, "jobs are due in bulk", limits=SOON, exclude_queues="bulk")
     assert "SUPERVISOR_EXCLUDE_QUEUES" in finding.remedy
     patient.sees_nothing("served", NOTE, limits=SOON, exclude_queues="bulk")

@@ -71,7 +71,8 @@ async def served(context: Context) -> Iterable[Verdict]:
     running = [supervisor.served_queues for supervisor in await context.db.supervisors() if supervisor.alive]
     if queues := unserved_queues(own_queues, running):
         remedy = "start a supervisor that serves these queues: `supervisor status` shows who serves which"
-        return [note(f"jobs are due in {_format_names(queues)}, which no running supervisor serves", remedy)]
+        message = f"jobs are due in {_format_names(queues)}, which no running supervisor serves"
+        return [note(message, remedy, is_advice=True)]
     return [ok("no job is late because the running supervisors leave out its queue")]
 
 
@@ -166,6 +167,7 @@ async def kinds(context: Context) -> Iterable[Verdict]:
                 "that the workers' code does not accept",
                 "if you added a parameter, deploy the workers; if you removed one, restore it until these jobs have "
                 f"run. They are marked dead after {format_duration(context.settings.unknown_kind_limit_s)}",
+                is_advice=True,
             )
         )
     # This command has not imported their application.
