@@ -82,6 +82,8 @@ def test_only_the_supervisors_of_a_jobs_queue_count(db):
     db.execute("insert into supervisor.lane (queue, priority) values ('default', 0) on conflict do nothing")
     report(1, 100, queues=["video"])
     assert forecast(conn, job).unknown == "no running supervisor serves queue default"
+    later = enqueue(conn, "mail", queue="nightly", in_=6 * 3600)  # its supervisor may start until then
+    assert 5.9 * 3600 < (forecast(conn, later).start.earliest - db.value("select now()")).total_seconds() <= 6 * 3600
     report(2, 2, queues=["*"], excluded_queues=["video"])
     earliest_s, latest_s = wait_s()  # twenty jobs of ten seconds in two slots, whatever the films do
     assert 50 < earliest_s < 100 < latest_s < 200

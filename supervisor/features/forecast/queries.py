@@ -67,6 +67,8 @@ def of_job(schema: str, job_id: int) -> Operation[Forecast]:
     now, status, queue, priority, kind, run_at, started_at, finished_at, waits_for, suspect, reports = rows[0]
     fleet = json.loads(reports)
     supervisors = [report for report in fleet if ServedQueues.reported(report).include(queue)]
+    if not supervisors and run_at > now:  # one may be started on demand
+        supervisors = fleet
     job = ForecastFacts(now, status, queue, priority, kind, run_at, started_at, finished_at)
     if status not in ("queued", "running"):
         return forecast(job)
