@@ -137,6 +137,22 @@ def test_pages_work_with_reader_and_operator_rights(db: Database, dashboard: Sta
     assert db.value("select count(*)::int from supervisor.queue") == 1
 
 
+def test_a_login_that_may_only_read_tables_sees_the_failures(db: Database, dashboard: Start, service) -> None:
+    enqueue(db, "t.fail", {"times": 1}, max_attempts=1)
+    service(processes=1)
+    db.wait_for("select count(*)::int from supervisor.dead_letter", 1)
+    roles = Roles(db)
+    roles.make()
+    try:
+        login = roles.name_of(address := roles.login())
+        db.execute(f"grant usage on schema supervisor to {login}")
+        db.execute(f"grant select on all tables in schema supervisor to {login}")
+        answer = dashboard(env={"SUPERVISOR_DATABASE_URL": address}).get("/failures.json")
+        assert [failure["dead"] for failure in answer.json()["failures"]] == [1]
+    finally:
+        roles.drop()
+
+
 def test_concurrent_requests_share_few_connections(db: Database, dashboard: Start) -> None:
     many = 40
     enqueue(db, "t.noop", count=100, delay=3600)

@@ -42,7 +42,11 @@ async def _load_data(answers: SharedAnswers, text: str | None, span: str | None)
     no_plain_retry = [job_id for job_id, job in jobs.items() if job["reason"] in NO_PLAIN_RETRY]
     others = [failure for failure in failures if failure.dead and failure.job_id not in no_plain_retry]
     if others:
-        no_plain_retry += await answers.read(partial(_only_replaced, failures=others))
+        try:
+            no_plain_retry += await answers.read(partial(_only_replaced, failures=others))
+        except operator_sql.StatementRefused as error:
+            if error.sqlstate != "42501":  # a login that may only read tables cannot retry anyway
+                raise
     return {
         "no_plain_retry": no_plain_retry,
         "filter": {"q": text, "range": span},
