@@ -180,10 +180,9 @@ def _is_called_by_name(function: Callable[..., Any], call: inspect.BoundArgument
     def parameters_of(wrapper: Callable[..., Any]) -> ParameterList | None:
         """The parameters that Python enforces, without `self`."""
         if inspect.isfunction(wrapper):
-            plain, skipped = wrapper, int(inspect.ismethod(function))
+            own, skipped = own_signature(wrapper), int(inspect.ismethod(function))
         else:
-            plain, skipped = wrapper.__func__ if inspect.ismethod(wrapper) else type(wrapper).__call__, 1
-        own = own_signature(plain)
+            own, skipped = own_signature(wrapper.__func__ if inspect.ismethod(wrapper) else type(wrapper).__call__), 1
         return None if own is None else ParameterList(own, skipped)
 
     def refuses_positions(wrapper: Callable[..., Any]) -> bool:

@@ -154,6 +154,7 @@ def test_jobs_with_an_argument_that_their_handler_does_not_accept(patient: Patie
     one.stop()
     finding = patient.finds("kinds", Level.NOTE, "jobs of kind t.sleep were returned to the queue", kinds=known)
     assert "if you removed one, restore it" in finding.remedy
+    assert finding.is_advice
     patient.sees_nothing("kinds", WARNING, kinds=known)
 
 
