@@ -179,10 +179,11 @@ def _is_called_by_name(function: Callable[..., Any], call: inspect.BoundArgument
 
     def parameters_of(wrapper: Callable[..., Any]) -> ParameterList | None:
         """The parameters that Python enforces, without `self`."""
-        if inspect.isfunction(wrapper):
-            own, skipped = own_signature(wrapper), int(inspect.ismethod(function))
-        else:
-            own, skipped = own_signature(wrapper.__func__ if inspect.ismethod(wrapper) else type(wrapper).__call__), 1
+        skipped = int(inspect.ismethod(function) or inspect.ismethod(wrapper))
+        unbound: Any = wrapper.__func__ if inspect.ismethod(wrapper) else wrapper
+        if not inspect.isfunction(unbound):
+            unbound, skipped = type(unbound).__call__, skipped + 1
+        own = own_signature(unbound)
         return None if own is None else ParameterList(own, skipped)
 
     def refuses_positions(wrapper: Callable[..., Any]) -> bool:

@@ -167,6 +167,10 @@ class ResultEncoder:
         except Unstorable as error:
             raise InvalidHandler(kind, f"result_for: {error}") from error
 
+    def marked(self, retention_s: float, result: str | None) -> float:
+        """*retention_s*, with NONE_MARK_S if the JSON text *result* needs it."""
+        return round(retention_s, 3) + NONE_MARK_S if self.marks_none and result in (None, "null") else retention_s
+
     def encode(self, value: object) -> JsonText:
         """Return *value* as JSON text.
 

@@ -16,6 +16,7 @@ import supervisor.django.handlers  # noqa: F401  # as a worker does
 from supervisor import result_of
 from supervisor.django import interface
 from supervisor.errors import ResultGone
+from supervisor.model.handler import registry
 from supervisor.runtime import encryption
 from supervisor.testing import drain
 from tests.django.test_tasks import KEY
@@ -114,6 +115,15 @@ def test_reading_an_expired_value_warns_unless_it_was_none(django_conn, shop, ca
         assert value is None
         assert f"{add.module_path} (id {zero.id}) has expired" in warning
     assert warnings_of(nothing.get_result(none.id)) == (None, [])
+
+
+def test_a_none_is_recognized_whatever_its_retention(django_conn, shop, caplog, monkeypatch):
+    monkeypatch.setattr(registry()[nothing.module_path].returns, "retention_s", 100 / 3)
+    none = nothing.enqueue()
+    drain(django_conn)
+    shop.execute(EXPIRE)
+
+    assert (nothing.get_result(none.id).return_value, caplog.records) == (None, [])
 
 
 def test_a_none_expires_like_any_other_result(django_conn, shop):

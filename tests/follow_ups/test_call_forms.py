@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass
 from functools import singledispatch, update_wrapper, wraps
+from types import MethodType
 
 import pytest
 
@@ -101,7 +102,7 @@ def test_a_decorator_that_takes_only_keywords_gets_them(fail_trip):
     assert calls == [{"booking": booking, "customer": 7} for booking in BOOKINGS]
 
 
-@pytest.mark.parametrize("form", ["method", "object"])
+@pytest.mark.parametrize("form", ["method", "object", "bound object"])
 @pytest.mark.parametrize("takes_positions", [True, False])
 def test_the_signature_of_a_decorator_counts_without_self(fail_trip, form, takes_positions):
     calls = []
@@ -117,8 +118,15 @@ def test_the_signature_of_a_decorator_counts_without_self(fail_trip, form, takes
     wrapper = any_call if takes_positions else only_keywords
     if form == "method":
         fail_trip(type("Agency", (), {"cancel": wraps(cancel)(wrapper)})().cancel)
-    else:
+    elif form == "object":
         fail_trip(update_wrapper(type("Audited", (), {"__call__": wrapper})(), by_position))
+    else:
+        call = (
+            (lambda _, agency, *a, **k: wrapper(agency, *a, **k))
+            if takes_positions
+            else (lambda _, agency, **k: wrapper(agency, **k))
+        )
+        fail_trip(MethodType(update_wrapper(type("Audited", (), {"__call__": call})(), cancel), object()))
 
     assert calls == [((one, 7), {}) if takes_positions else ((), {"booking": one, "customer": 7}) for one in BOOKINGS]
 

@@ -8,7 +8,8 @@ from typing import Any
 import psycopg
 import pytest
 
-from supervisor import Job, Unavailable, handler, workflow
+from supervisor import Job, Unavailable, enqueue, handler, workflow
+from supervisor.db.schema.constants import PAUSED_PREFIX
 from supervisor.needs import close_need, open_need
 from supervisor.testing import drain, survives
 from tests.db.shared import shares_db
@@ -85,6 +86,18 @@ def test_a_loop_of_drains_ends_in_an_outage_that_lasts(
     assert not all(drain(conn, ahead=DAY) for _ in range(250))
     is_down = False
     assert {ran.status for ran in drain(conn, ahead=DAY)} == {"done"}
+
+
+def test_the_rank_of_a_paused_job_is_not_taken_for_a_long_outage(conn: psycopg.Connection[Any]) -> None:
+    paused = enqueue(conn, "drained.paused", in_=3 * DAY)
+    conn.execute(
+        "insert into supervisor.need_job (job_id, need, waits, since, tries) values (%s, %s, true, now(), 300)",
+        [paused.id, PAUSED_PREFIX + "drained.paused"],
+    )
+
+    drain(conn, ahead=DAY)
+
+    assert conn.execute("select tries from supervisor.need_job").fetchall() == [(300,)]
 
 
 def test_a_failed_job_does_not_run_again_while_a_slow_one_outlasts_its_pause(conn: psycopg.Connection[Any]) -> None:

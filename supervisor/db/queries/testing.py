@@ -103,12 +103,13 @@ with closed as (
 insert into {schema}.gate_note (at, gate, key) select clock_timestamp(), {need_gate}, c.name from closed c
 """
 
-# The counts restart at 6, from where on the pauses no longer grow.
+# The counts restart at 6, from where on the pauses no longer grow. For a paused kind, `tries` is a rank.
 _RECOUNT_LONG_OUTAGES: Final = """
 with outage as (
-    select where exists (select from {schema}.need_job w where w.waits and w.tries >= %s::integer)
+    select where exists (select from {schema}.need_job w
+                          where w.waits and w.tries >= %s::integer and not w.need ^@ {paused_prefix})
               or exists (select from {schema}.need n where n.state = 'closed' and n.stage >= %s::integer)),
-jobs as (update {schema}.need_job w set tries = 6 from outage where w.tries > 6),
+jobs as (update {schema}.need_job w set tries = 6 from outage where w.tries > 6 and not w.need ^@ {paused_prefix}),
 probes as (update {schema}.need n set stage = 6 from outage where n.state = 'closed' and n.stage > 6)
 select count(*) from outage
 """

@@ -37,7 +37,7 @@ from supervisor.model.hooks import hooks
 from supervisor.model.inherited import batch_key
 from supervisor.model.outcome import Outcome
 from supervisor.model.progress_timeout import PROGRESS_HEADER, progress_timeout_of
-from supervisor.model.return_values import MAX_RESULT_BYTES, NONE_MARK_S, ResultEncoder, returns_nothing
+from supervisor.model.return_values import MAX_RESULT_BYTES, ResultEncoder, returns_nothing
 from supervisor.model.steps import CHILD_RESULT_RETENTION_S, EXACT_RESULT_SEPARATOR, PARENT_HEADER
 from supervisor.model.task_rules import TaskRules
 from supervisor.model.transitions import JobEvent
@@ -360,9 +360,8 @@ class Run:
         returns = self.returns
         if returns is None or self.handler is None:
             return None, 0.0
-        mark_s = NONE_MARK_S if returns.marks_none and self.result in (None, "null") else 0.0
         if not self._is_gathered:
-            return seal(self.result or "null"), returns.retention_s + mark_s
+            return seal(self.result or "null"), returns.marked(returns.retention_s, self.result)
         is_unknown = self.result is None and not _returns_nothing(self.handler)
         if self.finishing:
             self.must_store_result = is_unknown
@@ -374,7 +373,7 @@ class Run:
         if is_unknown:
             return ("", kept_s) if self.must_store_result else (None, 0.0)
         exact = "" if self.exact_result is None else EXACT_RESULT_SEPARATOR + seal(self.exact_result)
-        return seal(self.result or "null") + exact, kept_s + mark_s
+        return seal(self.result or "null") + exact, returns.marked(kept_s, self.result)
 
     @property
     def revoked_success(self) -> Outcome | None:
