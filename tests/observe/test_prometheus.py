@@ -129,10 +129,11 @@ def test_every_expression_of_rules_and_dashboard_finds_something(db: Database, s
         consume_url=broker.url, consume=f"{TOPIC}=t.noop", consumer="observer",
         handlers=f"{MODULES},tests.support.cron_handlers,tests.support.durable_handlers",
         processes=2, concurrency=4, prefetch=8, retry_base_s=0.1, target_age_s=60, drain_timeout_s=0.2,
-        restart_budget=1000, celery="tests.celery.shop:app",
+        restart_budget=1000, celery="tests.celery.shop:app", exclude_queues="video",
         env={"CRON_ENTRIES": '{"o.tick": [{"cron": "* * * * * *"}]}', "SHOP_SETTINGS": WITH_BEAT},
     )  # fmt: skip
     db.execute("select supervisor.set_queue('orders', 50, 1000)")
+    db.execute("select supervisor.enqueue('t.noop', queue => 'video')")
     trouble = Trouble(db, one)
     with Prometheus(one.health_port, RULES) as prometheus:
         wait_until(lambda: prometheus.query("up"), 60, "the first scrape, some seconds after the start")
