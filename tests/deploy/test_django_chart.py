@@ -67,6 +67,12 @@ def notes(**values: object) -> str:
         ({"command": ["python", "manage.py"], "args": ["supervisor", "run"]}, "python manage.py supervisor"),
         ({"command": ["uv", "run", "/ann's app/supervisor"]}, 'uv run "/ann\'s app/supervisor"'),
         ({"command": ["sh", "-c", "exec supervisor run"]}, "supervisor"),
+        ({"command": ["/usr/bin/python3", "/entrypoint.py"]}, "supervisor"),
+        ({"args": None}, "supervisor"),
+        (
+            {"command": ["./start"], "args": None, "migration": {"args": None, "database": {"secret": "a"}}},
+            "supervisor",
+        ),
     ],
 )
 def test_the_notes_run_the_command_of_the_pods_and_the_hook_does_not(values: dict[str, Any], program: str) -> None:

@@ -10,7 +10,7 @@ imagePullSecrets: []
 # Replaces the image's entry point in all pods. For Django: [python, manage.py, supervisor] (docs/django.md#deploy).
 command: []
 # The preStop hook of the pods that run jobs. Empty: [supervisor, drain, --wait], which also works with manage.py. If
-# `command` begins with the path of a Python, the hook uses that Python (docs/reference/kubernetes.md#the-prestop-hook).
+# `command` is like [/path/to/python, ..., supervisor], the hook uses that Python (docs/reference/kubernetes.md#the-prestop-hook).
 drainCommand: []
 
 # An existing Secret that contains the database URL.

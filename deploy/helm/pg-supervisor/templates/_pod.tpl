@@ -4,7 +4,7 @@
 {{- define "pg-supervisor.program" -}}
 {{- $program := list "supervisor" -}}
 {{- $words := list -}}
-{{- range ternary (concat (.Values.command | default list) .Values.args) list (not (empty .Values.command)) -}}
+{{- range ternary (concat (.Values.command | default list) (.Values.args | default list)) list (not (empty .Values.command)) -}}
 {{- if and (eq . "run") $words (has (last $words | toString | base) (list "supervisor" "pg_supervisor")) -}}
 {{- $program = $words -}}
 {{- end -}}
@@ -19,7 +19,7 @@ start of the project would delay the drain, and could exceed the memory limit. *
 {{- $first := .Values.command | default (list "") | first -}}
 {{- if .Values.drainCommand -}}
 {{- toJson .Values.drainCommand -}}
-{{- else if regexMatch "/python[0-9.]*$" $first -}}
+{{- else if and (regexMatch "/python[0-9.]*$" $first) (gt (include "pg-supervisor.program" . | fromJsonArray | len) 1) -}}
 {{- toJson (list $first "-m" "supervisor" "drain" "--wait") -}}
 {{- end -}}
 {{- end }}
