@@ -75,7 +75,7 @@ def _async_function(task: Task[..., Any]) -> Callable[..., Any]:
         sender = _sender(task)
         if (worker_run := _run_of(job)) is not None:
             worker_run.is_before_function = True
-        await task_signals.asend("task_started", sender, result)
+        await task_signals.asend("task_started", sender, result, unchanged=_infers_steps(job))
         if worker_run is not None:
             worker_run.is_before_function = False
         context = (TaskContext(task_result=result, job=job),) if task.takes_context else ()
@@ -94,6 +94,12 @@ def _async_function(task: Task[..., Any]) -> Callable[..., Any]:
         return value
 
     return run
+
+
+def _infers_steps(job: Job) -> bool:
+    """Whether the job's idempotency keys may depend on the number of asyncio tasks that Django starts for a signal."""
+    handler = registry().get(job.kind)
+    return handler is not None and handler.expects_steps and not handler.is_strict
 
 
 def _note_success(error: Exception) -> None:

@@ -81,15 +81,20 @@ def test_a_job_that_must_not_be_repeated_does_not_put_off_the_kill_before_it_has
     db.wait_for(STATUS.format(once), "done")
 
 
-def test_a_worker_is_replaced_if_a_job_times_out_behind_an_abandoned_call(db, start, release):
+def test_a_timeout_behind_an_abandoned_call_names_its_job_and_interrupts_no_other(db, start, release):
     running = start()
     abandoning = occupy(db, "d.abandon")
     wait_done(db, 1)
-    enqueue(db, "d.query", timeout=0.5)
+    for waiting in enqueue(db, "d.query", timeout=0.5) + enqueue(db, "d.query", timeout=1):
+        db.wait_for(STATUS.format(waiting), "dead")
 
-    assert f"job {abandoning} (d.abandon)" in running.wait_event("worker.spent")["reason"]
+    release()
     enqueue(db, "d.query")
     wait_done(db, 2)
+    running.stop()
+
+    assert [event["job_id"] for event in running.events("job.left_call")] == [abandoning]
+    assert not running.events("worker.spent")
 
 
 def test_an_async_task_that_needs_no_thread_does_not_wait_for_it(db, start, release):

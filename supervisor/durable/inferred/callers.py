@@ -12,6 +12,7 @@ from supervisor.durable.branches.tree import Branch, follow
 from supervisor.runtime.libraries import is_library
 
 _OURS: Final = tuple(f"{__package__}.{name}" for name in ("branch_tasks", "branch_threads", "time_limits"))
+_FORWARDER: Final = "supervisor.worker.running.django_thread"  # has the loop's `run_in_executor` in a Django worker
 _WRAPPERS: Final = frozenset({"sentry_sdk", "opentelemetry", "ddtrace", "wrapt"})
 _BETWEEN: Final = _WRAPPERS | {"asyncio", "anyio", "concurrent", "contextlib", "threading"}
 """Packages that start a task, a thread or a timer for their caller."""
@@ -41,7 +42,7 @@ def _up_to_caller(between: Collection[str]) -> list[FrameType]:
     frames = [frame := sys._getframe(2)]
     while frame.f_back is not None and not _begins_branch(frame):
         module = str(frame.f_globals.get("__name__"))
-        if module not in _OURS and module.partition(".")[0] not in between:
+        if module not in _OURS and module != _FORWARDER and module.partition(".")[0] not in between:
             break
         frames.append(frame := frame.f_back)
     return frames

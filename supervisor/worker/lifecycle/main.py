@@ -207,7 +207,6 @@ class Worker:
             on_paced=self._reports.paced,
         )
         self._executor = executor = self._claim_loop.executor
-        executor.calls.invoker.replace_worker = self._replace_worker
         self._jobs: WorkerJobs = executor.jobs
         self._pacer, self._calls, self._lending = executor.pacer, executor.calls, executor.lending
         self._vitals = WorkerStatusPublisher(

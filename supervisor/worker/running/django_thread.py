@@ -6,7 +6,7 @@ whose calls wait (patches/django_internals.py).
 
     a run times out while its call runs      it keeps its slot until the call returns, or the parent kills the worker
     it times out while its call waits        it is not charged if its function had not begun. If the thread is occupied
-                                             by a call that an ended run has abandoned, the worker is replaced
+                                             by a call that an ended run has abandoned, a warning names that run
     a run leaves the autocommit mode changed the connection is reset once the runs active at the change have ended
 
 Always true: each call runs in the same thread, in the same order and on the same connection as without this module.
@@ -24,12 +24,14 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from supervisor.patches.django_internals import route_executor_calls
+from supervisor.runtime.log import get_logger
 from supervisor.worker.leftovers import autocommit
 from supervisor.worker.leftovers.frameworks import django_connections
 from supervisor.worker.leftovers.shared_connections import (
     Caller,
     SharedConnections,
     changed_in_executor,
+    named_after,
     report_left_in_executor,
 )
 from supervisor.worker.state.run import Run, RunKey
@@ -46,14 +48,12 @@ class _Call(NamedTuple):
 class DjangoThread:
     """What one worker knows about that thread. *running* has the worker's runs.
 
-    *replace_worker* is called with the reason if only a new process can free the thread.
-
     Attributes:
         connections: The thread's connections.
         changed_in_executor: The changed connections of the loop's other threads.
     """
 
-    def __init__(self, running: Mapping[RunKey, Run], replace_worker: Callable[[str], None]) -> None:
+    def __init__(self, running: Mapping[RunKey, Run]) -> None:
         self._running = running
         self._executor: Executor | None = None
         self._calls: dict[Future[Any], _Call] = {}  # those that wait or run
@@ -63,7 +63,7 @@ class DjangoThread:
             "as soon as the async jobs that were running at the change have ended", self._active_runs, self._has_calls
         )
         self.changed_in_executor = changed_in_executor
-        self._replace_worker = replace_worker
+        self._reported: _Call | None = None
 
     def attach(self) -> None:
         """Begin to supervise the thread, once Django has its settings."""
@@ -77,7 +77,7 @@ class DjangoThread:
             return type(self._loop).run_in_executor(self._loop, executor, func, *args)
         self._executor = executor
         caller = Caller.current()
-        work = executor.submit(self.connections.call, caller, partial(func, *args))
+        work = executor.submit(named_after(func, partial(self.connections.call, caller, partial(func, *args))))
         result = asyncio.wrap_future(work, loop=self._loop)
         self._calls[work] = _Call(caller.run, result)
         work.add_done_callback(self._calls.pop)
@@ -89,11 +89,16 @@ class DjangoThread:
         """Note that the timeout of *run* has passed. Return whether the run only waits for the call of another."""
         if (occupant := self._call_ahead_of(run)) is None:
             return False
-        if occupant.run is not None and occupant.run.outcome is not None and occupant.result.cancelled():
-            job = occupant.run.job
-            self._replace_worker(
-                f"job {run.job.id} has timed out while it waited for Django's thread for async code. A sync_to_async "
-                f"call of job {job.id} ({job.kind}) still occupies that thread, although the job has ended"
+        is_abandoned = occupant.result.cancelled() and occupant is not self._reported
+        if is_abandoned and occupant.run is not None and occupant.run.outcome is not None:
+            self._reported = occupant
+            get_logger("worker").warning(
+                "job.left_call",
+                **autocommit.job_fields(occupant.run),
+                reason="a sync_to_async call of this job still occupies Django's thread for async code, although the "
+                f"job has ended. Job {run.job.id} has timed out while it waited for that thread",
+                remedy="give the call its own timeout, because cancelling cannot stop it. If it hangs, restart the "
+                "supervisor",
             )
         return True
 

@@ -86,14 +86,12 @@ class Invoker:
 
     Attributes:
         django_thread: None until Django has been imported.
-        replace_worker: Called with the reason if only a new process can free that thread.
     """
 
     def __init__(self, board: Scoreboard, shared: SharedServices, running: Mapping[RunKey, Run]) -> None:
         self._board = board
         self._running = running
         self.django_thread: DjangoThread | None = None
-        self.replace_worker: Callable[[str], None] = lambda _: None
         if "django.db" in sys.modules:
             self._supervise_django().attach()
         self._shared = shared
@@ -124,11 +122,8 @@ class Invoker:
     def _supervise_django(self) -> "DjangoThread":
         from supervisor.worker.running.django_thread import DjangoThread  # other workers need none of that code
 
-        self.django_thread = DjangoThread(self._running, self._replace_worker)
+        self.django_thread = DjangoThread(self._running)
         return self.django_thread
-
-    def _replace_worker(self, reason: str) -> None:
-        self.replace_worker(reason)
 
     def job_of(self, run: Run) -> Job:
         """Return the `Job` object of *run*, creating one if the handler did not need it."""
