@@ -21,7 +21,7 @@ from bench.peers.registry import Peer
 from bench.tools.ground import Ground, in_turns, opened, server_options
 from bench.tools.isolated_jobs import KIND, REUSING_KIND, starts
 from bench.tools.redis_server import redis_server
-from bench.tools.report import Report, Say, Shown, Table
+from bench.tools.report import Comparison, Report, Say, Shown, Table
 from bench.tools.service import ROOT, BenchService
 from bench.tools.stats import Summary
 from supervisor import NewJob, enqueue_many
@@ -30,6 +30,7 @@ HELP: Final = "empty jobs with isolated=True, and on RQ's forking worker; needs 
 _RQ: Final = Peer("rq", "python", "rq_side", packages=("rq",))
 _PICKUPS: Final = 20
 _RATE: Final = "jobs a second"
+_TITLE: Final = "Empty jobs, each in a new process"
 _TARGETS: Final = (("supervisor", "isolated jobs a second", 1), ("reuse", "jobs a second in reused processes", 2))
 _Enqueue = Callable[[Path, int], None]
 
@@ -61,7 +62,9 @@ def run(options: argparse.Namespace, say: Say) -> Report:
         shown.append(Shown.at_least("isolated", what, target, "RQ", Summary.of(ratios)))
     against = f", {shown[0].measured} the rate of RQ" if shown else ""
     line = f"isolated: {rows[0][1]} jobs a second{against} ({options.processes} processes; {ground.where()})"
-    return Report(line, {**ground.facts(), "rounds": found}, [table], shown=shown)
+    rates = {side: [one[_RATE] for one in rounds] for side, rounds in found.items()}
+    compared = [Comparison.of_rates(_TITLE, rates["supervisor"], {"RQ": rates["RQ"]})] if rq else []
+    return Report(line, {**ground.facts(), "rounds": found}, [table], shown=shown, comparisons=compared)
 
 
 def _measure(ground: Ground, name: str, rq: tuple[str, ...], options: argparse.Namespace) -> dict[str, float]:
