@@ -98,8 +98,11 @@ def _async_function(task: Task[..., Any]) -> Callable[..., Any]:
 
 def _infers_steps(job: Job) -> bool:
     """Whether the job's idempotency keys may depend on the number of asyncio tasks that Django starts for a signal."""
-    handler = registry().get(job.kind)
-    return handler is not None and handler.expects_steps and not handler.is_strict
+    if (handler := registry().get(job.kind)) is None or handler.is_strict:
+        return False
+    from supervisor.durable.inferred.watch import needs_watching  # a strict worker does not import this package
+
+    return needs_watching(handler)
 
 
 def _note_success(error: Exception) -> None:
