@@ -122,6 +122,7 @@ def test_a_none_is_recognized_whatever_its_retention(django_conn, shop, caplog, 
     none = nothing.enqueue()
     drain(django_conn)
     shop.execute(EXPIRE)
+    caplog.clear()  # Django 6 has logged the run
 
     assert (nothing.get_result(none.id).return_value, caplog.records) == (None, [])
 
