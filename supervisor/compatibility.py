@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 from supervisor.errors import SettingsInvalid
 
 VARIABLE: Final = "SUPERVISOR_AS_RELEASE"
-RELEASES: Final = ("0.1", "0.2", "0.3", "0.4", "0.5", "0.6", "0.7", "0.8", "0.9", "0.10")
+RELEASES: Final = ("0.1", "0.2", "0.3", "0.4", "0.5", "0.6", "0.7", "0.8", "0.9", "0.10", "0.11")
 VIA_0_4: Final = "-via-0.4"
 
 

@@ -39,6 +39,7 @@ COMMITS = {
     "0.7.0": "6961f5df",
     "0.8.0": "66a36e45",
     "0.9.0": "28c68eaa",
+    "0.10.0": "b49fcfa6",
 }
 SCHEMAS = {
     "0.1.0": 11,
@@ -50,6 +51,7 @@ SCHEMAS = {
     "0.7.0": 53,
     "0.8.0": 57,
     "0.9.0": 58,
+    "0.10.0": 58,
 }
 *_, PUBLISHED = COMMITS.values()
 BESIDE = [os.environ["TEST_UPGRADE_FROM"]] if os.environ.get("TEST_UPGRADE_FROM") else list(COMMITS)[1:]

@@ -12,6 +12,7 @@ That of 0.6.0 adds held compensations, rejected jobs, a paused kind, debounced j
 That of 0.7.0 adds a quarantine, priorities at a key, messages for a held workflow, and agents that await an approval.
 That of 0.8.0 adds compensated gathers, exact results of child jobs, and the recorded starts of a lost machine.
 That of 0.9.0 adds children that a compensation gets as a `ChildJob`, a skipped compensation, and Django tasks.
+That of 0.10.0 adds sagas with `compensate_after`, one of whose compensations is waiting.
 """
 
 import sys
@@ -48,6 +49,7 @@ JOBS = {
     "0.7.0": 326,
     "0.8.0": 561,
     "0.9.0": 569,
+    "0.10.0": 572,
 }
 KEY = "A" * 43 + "="
 HANDLERS = "tests.upgrade.stored_handlers"
@@ -149,7 +151,7 @@ def test_a_right_on_all_objects_of_a_kind_covers_new_ones(stored, release, as_sc
 
 
 @pytest.mark.parametrize("as_script", [False, True])
-@pytest.mark.parametrize("release", ["0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0"])
+@pytest.mark.parametrize("release", list(SCHEMAS)[2:])
 def test_a_custom_role_with_the_rights_of_a_worker_has_exactly_those_after_the_upgrade(stored, release, as_script):
     groups = roles.names(stored.name)
     stored.server.execute(" ".join(roles.creations(groups.values())))
@@ -334,7 +336,7 @@ def test_the_jobs_of_a_rate_key_go_on_when_the_last_start_is_long_enough_ago(sto
     assert stored.rows(admitted) == [(first,)]
 
 
-@pytest.mark.parametrize("release", ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0"])
+@pytest.mark.parametrize("release", list(SCHEMAS)[1:])
 def test_encrypted_jobs_go_on_in_the_middle_of_their_steps_and_no_step_runs_again(stored):
     migrate(stored.conninfo)
     stored.execute(EFFECTS)
