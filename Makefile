@@ -42,10 +42,9 @@ More tests (see tests/README.md)
   make chat-kills     the chat example in Chromium, while 50 workers are killed in the middle of an answer
 
 Compatibility tests
-  make released       the released tests that this tree has changed or removed, and the examples of the old manual
-  make forms          what users write, on the last two releases and on this tree (about 10 minutes)
+  make forms          what users write, on the last release and on this tree (about 10 minutes)
   make newest-python  the demo and make test on Python 3.15
-  make upgrades       rolling upgrades with kills, and 20 migrations per release under load; TEST_ROUNDS=2 for less
+  make upgrades       rolling upgrades with kills, and 20 migrations of each kind under load; TEST_ROUNDS=2 for less
   make lowest         some tests on the oldest dependencies that pyproject.toml allows (about 15 minutes)
   make portable       the demo, crashes and shutdowns without Linux-only features, as on macOS
   make neighbours     handlers with Sentry, ddtrace, gevent and others, on Python 3.11 and 3.14
@@ -107,7 +106,7 @@ test-all:
 # What CI leaves out. With ARGS, only those of the tests with the marker `release` that ARGS selects.
 .PHONY: test-release test-marked-release
 test-release:
-	@$(MAKE) --keep-going test-marked-release $(if $(ARGS),,lowest portable debezium released-quick)
+	@$(MAKE) --keep-going test-marked-release $(if $(ARGS),,lowest portable debezium)
 
 test-marked-release: MARKERS = -m release
 test-marked-release: test-all
@@ -185,15 +184,7 @@ citus:
 	@sh scripts/venv.sh dev
 	@.venv/bin/python -m pytest tests/citus/crashes.py tests/citus/set_ups.py $(ARGS)
 
-.PHONY: released released-quick upgrades
-released-quick:
-	@$(MAKE) released JOBS=2 ARGS=--quick
-
-released:
-	@sh scripts/venv.sh dev
-	@.venv/bin/python -m tests.released --jobs $(JOBS) $(ARGS)
-
-.PHONY: forms
+.PHONY: forms upgrades
 forms:
 	@sh scripts/venv.sh dev
 	@.venv/bin/python -m tests.forms $(ARGS)

@@ -1,4 +1,4 @@
-"""The table of forms: runs what users write on an earlier release and on this tree, and compares the two.
+"""The table of forms: runs what users write on the last release and on this tree, and compares the two.
 
 A *form* is a way to write a function, an argument or a result, or to pass headers on. A *place* takes a user's
 function, as a handler or a compensation does. A *cell* is one form in one place: a small module that is generated from

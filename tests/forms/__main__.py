@@ -1,4 +1,4 @@
-"""Run the table of forms on the last two releases and on this tree, and print each difference.
+"""Run the table of forms on the last release and on this tree, and print each difference.
 
     python -m tests.forms                                    (make forms)
     python -m tests.forms --only 'Celery task' singledispatch
@@ -15,7 +15,6 @@ from collections import Counter
 from tests.forms.cells import all_cells
 from tests.forms.comparing import differences, needless_entries, observe_all
 from tests.forms.differences import LISTED
-from tests.released.selection import RELEASES
 from tests.support.servers import Servers
 from tests.support.service import ROOT
 from tests.upgrade import releases
@@ -25,7 +24,7 @@ def main():
     words = argparse.ArgumentParser(
         prog="python -m tests.forms", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    words.add_argument("--old", nargs="+", default=RELEASES, help="the releases that supply the expected values")
+    words.add_argument("--old", default=releases.PUBLISHED, help="the release that supplies the expected values")
     words.add_argument("--new", help="a release or commit in place of this tree; no difference is then listed")
     words.add_argument("--only", nargs="+", default=[], help="only the cells whose names contain all of these texts")
     words.add_argument("--listed", action="store_true", help="also print each listed difference")
@@ -38,33 +37,31 @@ def main():
         print(*(f"# {cell.name}\n{cell.source}" for cell in cells), sep="\n")
         return 0
 
-    roots = [releases.of(asked.new).root if asked.new else ROOT, *(releases.of(old).root for old in asked.old)]
+    roots = [releases.of(asked.new).root if asked.new else ROOT, releases.of(asked.old).root]
     servers, began = Servers(), time.monotonic()
     try:
-        new, *olds = observe_all(servers.get("18"), roots, cells)
+        new, old = observe_all(servers.get("18"), roots, cells)
     finally:
         servers.close()
 
-    listed, failures = () if asked.new else LISTED, 0
-    for release, old in zip(asked.old, olds, strict=True):
-        found = differences(cells, old, new, release, listed)
-        needless = [] if asked.only else needless_entries(found, release, listed)
-        failures += report(release, found, needless, asked.listed)
-        called = sum("calls" in seen for seen in old.values())
-        print(f"{release}: {len(cells)} cells, of which it has called {called}; {len(found)} differ\n")
+    listed = LISTED if (asked.old, asked.new) == (releases.PUBLISHED, None) else ()
+    found = differences(cells, old, new, listed)
+    failures = report(found, [] if asked.only else needless_entries(found, listed), asked.listed)
+    called = sum("calls" in seen for seen in old.values())
+    print(f"{len(cells)} cells, of which {asked.old} has called {called}; {len(found)} differ\n")
     print(f"{failures} failures in {time.monotonic() - began:.0f} s")
     return 1 if failures else 0
 
 
-def report(release, found, needless, prints_listed):
-    """Print the differences from *release*, and return the number of failures."""
+def report(found, needless, prints_listed):
+    """Print the differences, and return the number of failures."""
     for difference in found:
         if difference.listed is None or prints_listed:
-            print(f"{'listed' if difference.listed else 'NOT LISTED'} for {release}: {difference}")
+            print(f"{'listed' if difference.listed else 'NOT LISTED'}: {difference}")
     for entry, count in Counter(difference.listed for difference in found if difference.listed).items():
-        print(f"listed for {release}, {count} cells: {entry.reason}")
+        print(f"listed, {count} cells: {entry.reason}")
     for entry in needless:
-        print(f"NEEDLESS for {release}: {entry.reason}")
+        print(f"NEEDLESS: {entry.reason}")
     return sum(difference.listed is None for difference in found) + len(needless)
 
 

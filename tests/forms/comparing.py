@@ -28,19 +28,19 @@ def observe_all(server, roots, cells, at_once=2):
         return [{module: seen for run in groups for module, seen in run.result().items()} for groups in runs]
 
 
-def differences(cells, old, new, release, listed=LISTED):
-    """The cells whose observations *old*, made on *release*, are not the same as *new*."""
+def differences(cells, old, new, listed=LISTED):
+    """The cells whose observations *old* are not the same as *new*."""
     found = []
     for cell in cells:
         before, after = old[cell.module], new[cell.module]
         pairs = {name: (before.get(name), after.get(name)) for name in sorted(before.keys() | after.keys())}
         if aspects := {name: pair for name, pair in pairs.items() if pair[0] != pair[1]}:
-            entries = (entry for entry in listed if entry.release == release and entry.explains(cell, aspects))
+            entries = (entry for entry in listed if entry.explains(cell, aspects))
             found.append(Difference(cell, aspects, next(entries, None)))
     return found
 
 
-def needless_entries(found, release, listed=LISTED):
-    """The entries for *release* that explain none of the differences *found* in the whole table."""
+def needless_entries(found, listed=LISTED):
+    """The entries that explain none of the differences *found* in the whole table."""
     used = {difference.listed for difference in found}
-    return [entry for entry in listed if entry.release == release and entry not in used]
+    return [entry for entry in listed if entry not in used]

@@ -10,7 +10,6 @@ from tests.forms.comparing import differences, needless_entries, observe_all
 from tests.forms.differences import LISTED, Listed
 from tests.forms.places import PLACES
 from tests.forms.table import FORMS
-from tests.released.selection import RELEASES
 from tests.support.service import ROOT
 from tests.upgrade import releases
 
@@ -36,11 +35,11 @@ def sample():
 
 
 def test_a_sample_is_the_same_as_on_the_last_release(server):
-    release, cells = RELEASES[0], sample()
+    cells = sample()
 
-    old, new = observe_all(server, [releases.of(release).root, ROOT], cells)
+    old, new = observe_all(server, [releases.of(releases.PUBLISHED).root, ROOT], cells)
 
-    assert [str(found) for found in differences(cells, old, new, release) if not found.listed] == []
+    assert [str(found) for found in differences(cells, old, new) if not found.listed] == []
     plain = {cell.place.name: new[cell.module] for cell in cells if cell.form is PLAIN}
     assert [
         place.name for place in PLACES if not any("run called" in call for call in plain[place.name]["calls"])
@@ -52,7 +51,7 @@ def test_the_table_finds_what_0_9_0_has_broken(server):
 
     old, new = observe_all(server, [releases.of("0.8.0").root, releases.of("0.9.0").root], cells)
 
-    found = {difference.cell.name: difference.aspects for difference in differences(cells, old, new, "0.8.0", ())}
+    found = {difference.cell.name: difference.aspects for difference in differences(cells, old, new, ())}
     assert {name: aspect for name, aspect in BROKEN_BY_0_9.items() if aspect in found.get(name, ())} == BROKEN_BY_0_9
 
 
@@ -62,27 +61,25 @@ def test_each_cell_has_its_own_name_and_valid_source():
         compile(cell.source, cell.name, "exec")
 
 
-def test_each_listed_difference_is_for_a_compared_release_and_names_a_cell():
+def test_each_listed_difference_names_a_cell():
     for entry in LISTED:
-        assert entry.release in RELEASES
         assert any(entry.explains(cell, ()) for cell in all_cells()), entry
 
 
 @pytest.mark.parametrize(
     ("entry", "is_explained"),
     [
-        (Listed("0.9.0", "^handler: ", "result", "a reason"), True),
-        (Listed("0.8.0", "^handler: ", "result", "another release"), False),
-        (Listed("0.9.0", "^batch: ", "result", "another cell"), False),
-        (Listed("0.9.0", "^handler: ", "calls", "another aspect"), False),
+        (Listed("^handler: ", "result", "a reason"), True),
+        (Listed("^batch: ", "result", "another cell"), False),
+        (Listed("^handler: ", "calls", "another aspect"), False),
     ],
 )
-def test_an_entry_explains_only_its_release_its_cells_and_its_aspects(entry, is_explained):
+def test_an_entry_explains_only_its_cells_and_its_aspects(entry, is_explained):
     cell = all_cells()[0]
     old, new = ({cell.module: {"run": 0, "result": value}} for value in "12")
 
-    [found] = differences([cell], old, new, "0.9.0", [entry])
+    [found] = differences([cell], old, new, [entry])
 
     assert found.aspects == {"result": ("1", "2")}
     assert (found.listed is entry) == is_explained
-    assert needless_entries([found], entry.release, [entry]) == ([] if is_explained else [entry])
+    assert needless_entries([found], [entry]) == ([] if is_explained else [entry])

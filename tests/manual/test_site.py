@@ -122,7 +122,7 @@ def test_a_dead_link_fails_the_build(tmp_path: Path, link: str, said: str) -> No
 def test_each_page_and_anchor_that_any_file_names_exists() -> None:
     """Errors, alerts, docstrings and deployment files send their readers to pages."""
     pattern = r"(^|[^[:alnum:]/_-]|\.\./)docs/(reference/)?[a-z-]+\.md(#[[:alnum:]_-]+)?"
-    skipped = (":!tests/manual", ":!tests/released/rewordings.json")  # they quote old paths
+    skipped = (":!tests/manual",)  # these tests quote dead paths
     lines = subprocess.check_output(["git", "grep", "-oIE", pattern, "--", *skipped], cwd=ROOT, text=True)
     named = set(re.findall(r"(?m)^(.*?):.*docs/([a-z/-]+\.md)#?(.*)$", lines))
     assert ("deploy/prometheus/supervisor.rules.yml", "operations.md") in {one[:2] for one in named}

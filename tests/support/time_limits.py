@@ -15,8 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.released.names import ROOT
-from tests.released.usage import Suite
+from tests.support.service import ROOT
+from tests.support.usage import Suite
 from tests.verify import voided
 
 

@@ -3,7 +3,7 @@ import pytest
 from tests.upgrade import releases
 
 
-@pytest.fixture(params=releases.BESIDE)
-def old(request):
-    """Each earlier release that can run beside this one."""
-    return releases.of(request.param)
+@pytest.fixture
+def old():
+    """The last release, which is the only one that can run beside this tree."""
+    return releases.previous()

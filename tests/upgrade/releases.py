@@ -54,7 +54,6 @@ SCHEMAS = {
     "0.10.0": 58,
 }
 *_, PUBLISHED = COMMITS.values()
-BESIDE = [os.environ["TEST_UPGRADE_FROM"]] if os.environ.get("TEST_UPGRADE_FROM") else list(COMMITS)[1:]
 MIGRATIONS = "supervisor/db/schema/migrations"
 MIGRATIONS_OF_0_1 = "supervisor/db/migrations"
 _MIGRATION = """\

@@ -2,13 +2,13 @@
 
     py supervisor.Job.step(name)      a name, a member or a parameter; `(name?)` says that it is optional too
     cli supervisor jobs retry --kind  a command, an option or an argument
-    env SUPERVISOR_REPLAY=strict      a setting, or a word that it accepts
+    env SUPERVISOR_LOG_FORMAT=json    a setting, or a word that it accepts
     sql function signal(p_name)       a function with its first parameters; `sql jobs.id` is a column
     metric supervisor_jobs_total
 
 It configures Django, so it needs a process of its own.
 
-Elsewhere: the items that were released (surface.txt), and the comparison (test_surface.py).
+Elsewhere: the items of the last release (surface.txt), and the comparison (test_surface.py).
 """
 
 import importlib
@@ -22,13 +22,17 @@ import django
 import psycopg
 from django.conf import settings as django_settings
 
+from manual.pages import ROOT
 from manual.reference.commands import commands
 from manual.reference.python import _TYPES
-from supervisor import compatibility, patches
+from supervisor import patches
 from supervisor.settings import Settings
-from tests.released.names import PUBLIC, ROOT
 
-_MODULES = {*PUBLIC, "supervisor.testing.pytest"} - {"supervisor.__init__"}
+_MODULES = {
+    "supervisor",
+    "supervisor.testing.pytest",
+    *(f"supervisor.{file.stem}" for file in (ROOT / "pg_supervisor").glob("[a-z]*.py")),
+}
 _STARS = {inspect.Parameter.VAR_POSITIONAL: "*", inspect.Parameter.VAR_KEYWORD: "**"}
 _FUNCTIONS = "select proname, proargnames[:pronargs] from pg_proc where pronamespace = 'supervisor'::regnamespace"
 _COLUMNS = """
@@ -42,6 +46,7 @@ def python() -> Iterator[str]:
     django.setup()
     for name in _MODULES:
         module = importlib.import_module(name)
+        yield f"py {name}"
         if importlib.import_module(f"pg_{name}") is module:
             yield f"py import pg_{name}"
         for member in getattr(module, "__all__", None) or _without_private(vars(module)):
@@ -88,8 +93,7 @@ def command_line() -> Iterator[str]:
 
 
 def settings() -> Iterator[str]:
-    releases = [*compatibility.RELEASES, *(one + compatibility.VIA_0_4 for one in ("0.2", "0.3"))]
-    words = {"patches_off": ["all", *patches.declared()], "as_release": filter(compatibility.release_of, releases)}
+    words = {"patches_off": ["all", *patches.declared()]}
     for name, field in Settings.model_fields.items():
         item = f"env SUPERVISOR_{name.removesuffix('_').upper()}"
         choices = get_args(field.annotation) if get_origin(field.annotation) is Literal else ()

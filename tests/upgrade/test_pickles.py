@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 
-from tests.released.names import ROOT
+from tests.support.service import ROOT
 from tests.upgrade.releases import COMMITS
 
 MODULES = ("supervisor", "supervisor.needs", "supervisor.queues", "supervisor.schedules")

@@ -85,7 +85,7 @@ def _has_work(root: Path, part: Part, due: Voided) -> bool:
     if not isinstance(part, Command):
         return any(test.startswith(part.paths or "tests/") for test in due.tests)
     listed = [path for file in part.lists for path in re.findall(r"\btests/[\w/.]*", (root / file).read_text())]
-    return _any_matches(due.changed, part.selects) or any(test.startswith((*part.tests, *listed)) for test in due.tests)
+    return any(test.startswith((*part.tests, *listed)) for test in due.tests)
 
 
 def _any_matches(files: Sequence[str], patterns: Sequence[str]) -> bool:

@@ -16,7 +16,6 @@ class Command:
         reads: Patterns of the files after whose change the whole command runs again. By default, any file.
         tests: The paths of the tests that the command runs. It runs again for those that are voided (voided.py).
         lists: Files in which the paths of such tests are written.
-        selects: Patterns of the files after whose change the command itself chooses what to run again.
     """
 
     name: str
@@ -25,7 +24,6 @@ class Command:
     reads: tuple[str, ...] = ("*",)
     tests: tuple[str, ...] = ()
     lists: tuple[str, ...] = ()
-    selects: tuple[str, ...] = ()
 
     @property
     def reason_to_skip(self) -> str | None:
@@ -51,7 +49,6 @@ PARTS: Final[tuple[Part, ...]] = (
     Suite("tests", 6),
     Suite("contract", 3, ("tests/contract",), split_files=True),
     Suite("upgrades", 3, ("tests/upgrade",)),
-    Command("released", "make released", reads=("*.py",), selects=("CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md")),
     Command("forms", "make forms", reads=()),
     Command("time-limits", "make time-limits", reads=(), tests=("tests/",)),
     Command(

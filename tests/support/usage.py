@@ -1,16 +1,12 @@
-"""Finds the internal code that each test function of a release uses, by reading its source.
+"""Finds the tests that use a definition of the suite, by reading their source.
 
 A test uses what its own body names, and what its fixtures and helper functions use in turn. A class of tests
 counts as one test function.
 """
 
 import ast
-import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
-from typing import NamedTuple
-
-from tests.released import names
 
 HARNESS = {
     "tests.conftest",
@@ -18,34 +14,10 @@ HARNESS = {
     "tests.support.warm",
     "tests.upgrade.releases",
 }
-"""These modules start servers and processes, or send what a worker sends. A test that uses them is not internal."""
-HELPERS = {
-    *("migrate", "known_version", "names", "script", "install", "find_programs", "server_account"),  # the database
-    *("_registry", "registry", "hooks", "Keyring", "encryption.use", "Address"),  # the state of a process
-    *("enqueue", "enqueue_many", "NewJob", "CronEntry", "schedules.declare", "Lane", "Wait", "Excerpt"),  # rows
-    *("StepNote", "StoredStep", "store_steps_sync", "await_steps", "write_streams"),  # rows of workflows
-    *("queues.settings", "Counting", "HEADERS", "RANGES"),  # what a test compares with
-    *(
-        "examine",
-        "asking",
-        "commands",
-        "Thresholds",
-        "Limits",
-        "runner",
-    ),  # `supervisor doctor`, without a process of its own
-}
-"""Internal functions, classes and modules that tests call to prepare or observe something else."""
+"""These modules start servers and processes for nearly every test, so what they use does not count."""
 
 _FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
 _SKIPPED_FIELDS = {"annotation", "returns", "ctx", "lineno", "end_lineno", "col_offset", "end_col_offset"}
-_SCRIPT_IMPORT = re.compile(r"^\s*from (supervisor\.[\w.]+) import (\w+)", re.MULTILINE)
-
-
-class Use(NamedTuple):
-    """A dotted name in the source. *how* is "calls", "patches" or "reads"."""
-
-    how: str
-    path: tuple[str, ...]
 
 
 class Module:
@@ -55,7 +27,7 @@ class Module:
         self.definitions: dict[str, list[ast.AST]] = defaultdict(list)
         self.imports: dict[str, tuple[str, str]] = {}
         self.tests: dict[str, ast.AST] = {}
-        self.body = ast.parse(names.with_from_imports(source)).body
+        self.body = ast.parse(source).body
         for node in self.body:
             self.imports |= _imported(node)
             if isinstance(node, (*_FUNCTIONS, ast.ClassDef)):
@@ -69,25 +41,18 @@ class Module:
 
 
 class Suite:
-    """The tests of a release. *sources* has the text of each Python file by its path."""
+    """The tests. *sources* has the text of each Python file by its path."""
 
     def __init__(self, sources: Mapping[str, str]) -> None:
         self.modules = {_module_name(path): Module(text) for path, text in sources.items()}
         self._files = [path for path in sources if path.rpartition("/")[2].startswith("test_")]
-        self._direct: dict[ast.AST, tuple[set[str], list[tuple[str, ast.AST]]]] = {}
+        self._direct: dict[ast.AST, list[tuple[str, ast.AST]]] = {}
 
     def tests(self) -> Iterator[tuple[str, str, ast.AST]]:
         """The id, the module and the definition of each test function."""
         for path in self._files:
             module = _module_name(path)
             yield from ((f"{path}::{name}", module, node) for name, node in self.modules[module].tests.items())
-
-    def internal_uses(self) -> dict[str, list[str]]:
-        """For each test function by its id, the uses that tie it to internal code, such as "calls supervisor.x.y"."""
-        return {
-            test: sorted({use for used in self.reachable(module, node) for use in self._direct[used][0]})
-            for test, module, node in self.tests()
-        }
 
     def tests_that_use(self, module: str, name: str) -> list[str]:
         """The ids of the test functions that use this definition of the suite, directly or not."""
@@ -103,22 +68,20 @@ class Suite:
                 seen.add(node)
                 if node not in self._direct:
                     self._direct[node] = self._read(module, node)
-                pending += self._direct[node][1]
+                pending += self._direct[node]
         return seen
 
-    def _read(self, module: str, node: ast.AST) -> tuple[set[str], list[tuple[str, ast.AST]]]:
-        """The internal uses in *node* itself, and the definitions of the suite that it refers to."""
-        uses, imports, internal = _uses(node)
+    def _read(self, module: str, node: ast.AST) -> list[tuple[str, ast.AST]]:
+        """The definitions of the suite that *node* itself refers to."""
+        paths, imports = _uses(node)
         definitions = []
-        for how, path in uses:
-            where, name, *rest = self._resolve(*imports.get(path[0], (module, path[0])), *path[1:])
-            if where.partition(".")[0] == "supervisor":
-                internal.update(_judge(how, where, name, *rest[:1]))
-            elif where in self.modules:
+        for path in paths:
+            where, name, *_ = self._resolve(*imports.get(path[0], (module, path[0])), *path[1:])
+            if where in self.modules:
                 definitions += [(where, one) for one in self.modules[where].definitions.get(name, [])]
         for fixture in _fixtures(node):
             definitions += self._fixture(module, fixture)
-        return internal, definitions
+        return definitions
 
     def _resolve(self, module: str, name: str, *rest: str) -> tuple[str, ...]:
         """Follow a dotted name through the suite's imports."""
@@ -136,41 +99,19 @@ class Suite:
         return []
 
 
-def _judge(how: str, module: str, name: str, attribute: str = "") -> Iterator[str]:
-    """Yield the use if it ties a test to internal code. Reading an internal name that still exists does not."""
-    if names.is_public(module, name):
-        return
-    dotted = ".".join(filter(None, (module, name, attribute)))
-    if not names.exists(module, name, attribute):
-        yield f"needs {dotted}, which is gone"
-    elif how != "reads" and not HELPERS & {name, ".".join(dotted.split(".")[-2:])}:
-        yield f"{how} {dotted}"
-
-
-def _uses(root: ast.AST) -> tuple[set[Use], dict[str, tuple[str, str]], set[str]]:
-    """The global names in *root*, its own imports, and the internal uses in its strings."""
-    uses, local, imports, in_strings = set(), set(), {}, set()
+def _uses(root: ast.AST) -> tuple[set[tuple[str, ...]], dict[str, tuple[str, str]]]:
+    """The dotted global names in *root*, and its own imports."""
+    paths, local, imports = set(), set(), {}
     for node in nodes_of(root):
         if isinstance(node, ast.arg):
             local.add(node.arg)
         elif isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
             local.add(node.id)
         elif isinstance(node, (ast.Name, ast.Attribute)):
-            uses.add(Use("reads", _path(node)))
-        elif isinstance(node, ast.Call):
-            uses.add(Use("calls", called := _path(node.func)))
-            if called[-1] in ("setattr", "setitem", "patch", "object") and node.args:
-                uses.add(Use("patches", _path(target := node.args[0])))
-                if isinstance(target, ast.Constant) and str(target.value).startswith("supervisor."):
-                    module, _, name = str(target.value).rpartition(".")
-                    is_constant = name.isupper() and names.place(module, name) == f"{module}:{name}"
-                    in_strings.update([] if is_constant else [f"patches {module}.{name}"])
-        elif isinstance(node, ast.Constant) and isinstance(node.value, str):
-            for module, name in _SCRIPT_IMPORT.findall(node.value):
-                in_strings.update(_judge("reads", module, name))
+            paths.add(_path(node))
         elif isinstance(node, ast.ImportFrom):
             imports |= _imported(node)
-    return {use for use in uses if use.path[0] not in local}, imports, in_strings
+    return {path for path in paths if path[0] not in local}, imports
 
 
 def nodes_of(root: ast.AST) -> list[ast.AST]:
