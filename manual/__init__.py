@@ -4,7 +4,6 @@
     python -m manual site         builds the site into build/site (`make site`)
     python -m manual words        prints the word counts of the guides and the reference (`make words`)
 
-    moved.py      the new addresses of moved pages and sections
     pages.py      the pages and their parts
     reference/    makes the pages of the reference from the source
     site/         builds the site

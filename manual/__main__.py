@@ -3,7 +3,6 @@
 import argparse
 import sys
 
-from manual.moved import MOVED, RENAMED
 from manual.pages import DOCS, ROOT
 
 
@@ -23,7 +22,7 @@ def site() -> None:
     from manual.site import DeadLink, build
 
     try:
-        build(ROOT, ROOT / "build" / "site", MOVED, RENAMED)
+        build(ROOT, ROOT / "build" / "site")
     except DeadLink as error:
         sys.exit(str(error))
     print("The site is in build/site. To read it: python3 -m http.server --bind 127.0.0.1 --directory build/site")

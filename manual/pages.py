@@ -2,7 +2,6 @@
 
 import re
 from collections import Counter
-from functools import cache
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -93,9 +92,3 @@ def anchors(text: str) -> list[str]:
         found.append(f"{name}-{seen[name]}" if seen[name] else name)
         seen[name] += 1
     return found
-
-
-@cache
-def targets(text: str) -> frozenset[str]:
-    """All anchors of a page: those of its headings, and those that `<a id="..."></a>` keeps for older links."""
-    return frozenset({*anchors(text), *re.findall(r'<a id="([^"]+)"></a>', prose(text))})

@@ -63,14 +63,3 @@ def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     """A table, or nothing if there are no rows."""
     lines = ["| " + " | ".join(cell.replace("|", r"\|") for cell in row) + " |" for row in rows]
     return "\n".join(["| " + " | ".join(head) + " |", "|" + "---|" * len(head), *lines]) if lines else ""
-
-
-_OLD_ANCHORS: Final = {
-    "Argument and return types": "types-of-arguments-and-answers",
-    "Signals, messages and results": "talk-to-jobs",
-}
-
-
-def heading(title: str) -> str:
-    """The heading of a section, with the anchor that older links use for it."""
-    return (f'<a id="{_OLD_ANCHORS[title]}"></a>\n\n' if title in _OLD_ANCHORS else "") + f"## {title}"

@@ -367,7 +367,7 @@ def document() -> str:
     parts = [_INTRODUCTION, markdown.table(("module", "names"), rows)]
     written: set[str] = set()
     for title, names in sections.items():
-        parts += [markdown.heading(title), _summary(title.strip("`"))]
+        parts += [f"## {title}", _summary(title.strip("`"))]
         if elsewhere := [_link(name, one) for name, one in names.items() if one.path in written]:
             parts.append(f"This module also exports {', '.join(elsewhere)}.")
         parts += [part for one in names.values() if one.path not in written for part in _entry(one)]

@@ -163,7 +163,7 @@ def document() -> str:
     """The text of docs/reference/sql.md."""
     parts = [_INTRODUCTION]
     for title, names in FUNCTIONS.items():
-        parts += [markdown.heading(title), *(part for name in names for part in _function(name))]
+        parts += [f"## {title}", *(part for name in names for part in _function(name))]
     for (sort, name, summary), columns in RELATIONS.items():
         rows = [
             (", ".join(f"`{one}`" for one in names.split(", ")), f"`{kind}`", text) for names, kind, text in columns

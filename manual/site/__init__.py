@@ -4,7 +4,6 @@
     each page --links.py--> a flat folder, with a page for each file of the repository that a link leads to
               --dialect.py--> the Markdown of the generator --zensical.toml, style.css--> HTML
     search.js, vocabulary.toml --search.py--> the search
-    manual/moved.toml --redirects.py--> the redirects from old addresses
 
 Always true: a link to a file or an anchor that does not exist fails the build. The site loads nothing from other hosts,
 and its links are relative, so it can be served under any address.
@@ -15,13 +14,11 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from manual.moved import Moves
 from manual.pages import ROOT
-from manual.site import contents, dialect, redirects, search
+from manual.site import contents, dialect, search
 from manual.site.links import DeadLink, Folder
 
 __all__ = ["DeadLink", "build"]
@@ -31,8 +28,8 @@ _THEME: Final = (_HERE / "style.css", _HERE / "tables.js", ROOT / "supervisor" /
 _NOT_SEARCHED: Final = "---\nsearch:\n  exclude: true\n---\n"
 
 
-def build(root: Path, target: Path, moved: Moves | None = None, renamed: Mapping[str, str] | None = None) -> None:
-    """Replace *target* with the site of the repository at *root*, with redirects for what was *moved* or *renamed*.
+def build(root: Path, target: Path) -> None:
+    """Replace *target* with the site of the repository at *root*.
 
     Raises:
         DeadLink: A page links to something that does not exist. *target* is as it was.
@@ -62,7 +59,6 @@ def build(root: Path, target: Path, moved: Moves | None = None, renamed: Mapping
         for name, text in (folder.pages | contents.for_models(entries, folder.pages)).items():
             _write(work / "site" / name, text.encode())
         search.install(work / "site")
-        redirects.install(work / "site", folder, moved or {}, renamed or {})
         if target.exists():
             shutil.rmtree(target)
         shutil.copytree(work / "site", target)

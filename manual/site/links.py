@@ -12,7 +12,6 @@ The repository has no public address, so the site brings along every file that i
 """
 
 import os
-import posixpath
 import re
 from pathlib import Path
 from typing import Final
@@ -58,10 +57,6 @@ class Folder:
         while waiting := [name for name in self._sources if name not in self.pages]:
             for name in waiting:
                 self.pages[name] = self._relinked(self._sources[name])
-
-    def name(self, page: str) -> str:
-        """The name in the site of *page*, which is a path relative to docs/."""
-        return _name(posixpath.normpath(f"docs/{page}"))
 
     def _add(self, path: Path) -> str:
         """Take *path* into the site, and return its name there."""

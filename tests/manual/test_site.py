@@ -11,8 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from manual.moved import MOVED, RENAMED
-from manual.pages import INDEX, README, ROOT, all_pages, anchors, targets
+from manual.pages import INDEX, README, ROOT, all_pages, anchors
 from manual.pages import address as page_address
 from manual.site import DeadLink, build
 from manual.site.dialect import GITHUB
@@ -28,7 +27,7 @@ PAGES = {"index": README, "pages": INDEX} | {
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
     target = tmp_path_factory.mktemp("manual") / "site"
-    build(ROOT, target, MOVED, RENAMED)
+    build(ROOT, target)
     return target
 
 
@@ -126,7 +125,7 @@ def test_each_page_and_anchor_that_any_file_names_exists() -> None:
     lines = subprocess.check_output(["git", "grep", "-oIE", pattern, "--", *skipped], cwd=ROOT, text=True)
     named = set(re.findall(r"(?m)^(.*?):.*docs/([a-z/-]+\.md)#?(.*)$", lines))
     assert ("deploy/prometheus/supervisor.rules.yml", "operations.md") in {one[:2] for one in named}
-    known = {page_address(page): {"", *targets(page.read_text(encoding="utf-8"))} for page in all_pages()}
+    known = {page_address(page): {"", *anchors(page.read_text(encoding="utf-8"))} for page in all_pages()}
     assert sorted(one for one in named if one[2] not in known.get(one[1], ())) == []
 
 
@@ -166,29 +165,6 @@ def test_the_search_finds_a_page_without_another_host(chromium: Browser, address
     assert loaded
     assert [one for one in loaded if not one.startswith(address)] == []
     assert [line for line in chromium.log() if "Failed to load" in line] == []
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("old", "new"),
-    [
-        ("results.html", "handlers.html#results"),
-        ("results.html#progress", "handlers.html#report-progress"),
-        ("results.html#unknown", "handlers.html#results"),
-        ("saga.html#the-steps", "file-docs-examples-saga-README.html#the-steps"),
-        ("operations.html#sizing", "running.html#sizing"),
-        ("durable.html#sleep", "workflows.html#sleep"),
-        ("api.html#enqueue", "reference-api.html#enqueue"),
-        ("check.html#what-it-runs", "changing-workflows.html#what-code-the-check-runs"),
-        ("pages.html#durable-jobs", "pages.html#workflows"),
-        ("operations.html#supervisorabsent", "operations.html#supervisorabsent"),
-    ],
-)
-def test_an_old_url_leads_to_its_section(chromium: Browser, address: str, old: str, new: str) -> None:
-    chromium.fresh()
-    chromium.open(address + old)
-    chromium.wait(lambda: chromium.driver.current_url == address + new, 30, new)
-    chromium.one(f"article #{new.partition('#')[2]}")
 
 
 ASK = """
