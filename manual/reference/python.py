@@ -45,7 +45,7 @@ _TYPES: Final = {
     "control.selection": "JobFilter",
     "model.bound_handler": "BoundHandler",
     "model.forecast": "Range",
-    "model.run_services": "JobTransaction StepTransaction",
+    "model.run_services": "JobTransaction",
     "model.options": "DeclaredOptions EnqueueOptions JobOptions",
     "features.stacks.model": "Stack StackFrame",
     "model.streams": "StreamWriter",

@@ -64,9 +64,6 @@ def check(
         bool,
         typer.Option("--if-migrated", help="Succeed if the schema does not exist yet, as before the first deploy."),
     ] = False,
-    strict: Annotated[
-        bool, typer.Option("--strict", help="Show which handlers would have to change for SUPERVISOR_REPLAY=strict.")
-    ] = False,
     import_network: Annotated[
         bool | None,
         typer.Option(
@@ -91,14 +88,12 @@ def check(
     the job's arguments. `key` means that an encryption key is missing. `step` means that a recorded step cannot be read
     or matched. `order` means that a recorded step was renamed, or a new step was inserted before it. `error` means that
     the code raises an exception while it replays the recorded steps. `workflow` means that a workflow would lose or
-    repeat a side effect. `unsupported` means that a `@workflow` does something that is not allowed, such as passing a
-    lambda to a step. `unchecked` means that the code ended the checking process or exceeded --time-limit.
+    repeat a side effect. `unsupported` means that a handler does something that cannot be replayed, such as calling a
+    step in `asyncio.gather`. `unchecked` means that the code ended the checking process or exceeded --time-limit.
 
     Warnings: `unknown` means that a job could not be checked, because code between its steps or in a start hook uses
-    the network, changes a file or takes more than 30 s. `agent` means that a job could not be checked, because release
-    0.2.0 started an agent run in it. `shared` means that a step uses a name that an unrelated step once had. `strict`
-    means that a strict handler has a parallel branch, a timeout or a transaction that does not use the methods of
-    `job`.
+    the network, changes a file or takes more than 30 s. `shared` means that a step uses a name that an unrelated step
+    once had.
 
     Notes: `skipped` means that a replay does not reach a recorded step. `former` means that a failure handler will see
     a renamed step under its old name.
@@ -139,7 +134,6 @@ def check(
         schema=schema,
         handlers=handlers,
         celery=celery,
-        replay="strict" if strict else None,
     )
     semaphore = threading.Semaphore(_MAX_CONCURRENT_DATABASES)
     job_filter = JobSelection(queue or [], ignore_kind or [], dead)

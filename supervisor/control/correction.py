@@ -90,7 +90,7 @@ def correct_job(
         remove: The names of the arguments to remove.
         retry: Also requeue a dead or cancelled job, or skip the remaining backoff of a queued job.
         from_step: Retry a dead or cancelled job from this step. Choose the first step that used an old argument.
-            Otherwise a handler with strict replay fails at that step.
+            Otherwise the replay fails at that step.
         by: Who made the edit, for the event history. The history also records the database role and the names of the
             changed arguments, but not their values.
 

@@ -98,7 +98,6 @@ class TaskOptions(UsingOptions, total=False):
     rehearse: bool
     when_dead: Handler[...]
     on_failure: Handler[...]
-    replay: Literal["inferred", "strict"]
     version: int
     steps: bool
     main_thread: bool

@@ -75,7 +75,7 @@ def _async_function(task: Task[..., Any]) -> Callable[..., Any]:
         sender = _sender(task)
         if (worker_run := _run_of(job)) is not None:
             worker_run.is_before_function = True
-        await task_signals.asend("task_started", sender, result, unchanged=_infers_steps(job))
+        await task_signals.asend("task_started", sender, result)
         if worker_run is not None:
             worker_run.is_before_function = False
         context = (TaskContext(task_result=result, job=job),) if task.takes_context else ()
@@ -94,15 +94,6 @@ def _async_function(task: Task[..., Any]) -> Callable[..., Any]:
         return value
 
     return run
-
-
-def _infers_steps(job: Job) -> bool:
-    """Whether the job's idempotency keys may depend on the number of asyncio tasks that Django starts for a signal."""
-    if (handler := registry().get(job.kind)) is None or handler.is_strict:
-        return False
-    from supervisor.durable.inferred.watch import needs_watching  # a strict worker does not import this package
-
-    return needs_watching(handler)
 
 
 def _note_success(error: Exception) -> None:

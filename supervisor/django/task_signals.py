@@ -40,11 +40,11 @@ _FILTERS: Final = (logging.Filter, RequireDebugFalse, RequireDebugTrue)
 _FORMATTERS: Final = (type(None), logging.Formatter, ServerFormatter)
 
 
-async def asend(name: str, sender: type, result: TaskResult[..., Any], *, unchanged: bool = False) -> None:
-    """Send the signals of this *name*. With *unchanged*, Django's `asend` does it in any case."""
+async def asend(name: str, sender: type, result: TaskResult[..., Any]) -> None:
+    """Send the signals of this *name*."""
     level = logging.ERROR if result.status == TaskResultStatus.FAILED else logging.INFO
     for signal in backport.signals(name):
-        receivers = None if unchanged else receivers_of(signal, sender)
+        receivers = receivers_of(signal, sender)
         if receivers is None or not all(_only_logs(receiver, level) for receiver in receivers[0]):
             await signal.asend(sender, task_result=result)
             continue

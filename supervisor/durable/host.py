@@ -48,7 +48,6 @@ class HostedRun(Protocol):
     suspend_outcome: Outcome | None
     handled_failed_step: str | None
     diverged: bool
-    ended_in_step: bool
     result: str | None
     step_calls: StepCalls | None
 

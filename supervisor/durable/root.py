@@ -11,7 +11,7 @@ import asyncio
 import inspect
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from supervisor.durable.branches import ending
 from supervisor.durable.branches.conductor import Conductor
@@ -31,33 +31,22 @@ class Root:
     """The entry point through which the host calls the handler for one run."""
 
     __slots__ = ("_host", "_run", "_steps", "_tree", "mistakes")
-    _tree_class: ClassVar[type[Tree]] = Tree
 
     def __init__(self, run: HostedRun, host: Host) -> None:
         self._run = run
         self._host = host
         self._steps: WorkerSteps | None = None
-        package = "" if run.handler is None else str(run.handler.fn.__module__).partition(".")[0]
-        self._tree = self._tree_class(package, run.job.id)
+        self._tree = Tree(run.job.id)
         self.mistakes: Mistakes | None = None
         """Only a `@workflow` has them."""
         if run.handler is not None and run.handler.is_workflow:
             self.mistakes = Mistakes(run, self._tree, host)
             host.watch_statements()
 
-    def _make_steps(self) -> WorkerSteps:
-        return WorkerSteps(Conductor(self._run, self._tree, self._host.steps), self._host)
-
-    def _begin(self) -> None:
-        """Hook: the handler is about to run."""
-
     @property
     def _may_leave_tasks(self) -> bool:
         """Whether a task that the handler has just created may still call a step."""
         return self._run.handler is not None and self._run.handler.expects_steps
-
-    def _expect_steps(self) -> None:
-        """Hook: the handler has returned, and may have left branches running."""
 
     @property
     def _must_load_first(self) -> bool:
@@ -82,10 +71,6 @@ class Root:
         if self.mistakes is not None and conductor.loaded and (skipped := conductor.journal.skipped()):
             await self.mistakes.report_skipped_steps(skipped)
 
-    def _reading(self) -> Awaitable[None] | None:
-        """Return what to await at the end of the run, if a query is still in flight."""
-        return None
-
     @property
     def steps(self) -> WorkerSteps:
         """The run's step API, created on first use. This is thread-safe."""
@@ -93,7 +78,9 @@ class Root:
 
     def _create_steps_once(self) -> WorkerSteps:
         with _steps_lock:
-            steps = self._steps = self._steps or self._make_steps()
+            steps = self._steps = self._steps or WorkerSteps(
+                Conductor(self._run, self._tree, self._host.steps), self._host
+            )
         return steps
 
     @property
@@ -111,10 +98,9 @@ class Root:
         tree, root = self._tree, self._tree.root
         loop = tree.loop = asyncio.get_running_loop()
         tree.loop_thread = threading.get_ident()
-        self._begin()
         task = tree.root_key = root.task = asyncio.current_task(loop)
         assert task is not None
-        root.coroutine, running[task] = coroutine, root
+        running[task] = root
         context_token = None if self.mistakes is None else inside_workflow.set(self.mistakes)
         try:
             try:
@@ -122,8 +108,7 @@ class Root:
                     await self.steps.conductor.load()
                 value = await follow(root, coroutine)
                 if self._may_leave_tasks:
-                    await asyncio.sleep(0)
-                    self._expect_steps()
+                    await asyncio.sleep(0)  # so that its step is refused while that can still fail the job
                 if self._ended_without_loading:
                     await self._report_skipped()
                     return value
@@ -142,13 +127,11 @@ class Root:
             assert final_error is not None
             raise final_error
         finally:
-            tree.over, tree.loop_thread, root.coroutine, root.task = True, None, None, None
+            tree.over, tree.loop_thread, root.task = True, None, None
             final_error = None  # its traceback refers to this frame
             del running[task]
             if context_token is not None:
                 inside_workflow.set(None)  # `reset` would fail if the garbage collector closes this coroutine
-            if (pending_query := self._reading()) is not None:
-                await pending_query
 
     async def _end(self, steps: WorkerSteps, error: BaseException | None, task: asyncio.Task[Any]) -> Any:
         for _ in range(steps.conductor.unwinding.root_cancel_count):
@@ -158,8 +141,7 @@ class Root:
     def call_handler(self, call: Callable[[], Any]) -> Any:
         """Call a synchronous handler in the current thread. If the handler returns an awaitable, so does this."""
         tree, root = self._tree, self._tree.root
-        self._begin()
-        key = tree.root_key = root.thread = threading.get_ident()
+        key = tree.root_key = threading.get_ident()
         outer_branch, running[key] = running.get(key), root
         is_awaitable, context_token = False, None
         if self.mistakes is not None:
@@ -182,8 +164,6 @@ class Root:
             else:
                 if is_awaitable := inspect.isawaitable(value):
                     return self.awaited(value if inspect.iscoroutine(value) else _awaiting(value))
-                if tree.others and self._steps is None:
-                    self._expect_steps()
                 if self._ended_without_loading:
                     self._wait_in_thread(self._report_skipped)
                     return value

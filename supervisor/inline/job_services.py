@@ -34,7 +34,6 @@ from supervisor.inline import own_loop
 from supervisor.inline.savepoints import Savepoints
 from supervisor.model.handler import registry
 from supervisor.model.steps import inside_workflow
-from supervisor.worker.services.job_services import inferred_root
 from supervisor.worker.services.shared_services import SharedServices
 from supervisor.worker.services.transactions import Transactions
 
@@ -46,8 +45,6 @@ if TYPE_CHECKING:
     from supervisor.durable.queries.gathering import GatheredJob
     from supervisor.durable.queries.steps import StoredStep, Wait
     from supervisor.model.new_job import NewJob
-
-inferred_root()  # imported now, before a test replaces the clock or other functions that it keeps
 
 T = TypeVar("T")
 

@@ -17,7 +17,7 @@ from typing import Final
 from supervisor.model.annotations import inspect_signature
 from supervisor.model.handler import Handler
 from supervisor.model.sources import JOB_TYPES, name_of, resolve_global, sources_of
-from supervisor.model.steps import AGENT_NOT_STRICT, USE_RUN_AGENT
+from supervisor.model.steps import USE_RUN_AGENT
 
 _STEP_METHODS: Final = ("step", "step_transaction")
 _FUNCTION_NODES: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
@@ -148,15 +148,7 @@ class _Source:
                 advice = (
                     f"each replay would call {text} again: {USE_RUN_AGENT if is_agent else _step_advice(text, callee)}"
                 )
-                yield call.lineno, AGENT_NOT_STRICT if self._is_in_steps_of(call) else advice
-
-    def _is_in_steps_of(self, call: ast.Call) -> bool:
-        """Whether *call* is in a `with steps_of(job)` block. One step for a whole agent would repeat its calls."""
-        blocks = (node for node in self._nodes if isinstance(node, ast.With) and call in ast.walk(node))
-        entered = (item.context_expr for block in blocks for item in block.items)
-        return any(
-            isinstance(expression, ast.Call) and name_of(expression.func) == "steps_of" for expression in entered
-        )
+                yield call.lineno, advice
 
     def in_loops(self) -> Iterator[tuple[int, str]]:
         """The waits that would get the same signal in each turn of a loop. A timeout or an item may be the reason."""

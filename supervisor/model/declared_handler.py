@@ -51,7 +51,6 @@ from supervisor.model.options import (
 )
 from supervisor.model.parameters import item_fields_of, parameters_of
 from supervisor.model.payload import JsonText, check_key, check_name, check_text
-from supervisor.model.replay import REPLAY_MODES, Replay, default_replay
 from supervisor.model.retry_on import RetryOn, check_retry_on
 from supervisor.model.return_values import DEFAULT_MAX_BYTES, MAX_RESULT_BYTES, MAX_RESULT_RETENTION_S, ResultEncoder
 from supervisor.model.signature import Signature
@@ -113,7 +112,7 @@ class Handler(BoundHandler[P]):
         keep_payload: The value that was passed to `@workflow`, or `None` to use the supervisor's setting.
         pass_on_priority: Whether child jobs and the compensation get the priority of the workflow's job.
         compensations: The functions in `compensate`, by step name.
-        aliases, queue, priority, max_attempts, max_crashes, unique_key, replay, version, steps, main_thread: The values
+        aliases, queue, priority, max_attempts, max_crashes, unique_key, version, steps, main_thread: The values
             that were passed to the decorator.
         isolated: Whether each run gets a process of its own, or `"reuse"` if later runs use that process too.
         min_processes: How many processes a supervisor keeps ready for this isolated handler, or `None`.
@@ -152,7 +151,6 @@ class Handler(BoundHandler[P]):
     follow_up: dict[str, Any] | None
     on_failure: Handler[...] | None
     alert: dict[str, Any] | None
-    replay: Replay | None
     version: int | None
     steps: bool | None
     expects_steps: bool
@@ -192,7 +190,6 @@ class Handler(BoundHandler[P]):
         rehearse: bool = False,
         when_dead: Handler[...] | None = None,
         on_failure: Handler[...] | None = None,
-        replay: Replay | None = None,
         version: int | None = None,
         steps: bool | None = None,
         main_thread: bool = False,
@@ -256,8 +253,6 @@ class Handler(BoundHandler[P]):
         self.on_failure = on_failure
         self.alert = None if on_failure is None else _follow_up_of(kind, "on_failure", on_failure)
         self.signature = signature_of(kind, fn, batch)
-        if replay not in (None, *REPLAY_MODES):
-            raise InvalidHandler(kind, f"replay must be 'strict' or 'inferred', not {replay!r}")
         if not isinstance(steps, bool | None):
             raise InvalidHandler(kind, f"steps must be True or False, not {steps!r}")
         if main_thread and self.is_async:
@@ -265,7 +260,6 @@ class Handler(BoundHandler[P]):
         check_isolation(kind, isolated, max_memory_mb, max_processes)
         check_min_processes(kind, isolated, min_processes, max_processes)
         self.isolated = isolated
-        self.replay = replay
         self.steps = steps
         self.main_thread = bool(main_thread)
         self.expects_steps = batch is None and (self.signature.job_parameter is not None if steps is None else steps)
@@ -332,11 +326,6 @@ class Handler(BoundHandler[P]):
     def model(self) -> type[BaseModel]:
         """The pydantic model of the payload: its fields are the parameters without the Job."""
         return self.signature.model
-
-    @property
-    def is_strict(self) -> bool:
-        """Whether it uses strict replay, because of its own `replay` option or the supervisor's setting."""
-        return (self.replay or default_replay()) == "strict"
 
     @property
     def settled(self) -> dict[str, str | int]:

@@ -52,7 +52,6 @@ from supervisor.model.options import (
     DEFAULT_QUEUE,
     DeclaredOptions,
 )
-from supervisor.model.replay import Replay
 from supervisor.model.retry_on import RetryOn
 from supervisor.model.return_values import DEFAULT_MAX_BYTES
 from supervisor.model.run_services import JobTransaction, RunServices
@@ -111,7 +110,6 @@ class HandlerOptions(DeclaredOptions, total=False):
     rehearse: bool
     when_dead: Handler[...] | None
     on_failure: Handler[...] | None
-    replay: Literal["strict"]
     version: int | None
     steps: Literal[True]
     main_thread: bool
@@ -146,7 +144,6 @@ def handler(
     rehearse: bool = False,
     when_dead: Handler[...] | None = None,
     on_failure: Handler[...] | None = None,
-    replay: Replay | None = None,
     version: int | None = None,
     steps: bool | None = None,
     main_thread: bool = False,
@@ -236,15 +233,12 @@ def handler(
             with it, and stays in effect while no supervisor is running. See docs/sagas.md.
         on_failure: A failure handler for alerts. It is enqueued with an `Ended` whenever a job of this kind becomes
             dead, but not when a job is cancelled. No other job waits for it. See docs/hooks.md.
-        replay: How steps are matched to their records in a replay. `"strict"`, which `@workflow` uses, requires
-            `job.spawn` for concurrency and `job.timeout` for timeouts, and patches nothing. `"inferred"` allows steps
-            in any task or thread. `None` uses the supervisor's setting. See docs/reference/legacy.md#steps-in-handlers.
         version: The version of the code, starting at 1. Increase it when you change a workflow's steps, and use
             `job.version` to keep the old path for jobs that have already started. A worker with an older version leaves
             newer jobs to other workers.
         steps: Whether the function runs steps. By default this is assumed if it has a `Job` parameter. Pass `False` if
-            it has one but runs no steps, so that nothing is patched for it. Pass `True` if it runs steps on a `Job`
-            that it obtains in another way.
+            it has one but runs no steps; a step is then refused. Pass `True` if it runs steps on a `Job` that it
+            obtains in another way.
         main_thread: Run this synchronous handler in the worker's main thread, where it can use Unix signals. The worker
             starts no other job while it runs. Any worker that imports the handler moves its event loop to another
             thread, and runs synchronous start and stop hooks in the main thread, without an event loop. In tests, the
@@ -302,7 +296,6 @@ def handler(
             rehearse=rehearse,
             when_dead=when_dead,
             on_failure=on_failure,
-            replay=replay,
             version=version,
             steps=steps,
             main_thread=main_thread,

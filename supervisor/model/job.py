@@ -23,7 +23,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, TypeVarTuple, Unpack, overload
 
-from supervisor.model.run_services import JobTransaction, RunServices, Steps, StepTransaction
+from supervisor.model.run_services import JobTransaction, RunServices, Steps
 from supervisor.model.steps import FIND_AFTER_S
 from supervisor.model.streams import DEFAULT_STREAM_NAME, StreamWriter
 
@@ -263,19 +263,12 @@ class Job:
         and causes. For an HTTP response, it keeps the status, the headers, and the body if that had been read. Nothing
         is pickled.
 
-        **Inputs.** Only a hash of the arguments is stored. In a workflow or a handler with `replay="strict"`, a step
-        without `item` must receive the same arguments in every replay. They are not compared if the step was recorded
-        before you raised the workflow's `version`.
+        **Inputs.** Only a hash of the arguments is stored. A step without `item` must receive the same arguments in
+        every replay. They are not compared if the step was recorded before you raised the workflow's `version`.
 
         **Cancellation.** No step starts after the run has timed out, been cancelled or lost its lease, even if you
         catch the exception. A run does not finish until all of its running steps have. If a step's thread is still
         running after the job's `timeout`, the worker is killed.
-
-        **With inferred replay.** The arguments may change between replays if only one task or thread uses the step's
-        name. If several do, pass `item`. Otherwise their steps are matched by arguments, and the job becomes dead if
-        they cannot be matched. If the handler returns before any step has run, the worker waits only for those tasks
-        and threads whose code visibly contains a step. Any other that calls a step later is cancelled, and
-        `step.too_late` is logged. See docs/reference/legacy.md#steps-in-handlers.
 
         Args:
             name: The step's name. If you use a name more than once, for example in a loop, each use is a separate step.
@@ -329,8 +322,6 @@ class Job:
         return self._steps().undo(step, lambda name: self.step(name, function, *args, **options))
 
     @overload
-    def step_transaction(self, name: str, **options: Unpack[Timed]) -> StepTransaction: ...
-    @overload
     def step_transaction(
         self, name: str, function: Callable[[Any, *Ts], Coroutine[Any, Any, T]], *args: *Ts, **options: Unpack[Timed]
     ) -> Awaitable[T]: ...
@@ -358,32 +349,18 @@ class Job:
         raises, its writes are rolled back. Its result is recorded and returned as with `step`. To use an ORM, call
         `step` instead, and open `job_session` or `job_atomic` in the step's function (see `transaction`).
 
-        **As a context manager (inferred replay only).** Without a function, this method returns a context manager:
-        `async with job.step_transaction("reserve") as conn`. Workflows and strict handlers cannot use this form. In a
-        replay, a block that has already committed is skipped from its first use of `conn` onwards. To keep something
-        that the block reads, assign it to the context manager's `value` attribute.
-
-        The job becomes dead if a replay would miss any other effect of the block: assigning a variable, mutating an
-        object, consuming an iterator, or leaving with `return` or `break`. A block that raised is skipped entirely. If
-        the worker cannot get a connection for the block, the attempt fails even if you catch the exception.
-
-        When several tasks or threads use the same name, their blocks and waits are matched by the variables of the
-        enclosing `for` loops, by values returned from `queue.get()` or `pop()`, and by the strings and numbers that
-        their functions were called with. If none of these identifies the work, pass `item`.
-        See docs/reference/legacy.md#steps-in-handlers.
-
         Args:
             item, formerly: As for `step`.
-            timeout: The maximum duration of the transaction. For a block, this excludes the wait for a connection. When
-                it expires, async code is cancelled. Synchronous code sees `job.cancelled`, and its further statements
-                fail. If the code is still running after the handler's `kill_after`, the worker is killed.
+            timeout: The maximum duration of the transaction. When it expires, async code is cancelled. Synchronous
+                code sees `job.cancelled`, and its further statements fail. If the code is still running after the
+                handler's `kill_after`, the worker is killed.
 
         Raises:
             StepTimeout: The transaction exceeded `timeout`, and was rolled back.
         """
         steps = self._steps(name, formerly)
         if function is None:
-            return steps.transaction(name, timeout, item)
+            steps.refuse_block(name)
         return steps.step(name, function, args, None, 1, None, FIND_AFTER_S, timeout, item, kind="transaction")
 
     def sleep(
@@ -402,16 +379,7 @@ class Job:
         waiting to be retried at the time.
 
         **Busy branches.** A branch that is running code outside a step keeps the job in its worker, and
-        `job.branch_busy` is logged after 10 seconds. A workflow or strict handler stays until all its branches are
-        waiting. With inferred replay, the job leaves at that point if the branch only sleeps and has never run a step,
-        as a heartbeat does. For any other branch it leaves after 10 minutes, and is then replayed at least once an
-        hour.
-
-        **Timeouts with inferred replay.** `asyncio.timeout`, `asyncio.wait_for` and `asyncio.wait` with a timeout do
-        not keep the job in its worker, and have the same outcome in a replay as in the original run. Other timing
-        checks, such as `future.result(timeout=...)` or `task.done()` after a sleep, are not recorded. To approximate
-        them, a replay makes the branch's steps take as long as they originally did, up to a minute in total. None of
-        this applies to workflows and strict handlers, which must use `job.timeout`.
+        `job.branch_busy` is logged after 10 seconds.
 
         Args:
             name: The name under which the pause is recorded.

@@ -68,9 +68,7 @@ def declare_compensations(
     function.__qualname__ = f"{workflow.fn.__qualname__}.compensate"
     function.__signature__ = inspect.Signature([*inspect_signature(function).parameters.values()][:2])
     kind, *aliases = (name + COMPENSATION_SUFFIX for name in (workflow.kind, *workflow.aliases))
-    compensation_handler = handler(
-        kind, aliases=aliases, queue=workflow.queue, priority=workflow.priority, replay="strict"
-    )(function)
+    compensation_handler = handler(kind, aliases=aliases, queue=workflow.queue, priority=workflow.priority)(function)
     hooks = {hook.name: hook for compensation in by_name.values() for hook in compensation.signature.provided.values()}
     compensation_handler.signature = replace(compensation_handler.signature, provided=hooks)
     compensation_handler.keep_payload = workflow.keep_payload

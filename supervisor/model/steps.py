@@ -6,10 +6,8 @@ Elsewhere: what a handler can call (job.py); how steps run (durable/).
 from __future__ import annotations
 
 import json
-from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from dataclasses import dataclass
-from datetime import timedelta
 from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
 from supervisor.runtime.causes import leaf_errors
@@ -146,12 +144,6 @@ def compensating_job_of(undone: dict[str, Any], name: str, branch: str, turn: in
     return entry.get(f"{turn} {branch}", entry.get("all")) if isinstance(entry, dict) else entry
 
 
-def forgotten_uses(undone: dict[str, Any], name: str) -> dict[str, str]:
-    """Return the uses of the step *name* that were discarded with a compensated one, by argument digest."""
-    entry = undone.get(name)
-    return entry.get("items", {}) if isinstance(entry, dict) else {}
-
-
 class Waiting(BaseException):
     """Unwinds a handler, or one of its threads, when the workflow is suspended until a later run.
 
@@ -183,55 +175,7 @@ class StepName(NamedTuple):
     key: str
 
 
-AGENT_NOT_STRICT: Final = (
-    "steps_of does not work in a workflow or with strict replay. Write `await run_agent(job, agent.run(...))`. If jobs "
-    'are in progress, keep `@handler(..., replay="inferred")` (see docs/agents.md#use-pydantic-ai)'
-)
 USE_RUN_AGENT: Final = "write `await run_agent(job, agent.run(...))` (see docs/agents.md#use-pydantic-ai)"
-
-
-class Series(Protocol):
-    """The steps that a library runs in one branch of an async handler. Any of the library's tasks may call it."""
-
-    async def step(
-        self,
-        name: str,
-        function: Callable[..., Awaitable[Any]],
-        args: tuple[Any, ...],
-        *,
-        only_asks: bool = False,
-        exact: bool = False,
-    ) -> tuple[StepName, Any]:
-        """Like `Job.step`.
-
-        Args:
-            only_asks: A failed call has no side effects. If several such steps fail in a row, and the last error
-                fails the attempt, then the next attempt resumes at the first of them.
-            exact: The call never gets a step that was recorded with other *args*.
-        """
-        ...
-
-    async def sleep(self, name: str, duration: float) -> None:
-        """Do what `Job.sleep` does."""
-        ...
-
-    async def wait_for(self, signal: str, within: timedelta | None) -> Any:
-        """Do what `Job.wait_for` does."""
-        ...
-
-    @property
-    def running(self) -> StepName:
-        """The step whose function the caller runs in."""
-        ...
-
-    @property
-    def catches_up(self) -> bool:
-        """Whether this run is still replaying steps that earlier runs have recorded."""
-        ...
-
-    def refuse_left_out(self, counts: Callable[[str], bool], reason: str) -> None:
-        """Halt the run if it has passed a finished step of this series whose name *counts*."""
-        ...
 
 
 class Signal(NamedTuple):

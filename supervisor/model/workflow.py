@@ -1,4 +1,4 @@
-"""`@workflow`: a strict handler with safe defaults, for functions that have steps.
+"""`@workflow`: a handler with safe defaults, for functions that have steps.
 
 Elsewhere: its rules for steps (durable/calls/step.py) and transactions (worker/services/job_services.py); `compensate`
 (rollback.py); the types of `job` (job_views.py).
@@ -36,7 +36,7 @@ def workflow(
     must therefore be deterministic. Put all I/O in steps, and get the time and random values from `job`. See
     docs/workflows.md.
 
-    A workflow is a `handler` with `replay="strict"` and two additional rules:
+    A workflow is a `handler` with two additional rules:
 
     * `job.transaction()`, `job_session` and `job_atomic` are allowed only inside a step.
     * A step's result must have the same type after it is recorded and restored. Give the step's function a return
@@ -66,12 +66,8 @@ def workflow(
     if callable(kind):
         raise InvalidHandler(getattr(kind, "__name__", "?"), 'give it a name: @workflow("some.kind")')
     handler_options: dict[str, Any] = {**options}
-    if (
-        handler_options.get("replay") == "inferred"
-        or handler_options.get("steps") is False
-        or handler_options.get("batch") is not None
-    ):
-        raise InvalidHandler(kind, 'a workflow cannot have `batch`, `steps=False` or `replay="inferred"`: use @handler')
+    if handler_options.get("steps") is False or handler_options.get("batch") is not None:
+        raise InvalidHandler(kind, "a workflow cannot have `batch` or `steps=False`: use @handler")
     if compensate and handler_options.get("when_dead") is not None:
         raise InvalidHandler(kind, "give `compensate` or `when_dead`, not both. For an alert, use `on_failure`")
     wait_s = None
@@ -84,7 +80,7 @@ def workflow(
             raise InvalidHandler(kind, f"compensate_after {error.reason}") from None
 
     def declare(fn: Callable[..., Any]) -> Handler[...]:
-        new_handler: Handler[...] = handler(kind, **{**handler_options, "replay": "strict"})(fn)
+        new_handler: Handler[...] = handler(kind, **handler_options)(fn)
         new_handler.is_workflow = True
         new_handler.keep_payload = bool(keep_payload)
         new_handler.pass_on_priority = bool(pass_on_priority)

@@ -24,14 +24,6 @@ from types import ModuleType
 from typing import Any, Final
 
 VARIABLE: Final = "SUPERVISOR_PATCHES_OFF"
-_ENGINE_PATCHES: Final = tuple(
-    f"supervisor.durable.inferred.{name}"
-    for name in (
-        *("blocked_threads", "branch_states", "branch_tasks", "branch_threads", "code_digest"),
-        *("items", "leftovers", "local_classes", "locks", "time_limits", "transaction_block"),
-    )
-)
-"""The modules outside of this folder that declare a patch. They are all in `supervisor.durable.inferred`."""
 
 Probe = Callable[[], bool | Awaitable[bool]]
 
@@ -126,7 +118,7 @@ class Patch:
 def declared() -> dict[str, str]:
     """The modules of all patches, by the names of the patches. None of them is imported."""
     modules = [module.name for module in pkgutil.iter_modules(__path__, f"{__name__}.")]
-    return dict(sorted((Patch(module).name, module) for module in (*modules, *_ENGINE_PATCHES)))
+    return dict(sorted((Patch(module).name, module) for module in modules))
 
 
 def switch_off(names: Iterable[str]) -> None:

@@ -82,7 +82,6 @@ def check(
     count = max(1, min(_MAX_PROCESSES, usable_cpus(), jobs // _JOBS_PER_PROCESS))
     keys = None if settings.payload_keys is None else settings.payload_keys.get_secret_value()
     request = {"url": url, "schema": schema, "handlers": list(settings.modules), "keys": keys, **timeouts}
-    request["replay"] = settings.replay
 
     def in_processes(count: int, *, network: bool) -> Findings:
         findings, causes = Findings(), []

@@ -102,7 +102,7 @@ RULES: Final = {
         "make the code between the steps accept the recorded results",
     ),
     "workflow": Rule("problem", "would lose or repeat an effect", "change the workflow as described above"),
-    "unsupported": Rule("problem", "would fail at a line that @workflow does not allow", "change that line"),
+    "unsupported": Rule("problem", "would fail at a line that cannot be replayed", "change that line"),
     "unchecked": Rule("problem", "could not be checked", "fix the error that stopped the check, or raise --time-limit"),
     "unknown": Rule(
         "warning",
@@ -123,14 +123,6 @@ RULES: Final = {
         can_fail=False,
     ),
     "clock": Rule("warning", "may diverge in a replay", "change the workflow as described above", can_fail=False),
-    "agent": Rule(
-        "warning",
-        "could not be checked, because an agent run was started under release 0.2.0",
-        "keep the agent's name, its tools and the steps after it as they are until these jobs are done",
-    ),
-    "strict": Rule(
-        "warning", "would not work with strict replay", 'change that line, or give the handler replay="inferred"'
-    ),
     "refused": Rule("problem", "of Celery would not work", "change it before you move the tasks"),
     "guess": Rule("problem", "of Celery would be guessed, so some tasks would not run", "add the setting named above"),
     "module": Rule(

@@ -33,7 +33,6 @@ from supervisor.errors import CannotDecrypt, HandlersFailed, PayloadInvalid, Sup
 from supervisor.inline.mistakes import mistakes_in, warnings_in
 from supervisor.model.finders import find_handler, settings_checks
 from supervisor.model.handler import registry
-from supervisor.model.replay import use as use_replay
 from supervisor.model.return_values import Unstorable
 from supervisor.preflight.disconnecting import disconnect, kill_subprocesses
 from supervisor.preflight.findings import Findings, Incompatibility
@@ -83,7 +82,6 @@ def _check(request: dict[str, Any], output: IO[str]) -> None:
     schema = request["schema"]
     share = preflight_sql.Share(*request["share"])
     encryption.use(request["keys"])
-    use_replay(request["replay"])
     with operator_sql.connect(
         request["url"], schema, statement_timeout_s=request["statement_timeout_s"], connect_timeout_s=10.0
     ) as conn:
@@ -142,13 +140,8 @@ def _import(modules: Sequence[str], *, can_reconnect: bool) -> list[str]:
 def _check_handlers(fork_obstacles: list[str]) -> Findings:
     findings = Findings()
     for handler in dict.fromkeys(registry().values()):
-        for reason in why_not_strict(handler) if handler.is_strict else ():
-            findings.add(
-                "handlers",
-                handler.kind,
-                Incompatibility("unsupported" if handler.is_workflow else "strict", reason),
-                [],
-            )
+        for reason in why_not_strict(handler):
+            findings.add("handlers", handler.kind, Incompatibility("unsupported", reason), [])
         for mistake in mistakes_in(handler):
             findings.add("handlers", handler.kind, Incompatibility("workflow", mistake), [])
         for file, line, advice in warnings_in(handler):

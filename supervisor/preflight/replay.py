@@ -129,8 +129,6 @@ class Replay(InlineRun):
                 self._order_misfit = Incompatibility(
                     "order", f"{caller} calls {call.name!r}, but {stored.name!r} was recorded"
                 )
-                if call.in_series and stored.origin is None:  # the first step of an agent's run is newer than 0.2.0
-                    self._order_misfit = Incompatibility("agent", "")
                 return
 
     def found(self) -> Incompatibility | None:

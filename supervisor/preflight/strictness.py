@@ -1,17 +1,15 @@
-"""Finds the lines that keep a handler from being strict, by reading its source.
+"""Finds steps in tasks, threads and timeouts that `job` did not start, by reading a handler's source.
 
-Always true: this only advises. A strict run refuses such a call itself, when it comes to it.
+Always true: this only advises. A run refuses such a call itself, when it comes to it.
 """
 
 import ast
-import sys
 from collections.abc import Iterable, Iterator
-from types import FunctionType
 from typing import Final
 
 from supervisor.model.django_task import DjangoTask
 from supervisor.model.handler import Handler
-from supervisor.model.sources import JOB_TYPES, name_of, resolve_global, sources_of
+from supervisor.model.sources import JOB_TYPES, name_of, sources_of
 
 _JOB_METHODS: Final = {
     *("step", "step_transaction", "undo", "sleep", "sleep_until", "wait_for", "wait_for_first", "receive"),
@@ -25,11 +23,10 @@ _TIMEOUT_FUNCTIONS: Final = {"timeout", "timeout_at", "wait_for", "fail_after", 
 
 
 def why_not_strict(handler: Handler[...] | DjangoTask[...]) -> list[str]:
-    """Return the changes that *handler* needs for `replay="strict"`, each with its file and line number.
+    """Return the lines of *handler* that cannot be replayed, each with its file, line number and remedy.
 
     The list is empty if no problem is found. This function inspects the source of the handler, and of the functions and
-    classes in your application that the handler refers to. It does not run any of that code. To find problems that the
-    source does not reveal, run your tests with `SUPERVISOR_REPLAY=strict`.
+    classes in your application that the handler refers to. It does not run any of that code.
     """
     if isinstance(handler, DjangoTask):
         handler = handler._as_handler()
@@ -40,7 +37,7 @@ def why_not_strict(handler: Handler[...] | DjangoTask[...]) -> list[str]:
     findings = {
         (function.__code__.co_filename, line, advice)
         for function, tree in sources
-        for line, advice in _findings(tree, function, steps, handler.is_workflow)
+        for line, advice in _findings(tree, steps, handler.is_workflow)
     }
     return [f"{path}:{line}: {advice}" for path, line, advice in sorted(findings)]
 
@@ -83,12 +80,9 @@ def _has_lambda(call: ast.Call) -> bool:
     return any(isinstance(argument, ast.Lambda) for argument in call.args[1:2])
 
 
-def _findings(
-    tree: ast.AST, function: FunctionType, steps: _StepFinder, is_workflow: bool
-) -> Iterator[tuple[int, str]]:
+def _findings(tree: ast.AST, steps: _StepFinder, is_workflow: bool) -> Iterator[tuple[int, str]]:
     blocks = [node for node in ast.walk(tree) if isinstance(node, ast.With | ast.AsyncWith)]
     bodies = {item.context_expr: block.body for block in blocks for item in block.items}
-    agent_module = sys.modules.get("supervisor.pydantic_ai")
     for call in ast.walk(tree):
         if not isinstance(call, ast.Call):
             continue
@@ -100,9 +94,6 @@ def _findings(
             )
         elif is_workflow and steps.is_job_attribute(call.func) and name.startswith("step") and _has_lambda(call):
             yield call.lineno, "a step of a workflow cannot be a lambda: write functools.partial(function, ...)"
-        elif agent_module is not None and resolve_global(call.func, function) is agent_module.steps_of:
-            remedy = "use run_agent instead of steps_of" if is_workflow else 'keep replay="inferred", or use run_agent'
-            yield call.lineno, f"an agent runs steps in its own tasks: {remedy}"
         elif steps.is_job_attribute(call.func) or (name == "map" and isinstance(call.func, ast.Name)):
             continue
         elif name in _BRANCHING_FUNCTIONS and steps.has_steps_in([*call.args, *call.keywords]):

@@ -7,17 +7,16 @@
         return (await run_agent(job, agent.run(question))).output
 
 Always true: what a step has returned is stored before the agent goes on. So a replay repeats only the calls that were
-in progress. Outside of `run_agent` and `steps_of`, the agent runs as if it had no JobDurability.
+in progress. Outside of `run_agent`, the agent runs as if it had no JobDurability.
 
-Elsewhere: the hooks of Pydantic AI (capability.py) pass each call to a recorder (recording.py), which `run_agent`
-(workflow.py) or `steps_of` (inferred.py) provides. Needs the extra `pydantic-ai`.
+Elsewhere: the hooks of Pydantic AI (capability.py) pass each call to the recorder of `run_agent` (workflow.py).
+Needs the extra `pydantic-ai`.
 """
 
 from supervisor.pydantic_ai.capability import JobDurability
-from supervisor.pydantic_ai.inferred import steps_of
 from supervisor.pydantic_ai.internals import warn_of_missing
 from supervisor.pydantic_ai.workflow import run_agent
 
-__all__ = ["JobDurability", "run_agent", "steps_of"]
+__all__ = ["JobDurability", "run_agent"]
 
 warn_of_missing()

@@ -1,4 +1,4 @@
-"""The capability that passes an agent's calls, waits and streamed text to the current recorder (recording.py)."""
+"""The capability that passes an agent's calls, waits and streamed text to the current recorder (workflow.py)."""
 
 from __future__ import annotations
 
@@ -49,8 +49,7 @@ from supervisor.model.job import Job
 from supervisor.model.outcome import Cancel
 from supervisor.model.steps import StepName, Waiting, current_step, inside_workflow
 from supervisor.model.streams import MAX_CHUNK_BYTES, StreamWriter
-from supervisor.pydantic_ai.recording import AgentRun, Operation, Recorder, agent_run, recorder
-from supervisor.pydantic_ai.workflow import WorkflowRecorder
+from supervisor.pydantic_ai.workflow import Operation, Recorder, agent_run, recorder
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.suggestions import retry_preview_command
 
@@ -67,7 +66,7 @@ _PRIVATE_SPEC: Final[dict[str, Any]] = {
 log = get_logger("worker")
 
 
-def _current_recorder() -> Recorder[AgentRun]:
+def _current_recorder() -> Recorder:
     """The job of the running agent. Pydantic AI asks for steps and waits only where `in_durable_context` is true."""
     active_recorder = recorder.get()
     assert active_recorder is not None
@@ -185,7 +184,7 @@ def _retry_advice(job: Job, error: Exception, answer: StepName) -> str:
 
 @dataclass(init=False)
 class JobDurability(BaseDurabilityCapability[AgentDepsT]):
-    """A Pydantic AI capability that records an agent's calls as steps when it runs inside `run_agent` or `steps_of`.
+    """A Pydantic AI capability that records an agent's calls as steps when it runs inside `run_agent`.
 
     The agent must have a name. Do not change the name while jobs are in progress, because step names are derived from
     it.
@@ -255,8 +254,8 @@ class JobDurability(BaseDurabilityCapability[AgentDepsT]):
 
     def get_wrapper_toolset(self, toolset: AbstractToolset[AgentDepsT]) -> AbstractToolset[AgentDepsT] | None:
         """Make the calls of the agent's tools steps."""
-        if self.in_durable_context and isinstance(active_recorder := recorder.get(), WorkflowRecorder):
-            toolset.apply(active_recorder.check_toolset)
+        if self.in_durable_context:
+            toolset.apply(_current_recorder().check_toolset)
         return super().get_wrapper_toolset(toolset)
 
     async def prepare_tools(self, ctx: RunContext[AgentDepsT], tool_defs: list[ToolDefinition]) -> list[ToolDefinition]:
@@ -269,9 +268,7 @@ class JobDurability(BaseDurabilityCapability[AgentDepsT]):
     def _registered_models(self) -> dict[str, Model]:
         """Also the model of the current run, as in a test. `register_model` would keep it for all later runs."""
         active_recorder = recorder.get()
-        return super()._registered_models | (
-            active_recorder.models if isinstance(active_recorder, WorkflowRecorder) else {}
-        )
+        return super()._registered_models | ({} if active_recorder is None else active_recorder.models)
 
     @property
     def has_wrap_run_event_stream(self) -> bool:
@@ -320,7 +317,7 @@ class JobDurability(BaseDurabilityCapability[AgentDepsT]):
         """An id that is the same in each run of the job. The public hook can neither take a step nor see the prompt."""
         if not self.in_durable_context:
             return None
-        run = await _current_recorder().begin(self.name, get_inputs(), for_parent=False)
+        run = await _current_recorder().begin(self.name)
         _current_recorder().runs[run.id] = run
         return run.id
 

@@ -1,4 +1,4 @@
-"""Records an agent's calls in a strict workflow. These are the steps of an agent named `shop`:
+"""Records an agent's calls in a workflow. These are the steps of an agent named `shop`:
 
     shop.run                          the start of a run; its result is the run's id
     shop.model, .ask, .sleep          matched by their order, and not by the prompt or the model
@@ -15,15 +15,23 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import json
-from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, NamedTuple, TypeAlias, TypeVar, cast
 
+from pydantic import JsonValue
 from pydantic_ai import RunContext
-from pydantic_ai.durable_exec import ModelRequestId, ToolsetCallToolId, model_error_retry_after, replay_scope
+from pydantic_ai.durable_exec import (
+    DurableOperationId,
+    ModelRequestId,
+    ToolsetCallToolId,
+    model_error_retry_after,
+    replay_scope,
+)
 from pydantic_ai.exceptions import UserError
 from pydantic_ai.models import Model
 from pydantic_ai.toolsets import AbstractToolset
@@ -36,11 +44,12 @@ from supervisor.model.job import Job
 from supervisor.model.outcome import Retry
 from supervisor.model.steps import StepName, current_step
 from supervisor.pydantic_ai.internals import with_clock
-from supervisor.pydantic_ai.recording import AgentRun, Ask, Body, Operation, Recorder, agent_run, recorder
 from supervisor.pydantic_ai.tool_threads import thread_for_tool
 from supervisor.runtime.causes import leaf_errors
 
 T = TypeVar("T")
+Body: TypeAlias = Callable[[], Awaitable[object]]
+Ask: TypeAlias = Callable[[str], Awaitable[JsonValue]]
 
 _NAME: Final = "run_agent"
 _MAX_RETRY_AFTER_S: Final = 86_400.0
@@ -59,6 +68,19 @@ _NOT_RECORDED: Final = (
     "no call was recorded, because no agent with JobDurability ran. Create the agent with a name and "
     "`capabilities=[JobDurability()]`"
 )
+
+recorder: Final[ContextVar[Recorder | None]] = ContextVar("recorder", default=None)
+agent_run: Final[ContextVar[AgentRun]] = ContextVar("agent_run")
+
+
+class Operation(NamedTuple):
+    """A call that Pydantic AI wants recorded, with the name that it proposes. *body* returns plain JSON."""
+
+    id: DurableOperationId
+    name: str
+    body: Body
+    inputs: tuple[object, ...]
+    ctx: RunContext[Any] | None
 
 
 async def run_agent(job: Job, run: Awaitable[T], *, stream: str | None = None) -> T:
@@ -85,7 +107,7 @@ async def run_agent(job: Job, run: Awaitable[T], *, stream: str | None = None) -
         steps = cast("WorkerSteps", job._steps())
         if (misuse := _misuse(steps, run)) is not None:
             steps.refuse(_NAME, misuse, is_step=False)
-        recording = WorkflowRecorder(job, stream, Bridge(steps, _NAME))
+        recording = Recorder(job, stream, Bridge(steps, _NAME))
         result = await recording.bridge.run(recording.around(run))
     finally:
         if isinstance(run, Coroutine):
@@ -101,7 +123,7 @@ def _misuse(steps: WorkerSteps, run: object) -> str | None:
             "pass the call without awaiting it: `await run_agent(job, agent.run(...))`. Put run_stream, "
             "run_stream_events or iter into an async function, and pass `function(...)`"
         )
-    if type(steps) is not WorkerSteps or not steps.is_on_loop():
+    if not steps.is_on_loop():
         return "it needs an async workflow. Declare the function with @workflow and `async def`"
     if current_step() is not None or recorder.get() is not None:
         return "it was called inside a step or another agent. There, write `await agent.run(...)` without run_agent"
@@ -109,21 +131,30 @@ def _misuse(steps: WorkerSteps, run: object) -> str | None:
 
 
 @dataclass
-class WorkflowRecorder(Recorder["_Run"]):
+class Recorder:
     """One call of `run_agent`.
 
     Attributes:
+        runs: The runs that have their first step, by the ids that Pydantic AI has.
         innermost: The run in progress. A hook or an output function may run another agent inside it.
         models: The model objects of its runs, which `agent.override` or `model=` may have supplied.
         unanswerable: The errors of tools in which another agent has asked for an approval.
     """
 
+    job: Job
+    stream: str | None
     bridge: Bridge
+    runs: dict[str | None, AgentRun] = field(default_factory=dict)
     has_begun: bool = False
     has_asked: bool = False
     innermost: AgentRun | None = None
     models: dict[str, Model] = field(default_factory=dict)
     unanswerable: list[BaseException] = field(default_factory=list)
+
+    @property
+    def steps(self) -> WorkerSteps:
+        """The engine's side of the job."""
+        return self.bridge.steps
 
     async def around(self, run: Awaitable[T]) -> T:
         """Await *run* in the helper task, and decide what its error means if the workflow does not catch it."""
@@ -154,7 +185,7 @@ class WorkflowRecorder(Recorder["_Run"]):
             else datetime.fromtimestamp(timestamp, UTC)
         )
 
-    async def begin(self, agent: str, inputs: Mapping[str, Any], *, for_parent: bool) -> _Run:
+    async def begin(self, agent: str) -> AgentRun:
         """Take the first step of a run."""
 
         async def new_id() -> str:
@@ -162,11 +193,17 @@ class WorkflowRecorder(Recorder["_Run"]):
 
         self.has_begun = True
         _, run_id = await self.bridge.step(f"{agent}.run", new_id)
-        return _Run(self, agent=agent, id=run_id)
+        return AgentRun(self, agent, run_id)
 
-    def without_run(self, agent: str) -> _Run:
+    async def run_of(self, agent: str, ctx: RunContext[Any]) -> AgentRun:
+        """Return the run of *ctx*. If the handler has chosen its id, this may have to begin it."""
+        if (run := self.runs.get(ctx.run_id)) is None:
+            run = self.runs[ctx.run_id] = await self.begin(agent)
+        return run
+
+    def without_run(self, agent: str) -> AgentRun:
         """Return a stand-in for an operation without a context."""
-        return _Run(self, agent=agent, id="")
+        return AgentRun(self, agent, "")
 
     def check_toolset(self, leaf: AbstractToolset[Any]) -> None:
         """Refuse a toolset whose calls Pydantic AI would make outside of steps."""
@@ -179,14 +216,29 @@ class WorkflowRecorder(Recorder["_Run"]):
 
 
 @dataclass(eq=False)
-class _Run(AgentRun):
-    owner: WorkflowRecorder
+class AgentRun:
+    """One run of an agent.
+
+    Attributes:
+        id: The same in all replays, even if the handler has given the run an id of its own.
+        answer: The step of the model's latest answer.
+        streamed: By the number of the agent's round, the steps of the model's answers that readers still have.
+        requests_sent: How many of its requests to the model were really sent, and not replayed.
+    """
+
+    owner: Recorder
+    agent: str
+    id: str
+    answer: StepName | None = None
+    requests_sent: int = 0
+    streamed: dict[int, list[StepName]] = field(default_factory=dict)
     round: int = 0
     response_digest: str = ""
     answered_at: str = ""
 
     @contextmanager
     def in_progress(self, ctx: RunContext[Any]) -> Iterator[None]:
+        """A block around the whole run."""
         owner, outer = self.owner, agent_run.get(None)
         if owner.innermost is not outer:
             owner.bridge.refuse(CONCURRENT_RUNS_MESSAGE)
@@ -201,6 +253,7 @@ class _Run(AgentRun):
             owner.innermost = outer
 
     async def record(self, operation: Operation) -> tuple[StepName, Any]:
+        """Run *operation* as a step, or return its recorded result."""
         ctx, body = operation.ctx, operation.body
         if ctx is not None:
             self.round = ctx.run_step
@@ -231,6 +284,7 @@ class _Run(AgentRun):
         return f"{_digest(self.id + self.response_digest)[:12]}:{self.round}:{call_id}"
 
     async def wait(self, name: str, ask: Ask, timeout: timedelta | None) -> Any:
+        """Call *ask* with a token in a step. If it returns None, wait for the signal that the token names."""
         job = self.owner.job
 
         async def ask_once() -> object:
@@ -245,6 +299,7 @@ class _Run(AgentRun):
         return await self.owner.bridge.call(partial(self.owner.steps.wait_for, request["token"], timeout))
 
     async def sleep(self, seconds: float) -> None:
+        """Pause the agent."""
         await self.owner.bridge.call(partial(self.owner.steps.sleep, f"{self.agent}.sleep", seconds))
 
 

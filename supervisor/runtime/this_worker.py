@@ -23,7 +23,6 @@ class RunOptions(NamedTuple):
     queues: Sequence[str] = ("*",)
     log_format: str = "auto"
     excluded_queues: Sequence[str] = ()
-    replay: str = "inferred"
 
 
 class Integration(Protocol):

@@ -217,11 +217,6 @@ class Fields(BaseSettings):
         (),
         default_text="none",
     )
-    replay: Literal["inferred", "strict"] = _setting(
-        "Replay mode for [steps in a `@handler`](legacy.md#steps-in-handlers) that does not set `replay=`: "
-        "`inferred` or `strict`. Also applies in tests.",
-        "inferred",
-    )
     queues: Queues = _setting(
         "Queues to run jobs from, with optional weights: `critical*4,default*2,bulk`. A `*` on its own matches all "
         "queues that are not listed.",

@@ -4,7 +4,7 @@
     assert_enqueued(conn, "email.welcome", {"user_id": 7})
     drain(conn)                                           runs the due jobs, in the caller's transaction
     survives(conn, fulfil.new_job(order_id=7))            a durable job ends the same, wherever its process dies
-    why_not_strict(fulfil)                                the lines to change for replay="strict"
+    why_not_strict(fulfil)                                the lines that cannot be replayed
     provide(http, FakeClient())                           handlers get this instead of what a start hook makes
 
 `pytest_plugins = ["supervisor.testing.pytest"]` adds fixtures with a PostgreSQL that comes with the package.

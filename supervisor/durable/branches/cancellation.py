@@ -9,7 +9,6 @@ Elsewhere: when a run is halted (conductor.py); the run's outcome (ending.py).
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from supervisor.durable.branches.tree import upwards
@@ -59,11 +58,8 @@ class Unwinding:
             for branch in branches
             if is_first and stopped and branch.task and branch.task.cancelling() and not branch.call
         }
-        # A branch `belongs` to the run if it is terminated when the run ends.
-        self.release_ordering_waits(branch for branch in branches if not branch.belongs)
-        self.free_threads()  # first, so that none of them sees the end of another one
         for branch in dict.fromkeys(branches):
-            if branch.ended or branch in spared or not (branch.belongs or branch is tree.root):
+            if branch.ended or branch in spared:
                 continue
             future = None if branch.call is None else branch.call.future
             is_waiting = future is not None and not future.done()
@@ -73,21 +69,6 @@ class Unwinding:
                 future.set_exception(_exception_for_call(error, is_alone=is_alone, is_first=is_first or tree.over))
             elif branch.task is not None:
                 self.root_cancel_count += branch.task.cancel() and branch is tree.root
-
-    def release_ordering_waits(self, branches: Iterable[Branch]) -> None:
-        """Release those *branches* that are only waiting for their turn to finish or to acquire a lock."""
-        for branch in list(branches):
-            call = branch.call
-            if call is not None and call.kind == "branch" and call.future is not None and not call.future.done():
-                call.future.set_result(call)
-
-    @property
-    def has_threads(self) -> bool:
-        """Whether threads are left for `free_threads`."""
-        return False
-
-    def free_threads(self) -> None:
-        """Terminate threads that are blocked on other threads outside a call. A strict run tracks none."""
 
 
 def _exception_for_call(error: BaseException, *, is_alone: bool, is_first: bool) -> BaseException:

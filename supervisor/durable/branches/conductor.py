@@ -84,7 +84,6 @@ class Conductor:
     _wakeup: asyncio.Future[None] | None = None
     last_delivered_step: StoredStep | None = None
     """The most recently delivered step, until `job.now()` has used its timestamp."""
-    _keys_class: type[Keys] = Keys
     _warned_at_size = 0
     _clock = 0  # the `seen` of the latest delivery
 
@@ -94,7 +93,7 @@ class Conductor:
         self.store = store
         self.calls = run.step_calls = StepCalls()
         self.notes = Notes(run, store)
-        self.keys = self._keys_class(run.job)
+        self.keys = Keys(run.job)
         self.running: set[Call] = set()
         self.outliving_futures: set[asyncio.Future[Any]] = set()
         """The functions of cancelled steps that are still running in threads."""
@@ -122,22 +121,15 @@ class Conductor:
         past: list[StoredStep] = []
         for row in rows:
             (past if row.kind == PAST else steps).append(row)
-        journal = self.journal = self._journal_of(steps)
-        journal.kind, journal.begun_by_0_2 = self.run.job.kind, self.keys.by_number
-        if past and past[-1].state == "0.2":
-            if (
-                self.keys.requested_before_step and not self.keys.by_number
-            ):  # the job's next run knows it from the start
-                self.halt(Waiting(), Outcome(JobEvent.SNOOZED, None, 0.0))
-            journal.begun_by_0_2 = self.keys.by_number = bool(past.pop())
+        assert self.run.handler is not None
+        handler_version = self.run.handler.version or 1
+        journal = self.journal = Journal(self.tree, steps, code_of_version(handler_version))
         if rows:
             self.keys.load(steps, past)
             journal.past = past
             journal.count = max([journal.count, *(step.place for step in past)])
         self.loaded = True
         self.calls.replayed = bool(steps)
-        assert self.run.handler is not None
-        handler_version = self.run.handler.version or 1
         recorded_version = (version_of(steps) or handler_version) if steps else handler_version
         if recorded_version != handler_version:
             self.begun_by = recorded_version
@@ -149,10 +141,6 @@ class Conductor:
                     did="leaves it to a newer worker",
                 )
                 self.leave(_LEAVE_TO_NEWER_WORKER)
-
-    def _journal_of(self, steps: Sequence[StoredStep]) -> Journal:
-        assert self.run.handler is not None
-        return Journal(self.tree, steps, code_of_version(self.run.handler.version or 1, strict=True))
 
     # ---- parts that a handler without branches, waits and failures never needs
 
@@ -195,13 +183,11 @@ class Conductor:
     @property
     def is_idle(self) -> bool:
         """Whether nothing is in progress except the handler itself."""
-        tree = self.tree
-        is_idle = self.task is None and self.loaded and self.halted is None
-        return is_idle and not tree.timers and (not tree.others or tree.alone)
+        return self.task is None and self.loaded and self.halted is None and not self.tree.others
 
     def break_cycles(self) -> bool:
         """Break the reference cycles through this object, unless something is still in progress."""
-        if self.task is not None or not self.loaded or self.tree.timers or self.tree.others:
+        if self.task is not None or not self.loaded or self.tree.others:
             return False
         for part in ("progress", "replay"):
             if part in self.__dict__:
@@ -368,8 +354,8 @@ class Conductor:
         pending, unwinding = self.pending, self.unwinding
         if self.halted is not None:
             # `fresh` calls have finished in this run and await delivery.
-            return bool(pending.ended or pending.fresh or self.notes or unwinding.is_needed or unwinding.has_threads)
-        if pending or self.notes or self.closing or self.tree.timers:
+            return bool(pending.ended or pending.fresh or self.notes or unwinding.is_needed)
+        if pending or self.notes or self.closing:
             return True
         return self.loaded and bool(self.waits or self.journal.has_due)
 
@@ -395,20 +381,14 @@ class Conductor:
         if not self.loaded:
             self.open(await self.store.load(self.run))
             return True
-        if self._match_new_calls() or await self._release():
+        self._match_new_calls()
+        if await self._release():
             return True
         if (call := self.journal.next_due() or next(iter(pending.fresh), None)) is not None:
-            if self.rest.is_too_soon(call):
-                return False
             if pending.fresh and pending.fresh[0] is call:
                 pending.fresh.popleft()
-                return await self.hand(call)
-            return await self._repeat(call)
+            return await self.hand(call)
         return await (self.progress.act() if self.journal.wanted is None else self.replay.act())
-
-    async def _repeat(self, first: Call) -> bool:
-        """Deliver *first*, whose outcome an earlier run recorded."""
-        return await self.hand(first)
 
     def _handle_calls_after_finish(self) -> bool:
         """Handle calls after `job.transaction()` has finished the job. Return whether the run is now halted."""
@@ -418,7 +398,6 @@ class Conductor:
                 self.halt(InvalidStep(self.run.job.kind, call.name, _STEP_AFTER_FINISH))
             else:
                 self.deliver(call)
-        self.unwinding.release_ordering_waits(branch for branch in self.tree.others if not branch.is_spawned)
         if self.closing:
             self.halt(Closed())
         elif self.loaded and self.waits.open and self.rest.all_rest():  # the handler waits for such a branch
@@ -439,20 +418,17 @@ class Conductor:
             return True
         if self.unwinding.is_needed and (not self.running or self.cancels_steps or self.run.stop_reason is not None):
             self.unwinding.cancel_all(cause)
-        elif self.unwinding.begun:
-            self.unwinding.free_threads()
         return False
 
-    def _match_new_calls(self) -> bool:
-        """Match newly submitted calls to recorded steps. Return True if that alone let a branch continue."""
-        pending, timers, has_resumed = self.pending, self.tree.timers, False
-        new_calls, pending.awaiting_lookup = [*timers, *pending.awaiting_lookup], []
-        timers.clear()
+    def _match_new_calls(self) -> None:
+        """Match newly submitted calls to recorded steps."""
+        pending = self.pending
+        new_calls, pending.awaiting_lookup = pending.awaiting_lookup, []
         for call in new_calls:
             if call.cancelled_at is not None:
                 continue
             if isinstance(call, Hold):
-                has_resumed = self._hold(call) or has_resumed
+                pending.held.append(call)
             elif call.step is not None or self.journal.claim(call):
                 pending.add_by_state(call, self.journal)
             elif isinstance(call, Timer):
@@ -460,15 +436,9 @@ class Conductor:
             else:
                 # `loose` calls have matched no recorded step.
                 (pending.loose if call.is_action else pending.ended).append(call)
-        return has_resumed
-
-    def _hold(self, call: Hold) -> bool:
-        """Pause the branch of *call*. Return True if it continues immediately."""
-        self.pending.held.append(call)
-        return False
 
     async def _release(self) -> bool:
-        """Interrupt branches, or resume a branch that `_hold` paused. Return whether anything happened."""
+        """Interrupt branches, or resume a branch that has waited for others. Return whether anything happened."""
         if self.pending.interruptions.deliver(self.cancel):
             return True
         return (call := self.pending.pop_resumable()) is not None and await self.hand(call)

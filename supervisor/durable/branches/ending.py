@@ -10,7 +10,7 @@ handler has acted on the error, because the job would then take both the failure
 Always true: the run ends only when none of its steps is still running, in a task or a thread. Until then it keeps its
 slot and its lease, and the parent process kills the worker if the run exceeds its timeout.
 
-Elsewhere: halting a run (conductor.py, cancellation.py); a marked error that was in fact handled (inferred/stuck.py).
+Elsewhere: halting a run (conductor.py, cancellation.py); a marked error that was in fact handled (replay.py).
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from supervisor.errors import InvalidStep
 from supervisor.model.outcome import Cancel, Outcome, decisive_error
 from supervisor.model.steps import ROUND_HEADER, Afresh, is_wait, restart_count_of
 from supervisor.model.transitions import JobEvent
-from supervisor.runtime.causes import cause_of, with_causes
+from supervisor.runtime.causes import with_causes
 from supervisor.runtime.log import get_logger
 
 if TYPE_CHECKING:
@@ -36,8 +36,6 @@ if TYPE_CHECKING:
     from supervisor.durable.calls.steps import WorkerSteps
 
 _MIN_POLL_S: Final = 0.002
-_CANCELLED_BRANCH_GRACE_S: Final = 1.0
-"""How long to wait for a cancelled branch that has never called a step."""
 
 log = get_logger("worker")
 
@@ -45,12 +43,7 @@ log = get_logger("worker")
 def needs_no_cleanup(steps: WorkerSteps) -> bool:
     """Return whether the handler, which has returned, left nothing to clean up."""
     conductor = steps.conductor
-    if (
-        not conductor.is_idle
-        or conductor.journal.wanted is not None
-        or conductor.tree.has_interrupted_step_threads
-        or conductor.outliving_futures
-    ):
+    if not conductor.is_idle or conductor.journal.wanted is not None or conductor.outliving_futures:
         return False
     if steps.unread_error() is not None:
         return False
@@ -126,19 +119,12 @@ async def _wait_until_quiescent(conductor: Conductor) -> None:
     tree, since = conductor.tree, time.monotonic()
     if conductor.task is not None or tree.others or conductor.has_work():
         conductor.poke()
-    elif not (conductor.running or conductor.outliving_futures or tree.has_interrupted_step_threads):
+    elif not (conductor.running or conductor.outliving_futures):
         return
     while True:
         if not conductor.unwinding.begun:
             since = time.monotonic()
-        is_grace_over = time.monotonic() - since > _CANCELLED_BRANCH_GRACE_S
-        has_live_branches = any(
-            branch.durable or (branch.pool and not branch.background) or (branch.belongs and not is_grace_over)
-            for branch in list(tree.others)
-        )
-        if conductor.task is None and not (
-            has_live_branches or conductor.running or conductor.outliving_futures or tree.has_interrupted_step_threads
-        ):
+        if conductor.task is None and not (tree.others or conductor.running or conductor.outliving_futures):
             return
         try:
             if conductor.task is not None:
@@ -212,19 +198,15 @@ def _retry_marks(steps: WorkerSteps, error: BaseException) -> dict[Call, str]:
     timeouts = [
         link for link in chain if type(link) is TimeoutError and all(link is not call.error for call in fatal_calls)
     ]
-    errors = {call: call.error for call in failed}
     if timers and timeouts:
         fatal_calls.append(timers[-1])
-        errors[timers[-1]] = timeouts[0]
-    answered = set() if conductor.replay.may_go_another_way() else _answered_calls(steps, errors, chain)
     # If the handler raised an error of its own, any step error that it received may be the cause.
     joins = {join for call in fatal_calls for branch in upwards(call.receiver) for join in branch.joins}
     causes = [call for call in failed if not fatal_calls or call in fatal_calls or not _is_caught(call, joins)]
     marks = {
         call: "retry" if _ended_a_wait(conductor, call) else "next"
         for call in causes
-        if not (call in answered or has_step_after_error(call, by_parents=call not in fatal_calls))
-        or (not call.waits and call.is_action and conductor.replay.may_go_another_way())
+        if not has_step_after_error(call, by_parents=call not in fatal_calls)
     }
     if fatal_calls and not any(call in marks for call in fatal_calls):
         conductor.run.handled_failed_step = fatal_calls[0].label
@@ -239,46 +221,12 @@ def _retry_marks(steps: WorkerSteps, error: BaseException) -> dict[Call, str]:
     return marks
 
 
-def _answered_calls(
-    steps: WorkerSteps, errors: dict[Call, BaseException | None], chain: list[BaseException]
-) -> set[Call]:
-    """Return the failed calls whose error an `except` block has answered with a step.
-
-    The next replay would learn this too late if the call holds a semaphore or a pool's thread, because it then retries
-    the call first, to make way for the other branches.
-
-    Args:
-        chain: The error that failed the attempt, with its causes. Any other error may have its context by chance,
-            for example because an `__exit__` method raised and caught it.
-    """
-    raised = set(map(id, chain))
-    answered_at = {
-        id(link): reaction.step.place
-        for reaction, caught in steps.calls_in_error_handling()
-        if reaction.step is not None
-        for link in with_causes(caught, _context_or_cause if id(caught) in raised else cause_of, members=True)
-    }
-    return {
-        call
-        for call, error in errors.items()
-        if answered_at.get(id(error), 0) > (call.stored.seen or call.stored.place)
-        and not _may_be_in_except_block(steps, call)  # the other steps of that block may be those of its success
-    }
-
-
-def _may_be_in_except_block(steps: WorkerSteps, call: Call) -> bool:
-    """Return whether an `except` block might have made *call*. A timeout has no name, so the cancelled calls decide."""
-    return any(map(steps.may_be_in_except_block, steps.conductor.cancelled if isinstance(call, Timer) else [call]))
-
-
 def _is_caught(call: Call, joins: set[object]) -> bool:
     """Return whether a branch caught the error of *call*, which is not the error that failed the attempt.
 
     Args:
         joins: The gathers and task groups that the fatal error passed through. They swallow other tasks' errors.
     """
-    if call.in_series:
-        return False
     for branch in upwards(call.receiver):
         if not isinstance(branch.error, Exception):  # it returned, or continued until the run was halted
             return True
@@ -300,7 +248,7 @@ def _context_or_cause(error: BaseException) -> BaseException | None:
 
 def has_step_after_error(call: Call, *, by_parents: bool) -> bool:
     """Return whether the branch that received the error of *call*, or an ancestor, has called a step since."""
-    branch = call.branch if call.in_series else call.receiver
+    branch = call.receiver
     seen = call.stored.seen or call.stored.place
     while branch is not None and not call.handled:
         if branch.last_place > seen:

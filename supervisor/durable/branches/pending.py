@@ -23,7 +23,7 @@ class Pending:
         self.awaiting_lookup: list[Call] = []
         """Not yet looked up in the journal."""
         self.loose: list[Call] = []
-        """Unmatched. These are new steps, unless the replay gets stuck at a recorded step that fits one of them."""
+        """Unmatched. These are new steps, which start once the replay has caught up."""
         self.ready: list[Call] = []
         """Started in an earlier run, but without an outcome."""
         self.retry_candidates: list[Call] = []
@@ -79,15 +79,6 @@ class Pending:
             journal.queue_for_delivery(call)
         else:
             self.ended.append(call)
-
-    def sort_loose(self, journal: Journal) -> None:
-        """Move the unmatched calls that now have a recorded step into their queues."""
-        loose, self.loose = self.loose, []
-        for call in loose:
-            if call.step is not None or journal.claim(call):
-                self.add_by_state(call, journal)
-            else:
-                self.loose.append(call)
 
     def resume_dropped(self) -> None:
         """Resume the dropped calls, because the cancellation did not recur in this replay."""

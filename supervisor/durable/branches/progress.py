@@ -11,7 +11,7 @@ from itertools import filterfalse
 from typing import TYPE_CHECKING, Final
 
 from supervisor.durable.branches.tree import upwards
-from supervisor.durable.journal.call import OrderedEvent, Unsure
+from supervisor.durable.journal.call import OrderedEvent
 from supervisor.model.outcome import Outcome
 from supervisor.model.steps import Waiting
 from supervisor.model.transitions import JobEvent
@@ -79,7 +79,7 @@ class NewWorkPhase:
             (tree.root, *list(tree.others)) if expired and self._conductor.rest.quiet_s < _NEXT_CALL_GRACE_S else ()
         ):
             if branch.task is None and branch.call is None and not branch.ended:
-                ancestors = list(upwards(branch)) if branch.is_spawned else [branch]
+                ancestors = list(upwards(branch))
                 if any(timer.branch in ancestors for timer in expired):
                     return True
         return False
@@ -114,26 +114,20 @@ class NewWorkPhase:
         if not (is_closing or conductor.pending.dropped or waits.justify_suspension):
             return False
         # `all_rest` means that all branches are idle.
-        if not conductor.rest.all_rest(sleeps=not is_closing, timers=not is_closing):
+        if not conductor.rest.all_rest():
             return conductor.store.draining() and bool(waits.open) and conductor.leave(AT_ONCE)
         if is_closing:
             for call in [*waits.open, *waits.timers]:
                 conductor.cancel(call)
             conductor.halt(Closed())
         elif conductor.pending.dropped:
-            if conductor.journal.first_unreached_step() is not None and not conductor.journal.must_repeat:
-                raise Unsure(
-                    conductor.pending.dropped[0].stored,
-                    "an earlier run cancelled this step and continued, but the code was changed and now waits for "
-                    "it. Keep the old behaviour for jobs that are in progress",
-                )
             conductor.pending.resume_dropped()
         elif await waits.ensure_stored():
-            conductor.leave(waits.outcome(conductor.rest.resume_within_s))
+            conductor.leave(waits.outcome())
         return True
 
 
 def _starts_under_expired_timeout(call: Call, expired: list[Timer]) -> bool:
     """Return whether the new *call* would start a side effect under a timeout that is about to interrupt it."""
     has_effect = not call.waits or call.jobs is not None
-    return has_effect and any(timer.blocks_steps and timer.branch in upwards(call.receiver) for timer in expired)
+    return has_effect and any(timer.branch in upwards(call.receiver) for timer in expired)

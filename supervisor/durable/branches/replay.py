@@ -73,10 +73,6 @@ class CatchUp:
             f"deterministic: put I/O in steps, and get the time and random values from `job`{validator_hint}",
         )
 
-    def may_go_another_way(self) -> bool:
-        """Return whether a retry may rerun a step whose error was handled, and so omit recorded steps."""
-        return False
-
     def _missed(self) -> str:
         wanted = self._of.journal.wanted
         call = next(iter(self._of.pending.loose), None)
@@ -109,8 +105,6 @@ class CatchUp:
         conductor = self._of
         pending = conductor.pending
         if (failed := self._acted_on(wanted)) is not None:
-            if self.may_go_another_way():
-                return await conductor.progress.act(new=False)
             pending.retry_candidates.remove(failed)
             failed.handled = True
             failed.step = failed.stored._replace(again=None)
@@ -144,9 +138,6 @@ class CatchUp:
         pending, journal = conductor.pending, conductor.journal
         if (due := journal.next_due(any_=True)) is not None:
             return await conductor.hand(due)
-        if journal.match_any(pending.loose):
-            pending.sort_loose(journal)
-            return True
         if wanted.is_out_of_turn:
             return await conductor.progress.act()
         loose = pending.loose if self._may_lack_items(wanted) else []

@@ -8,9 +8,8 @@ Elsewhere: what happens when all branches are idle (progress.py, replay.py).
 from __future__ import annotations
 
 import asyncio
-import math
 import time
-from typing import Any, Final
+from typing import Final
 
 from supervisor.durable.branches.tree import Tree
 from supervisor.durable.host import HostedRun
@@ -64,12 +63,12 @@ class Rest:
     async def wait_for_thread(self, call: Call) -> None:
         """Let the thread that received *call* settle, so that the branch whose wait finished first wins a race."""
         branch, deadline = call.receiver, time.monotonic() + THREAD_S
-        if branch is not None and branch.task is None and any(branch.is_spawned for branch in list(self._tree.others)):
+        if branch is not None and branch.task is None and self._tree.others:
             while branch.call is None and not branch.ended and time.monotonic() < deadline:  # noqa: ASYNC110
                 await asyncio.sleep(0.001)
 
-    def all_rest(self, *, sleeps: bool = True, timers: bool = True) -> bool:
-        """Return whether all branches are idle. Only inferred replay uses *sleeps* and *timers*."""
+    def all_rest(self) -> bool:
+        """Return whether all branches are idle."""
         for branch in (self._tree.root, *list(self._tree.others)):
             future = None if branch.call is None else branch.call.future
             if not branch.ended and (branch.call is None or (future is not None and future.cancelled())):
@@ -77,19 +76,6 @@ class Rest:
                     self._warn(branch.lineage.name or "the handler")
                 return False
         return True
-
-    def awaits_thread(self, task: asyncio.Task[Any]) -> bool:
-        """Whether *task* is known to wait for a thread, which a cancellation would not stop."""
-        return False
-
-    def is_too_soon(self, call: Call) -> bool:
-        """Return whether to delay the outcome of *call*, although it is next in sequence."""
-        return False
-
-    @property
-    def resume_within_s(self) -> float:
-        """The maximum delay before a job that releases its worker now must run again."""
-        return math.inf
 
     def _warn(self, branch_name: str) -> None:
         if not self._warned:

@@ -38,7 +38,7 @@ def schedule_call(conductor: Conductor, call: Call) -> Awaitable[object] | None:
         return conductor.ask(call)
     journal = conductor.journal
     try:
-        if journal.has_steps and (journal.claim(call) or (journal.wanted is not None and journal.match_any([call]))):
+        if journal.has_steps and journal.claim(call):
             step = call.stored
             if step.state == "done" and (step.seen or (step.seen is None and step.origin is None)):
                 conductor.deliver(call)
@@ -97,7 +97,7 @@ def _admit(conductor: Conductor, call: Call) -> None:
 def is_sequential(conductor: Conductor, call: Call) -> bool:
     """Return whether *call* is all that the run is doing, in a handler that has never started a branch."""
     tree = conductor.tree
-    if tree.has_branched or tree.others or tree.timers or tree.root_key is None:
+    if tree.has_branched or tree.others or tree.root_key is None:
         return False
     if conductor.halted is not None or conductor.running or conductor.closing or conductor.must_stop():
         return False
@@ -142,7 +142,7 @@ async def _wait(conductor: Conductor, call: Call) -> bool:
             return False
         conductor.deliver(conductor.pending.fresh.popleft())
         return True
-    if _is_undisturbed(conductor, call) and not conductor.tree.alarms:
+    if _is_undisturbed(conductor, call):
         conductor.leave(waits.outcome())
         if conductor.halted is not None and conductor.notes.empty:
             conductor.unwinding.cancel_all(conductor.halted)

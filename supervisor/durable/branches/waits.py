@@ -112,11 +112,11 @@ class Waits:
         now = time.monotonic()
         return [timer for timer in self.timers if timer.due <= now]
 
-    async def over(self, expired: list[Timer], *, timers_only: bool = False) -> list[Call]:
+    async def over(self, expired: list[Timer]) -> list[Call]:
         """Remove and return the finished waits, each with its outcome in `step`. *expired* lists the timeouts."""
         answers: list[tuple[Call, WaitAnswer]] = []
         now = time.monotonic()
-        if self.open and not timers_only:
+        if self.open:
             answers, self._known_answers = self._known_answers, []
             if expired or (answers and any(call.kind == "message" for call in self.open)):
                 answers, self._next_poll_at = [], 0.0  # another wait may have been first, and messages need a query
@@ -133,7 +133,7 @@ class Waits:
                 self._next_poll_at = 0.0
                 break
             min_rank = rank
-            if call.kind == "message" and finished and call.branch.is_spawned:  # it may have lost a race against those
+            if call.kind == "message" and finished and call.branch.parent:  # it may have lost a race against those
                 self._next_poll_at = 0.0
                 break
             state, value = answer.ends or "", answer.value
@@ -186,7 +186,7 @@ class Waits:
 
     async def ensure_stored(self) -> bool:
         """Ensure that the database will wake the job for these waits. Return False if they had to be sent first."""
-        timers = [call for call in self.timers if call.outlasts_run]
+        timers = list(self.timers)
         calls = [*self.open, *timers]
         if self._registered.issuperset(calls):
             return True
@@ -197,10 +197,10 @@ class Waits:
         self._known_answers = await self._poll(calls)
         return False
 
-    def outcome(self, back_in_s: float = math.inf) -> Outcome:
-        """Return the outcome of a run that suspends in these waits. The job resumes within *back_in_s* at most."""
+    def outcome(self) -> Outcome:
+        """Return the outcome of a run that suspends in these waits."""
         timed = [*self.paused] if self.open else [*self.paused, *self.timers]
-        seconds = min([back_in_s, *(call.due - time.monotonic() for call in timed)])
+        seconds = min((call.due - time.monotonic() for call in timed), default=math.inf)
         delay = None if seconds == math.inf else math.ceil(max(0.0, seconds) * 10) / 10
         return Outcome(JobEvent.WAITING if self.open else JobEvent.SNOOZED, None, delay)
 

@@ -1,4 +1,4 @@
-"""Runs a library's coroutine, such as an agent, beside a strict workflow.
+"""Runs a library's coroutine, such as an agent, beside a workflow.
 
     the library, in a helper task --request--> the workflow's branch --> a step or a wait
                                   <--outcome--'                      '--> with an item: a step in a spawned branch

@@ -18,7 +18,6 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn, ParamSpec, TypeVar, cast
 
-from supervisor import compatibility
 from supervisor.adapters.operation import drive, drive_async
 from supervisor.durable.branches import sequential
 from supervisor.durable.branches.conductor import Conductor
@@ -29,6 +28,7 @@ from supervisor.durable.journal.call import BRANCH_END, TIMER, Call, Procedure
 from supervisor.durable.journal.journal import item_text
 from supervisor.durable.journal.keys import Use
 from supervisor.durable.values import stored_errors
+from supervisor.durable.values.error_texts import from_text
 from supervisor.errors import InvalidJob, InvalidStep
 from supervisor.model.items import Item, check_item
 from supervisor.model.payload import check_key
@@ -66,7 +66,6 @@ class StepCaller:
     """The base class that creates and executes the calls of one run."""
 
     _cancelled_by_asyncio: str | None = None
-    _is_unexpected = False  # whether each call must go through `_expect_steps`
     last_untyped_step: tuple[str, str] | None = None
     """The latest step that returned a dict, list or str without a return annotation, and its function's name."""
 
@@ -81,8 +80,6 @@ class StepCaller:
         self.unawaited = UnawaitedCalls(self.conductor)
         self.restart_payload: str | None = None
         """The payload with which the job will restart."""
-        self.skipped_block: str | None = None
-        """The latest transaction whose block was skipped, because an earlier run had committed it."""
         self._names: set[str] = set()  # the names that have been validated
         self._keys = conductor.keys
         self._uses: defaultdict[tuple[object, str | None], int] = defaultdict(int)
@@ -179,9 +176,11 @@ class StepCaller:
     def error_of(self, call: Call) -> BaseException:
         """Return the exception of the failed *call*: the original in the run that raised it, a copy in a replay."""
         if call.error is None:
-            refuse = partial(self.refuse, call.label)
-            text = call.stored.value or refuse(stored_errors.ONLY_ERROR_TEXT_RECORDED)
-            call.error = stored_errors.decode(text, refuse, handler_module=self._handler_module)
+            refuse, step = partial(self.refuse, call.label), call.stored
+            if step.value is None:  # as release 0.2.0 recorded it
+                call.error = from_text(step.last_error or "", refuse)
+            else:
+                call.error = stored_errors.decode(step.value, refuse, handler_module=self._handler_module)
         return call.error
 
     @property
@@ -231,16 +230,14 @@ class StepCaller:
     def _call_of(
         self, branch: Branch, name: str, kind: str, args: tuple[Any, ...], function: Any, item: int | str | None
     ) -> Call:
-        if branch.background or not branch.durable:
-            branch.mark_durable()
         key = branch.keys.pop(f"{name}\0{item}", None) or branch.keys.pop(name, None) if branch.keys else None
         if key is None and function is not None and self._keys.requested_before_step:
             self._check_keys_above(branch, name, item)
         call = Call(branch, name, kind)
-        if item is not None or self._keys.by_number or not self.conductor.loaded:  # otherwise only its turn matters
+        if item is not None:  # otherwise only its turn matters
             call.item, call.use_number = item, self._count_use(call.family, item)
         if args or function is not None:
-            call.digest = self._digest(args, function, key)
+            call.digest = digest_of_data(self.run.job.id, args, key)
             call.key = key
         return call
 
@@ -255,9 +252,6 @@ class StepCaller:
                 "step's function instead",
             )
 
-    def _digest(self, args: tuple[Any, ...], function: Any, key: str | None) -> str:
-        return digest_of_data(self.run.job.id, args, key)
-
     def branch_for(self, name: str) -> Branch:
         """Return the branch that is calling *name*. Rejects the call if steps are not allowed at this point."""
         self._check_step_allowed(name)
@@ -266,7 +260,7 @@ class StepCaller:
     def _check_step_allowed(self, name: str) -> None:
         running_step = inside_step.get()
         if running_step is not None and isinstance(running_step, Call) and running_step.branch.tree is self._tree:
-            self.reject(
+            self.refuse(
                 name,
                 f"it was called inside step {running_step.name!r}, but steps cannot be nested. Call it from the "
                 "handler instead",
@@ -291,8 +285,6 @@ class StepCaller:
 
     def _branch(self, name: str) -> Branch:
         """Return the branch that is calling the step *name*."""
-        if self._is_unexpected:
-            self._expect_steps()
         tree = self._tree
         key = (threading.get_ident() == tree.loop_thread and asyncio.current_task(tree.loop)) or here()
         if key is tree.root.task:
@@ -303,9 +295,6 @@ class StepCaller:
         if tree.root_key in (None, key):  # middleware, before or after the handler
             return tree.root
         return self._stranger(name, key)
-
-    def _expect_steps(self) -> None:
-        """Hook: a handler that was not known to use steps is making a call."""
 
     def _stranger(self, name: str, key: object) -> Branch:
         """Handle a call from the task or thread *key*, which is not a known branch of the run."""
@@ -323,9 +312,6 @@ class StepCaller:
         if not call.interrupted and self.conductor.halted is None and self.run.stop_reason is None:
             self._cancelled_by_asyncio = call.label
 
-    def _wake_timers(self, call: Call) -> None:
-        """Hook: a branch starts waiting for *call* while the tree has dormant timers."""
-
     def refuse(self, name: str, reason: str, *, is_step: bool = True) -> NoReturn:
         """Halt the run, and raise InvalidStep. Unless *is_step*, *name* is a method of Job."""
         error = InvalidStep(self.run.job.kind, name, reason)
@@ -333,26 +319,12 @@ class StepCaller:
         self.conductor.halt(error)
         raise error
 
-    def reject(self, name: str, reason: str) -> NoReturn:
-        """Like `refuse`, for misuse that release 0.2.0 rejected with an error that the handler could catch."""
-        if self.can_catch_step_errors():
-            raise InvalidStep(self.run.job.kind, name, reason)
-        self.refuse(name, reason)
-
-    def can_catch_step_errors(self) -> bool:
-        """Return whether the handler can catch InDoubt and InvalidStep like any other error."""
-        return self._keys.by_number or compatibility.keeps("caught_refusal", self.run.job.kind)
-
-    def commits_early(self, call: Call) -> bool:
-        """Return whether a transaction block inside *call* commits on exit. It never has in a strict handler."""
-        return False
-
     def _checked(self, name: str, check: Callable[P, Any], *args: P.args, **options: P.kwargs) -> Any:
         try:
             return check(*args, **options)
         except InvalidJob as error:
             reason = f"{error.field} {error.reason}"
-        self.reject(name, reason)
+        self.refuse(name, reason)
 
     # ---- on the event loop, or in a thread
 
@@ -421,15 +393,8 @@ class StepCaller:
         """Make the current branch the receiver of *call*, and return that branch."""
         self.unawaited.mark_started(call)
         receiver = call.receiver = self._branch(call.name)
-        if receiver.background or not receiver.durable:
-            receiver.mark_durable()
-        if receiver.is_spawned:
+        if receiver.parent is not None:
             receiver.latest_call = call
-        if receiver.is_stranger:
-            self._tree.others[receiver] = None
-        # Dormant timers are the timeouts that libraries have set. A strict run has none.
-        if self._tree.dormant:
-            self._wake_timers(call)
         return receiver
 
     def report_error(self, call: Call, receiver: Branch, error: BaseException) -> None:
@@ -444,8 +409,6 @@ class StepCaller:
         """Report that *receiver* no longer awaits *call*."""
         if call not in self.conductor.running:  # otherwise a transaction block is about to run
             receiver.call = None
-            if receiver.is_stranger:
-                self._tree.others.pop(receiver, None)
 
 
 def name_coroutine(call: Call, coroutine: Any) -> Coroutine[Any, Any, Any]:
@@ -456,7 +419,3 @@ def name_coroutine(call: Call, coroutine: Any) -> Coroutine[Any, Any, Any]:
 
 def _awaitable(work: Awaitable[T]) -> Awaitable[T]:
     return work
-
-
-CALL_ARGUMENTS: Final = ((nothing for nothing in range(0)), _awaitable)
-"""The arguments of a driven procedure, which a step counts as having too. Recorded branch names have their digest."""

@@ -5,8 +5,6 @@ Such a coroutine never starts. This is detected when the calling branch discards
 Always true: a coroutine that was abandoned because of an error or a cancellation is not reported.
 
 `tree.upsets` counts the cancellations and delivered errors of the run.
-
-Elsewhere: a task that is cancelled before it starts (inferred/branch_tasks.py).
 """
 
 from __future__ import annotations

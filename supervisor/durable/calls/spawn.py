@@ -134,7 +134,7 @@ class SpawnedBranch:
 
     def _in_thread(self) -> None:
         steps = self.spawns.steps
-        key = self.branch.thread = threading.get_ident()
+        key = threading.get_ident()
         running[key] = self.branch
         try:
             self.value = self._work()
@@ -253,9 +253,6 @@ class SpawnedBranches:
         """Start *work* as a child branch once *limit* allows it. *item_digest* represents *item* in the branch name."""
         parent = self.steps.branch_for(name)
         branch = parent.tree.spawn(parent, "/" + quote(name, safe=""), item_digest)
-        del parent.tree.others[branch]  # until it starts
-        branch.is_spawned = True
-        branch.mark_durable()
         spawned = SpawnedBranch(self, branch, name, item, work)
 
         def queue_in_pool() -> None:

@@ -25,7 +25,6 @@ from dataclasses import dataclass
 from types import FunctionType
 from typing import Any, Final
 
-from supervisor import compatibility
 from supervisor.adapters import step_writes
 from supervisor.durable.branches import sequential
 from supervisor.durable.branches.tree import follow, here
@@ -81,8 +80,7 @@ class StepFunction:
         """Execute the step if called in a thread. On the event loop, return a coroutine that executes it."""
         steps, call = self.steps, self.call
         # `new_call` has just found the branch. While the root has a task, only that task is found to be the root.
-        # `in_series` means that a library made the call on behalf of the branch.
-        by_async_handler = call.branch.parent is None and call.branch.task is not None and not call.in_series
+        by_async_handler = call.branch.parent is None and call.branch.task is not None
         if by_async_handler or steps.is_on_loop():
             return steps.unawaited.add(call, name_coroutine(call, self.run()))
         steps.check_thread(call)
@@ -144,8 +142,6 @@ class StepFunction:
             invalid_step = call.missing_result_error(
                 self.steps.run.job, f"{error}. Change the type back, or preview a retry: {retry_command}"
             )
-            if self.steps.can_catch_step_errors():
-                raise invalid_step from error
             # again="answer" marks a step whose value an operator has to supply.
             call.step = call.stored._replace(again="answer")
             await self._at_conductor(self.steps.conductor.stop_at(call, invalid_step, note=True))
@@ -227,11 +223,7 @@ class StepFunction:
             try:
                 value = self.returned(value, attempt, ran_s)
             except InvalidStep as unstorable:
-                if not self.steps.can_catch_step_errors():
-                    await self._at_conductor(conductor.stop_at(call, unstorable, note=True))
-                call.error = InvalidStep(*unstorable.args)  # drop the cause, which a replay could not rebuild
-                call.ends("failed", stored_errors.encode(call.error), time.monotonic() - began, unstorable.reason)
-                call.step = call.stored._replace(again=None)
+                await self._at_conductor(conductor.stop_at(call, unstorable, note=True))
             await self._at_conductor(conductor.end(call))
             return value
         try:
@@ -250,7 +242,7 @@ class StepFunction:
     def _can_await_directly(self) -> bool:
         """Whether the function is an `async def` that needs no `Invocation`: no thread, span, guard or time limit."""
         steps, call = self.steps, self.call
-        if self.timeout_s is not None or steps.run.finishing_conn is not None or steps.is_traced or call.in_series:
+        if self.timeout_s is not None or steps.run.finishing_conn is not None or steps.is_traced:
             return False
         return _is_async_def(self.function) and self.on_loop and call.kind == "step"
 
@@ -306,7 +298,7 @@ class StepFunction:
 
     def _encode_unconverted(self, value: object) -> tuple[str, Any]:
         """Do what `_encode_result` does, for a value that needs no conversion to its declared type."""
-        call, lossy = self.call, None
+        call = self.call
         for by_name in (False, True):  # a model may serialize under different field names than it parses
             if by_name and has_iterator(value):
                 break
@@ -321,18 +313,10 @@ class StepFunction:
             if self.steps.in_workflow and (change := first_type_change(value, decoded)) is not None:
                 refusal = Unstorable(change)
                 continue
-            if call.in_series or (loss := first_loss(value, decoded)) is None:
+            if (loss := first_loss(value, decoded)) is None:
                 return text, decoded
-            lossy, refusal = lossy or (text, decoded), Unstorable(loss)
-        if lossy is not None and self.steps.conductor.journal.keeps("lossy_value"):
-            return lossy
+            refusal = Unstorable(loss)
         raise refusal
-
-    def _ends_the_run(self, error: BaseException, *, finding: bool) -> bool:
-        """Return whether *error* must bypass the handler, which would never see it in an uninterrupted run."""
-        if isinstance(error, InDoubt | InvalidStep):
-            return error is self.steps.conductor.halted or not self.steps.can_catch_step_errors()
-        return finding
 
     async def _handle_failure(self, error: BaseException, attempt: StepAttempt) -> None:
         call, conductor, began, finding = self.call, self.steps.conductor, attempt.began, attempt.is_find_function
@@ -353,7 +337,7 @@ class StepFunction:
         if counts_as_failure and (failures := call.stored.failures % self.attempts):
             call.ends("begun", None, ran_s, text)
             await self._at_conductor(conductor.pause(call, max(min_pause_s, _backoff_s(self.backoff, failures))))
-        elif self._ends_the_run(error, finding=finding):
+        elif finding or isinstance(error, InDoubt | InvalidStep):  # an uninterrupted run would never see these
             call.ends("begun", None, ran_s, text if counts_as_failure else None)
             call.pause_s = min_pause_s
             await self._at_conductor(conductor.stop_at(call, error, note=True))
@@ -402,9 +386,6 @@ class Invocation:
         try:
             with self.owner.steps.host.span(self.span_kind, call.name, call.stored.number):
                 async with self._write_guard(()):
-                    # `only_asks` marks a function that has no side effect when it fails.
-                    if call.in_series and not call.only_asks and _is_async(function):
-                        return await self._in_task()
                     if self.owner.timeout_s is None:
                         return await (self._coroutine() if _is_async(function) else self._in_executor())
                     if _is_async(function):
@@ -427,8 +408,7 @@ class Invocation:
         return step_writes.StepWriteGuard(run.finishing_conn, django_connections, self._refuse_writes)
 
     def _refuse_writes(self) -> None:
-        if not compatibility.keeps("step_in_transaction", kind := self.owner.steps.run.job.kind):
-            raise InvalidStep(kind, self.owner.call.label, step_writes.OUTER_TRANSACTION_REASON)
+        raise InvalidStep(self.owner.steps.run.job.kind, self.owner.call.label, step_writes.OUTER_TRANSACTION_REASON)
 
     def _timeout_block(self) -> AbstractContextManager[None]:
         return _NO_BLOCK if self.owner.timeout_s is None else self._enforce_timeout(self.owner.timeout_s)
@@ -461,18 +441,6 @@ class Invocation:
                 raise
             stopped = error.__cause__ or error.__context__
             raise too_late(self.owner.call, seconds, stopped) from stopped
-
-    async def _in_task(self) -> Any:
-        """Run a library's step in a task. If that runs user code in a thread, it outlives a cancellation."""
-        work = asyncio.Task(self._coroutine())  # bypass the task factory: this is not a branch
-        try:
-            return await asyncio.shield(work)
-        except asyncio.CancelledError:
-            if not work.done() and not self.owner.steps.conductor.rest.awaits_thread(work):
-                work.cancel()
-                return await work
-            self._track_outliving(work)
-            raise
 
     async def _in_executor(self, on_start: Callable[[], object] | None = None) -> Any:
         blocking_call = BlockingCall(self._call_unless_cancelled, on_start)

@@ -26,6 +26,7 @@ from supervisor.durable.calls.chance import NOW_STEP_NAME, TimeAndRandom
 from supervisor.durable.calls.library_errors import ErrorTranslations, failed_in_a_row, translate_library_error
 from supervisor.durable.calls.step import StepFunction
 from supervisor.durable.calls.stream import StreamPart
+from supervisor.durable.journal.arguments import digest_of_data
 from supervisor.durable.journal.call import Call, Procedure, label_of
 from supervisor.durable.journal.child_jobs import set_job_digests
 from supervisor.durable.journal.origin import positions_in
@@ -42,11 +43,9 @@ from supervisor.model.options import MAX_TIMEOUT_S
 from supervisor.model.payload import check_key
 from supervisor.model.return_values import Unstorable
 from supervisor.model.steps import (
-    AGENT_NOT_STRICT,
     MAX_SIGNALS,
     MAX_STEP_NAME_BYTES,
     Afresh,
-    Series,
     Signal,
     StepName,
     Waiting,
@@ -58,7 +57,6 @@ if TYPE_CHECKING:
     from supervisor.durable.calls.lost_calls import LostCalls
     from supervisor.model.child_job import ChildRecord
     from supervisor.model.ended import EndedStep
-    from supervisor.model.run_services import StepTransaction
 
 _POLL_S: Final = 0.002
 
@@ -91,14 +89,14 @@ class WorkerSteps(Branching, TimeAndRandom):
     ) -> Any:
         """Run *function* once, or return its recorded outcome. *prepare* returns `StepFunction.before_attempts`."""
         if not callable(function):
-            self.reject(name, advice_for_uncallable(function, name))
+            self.refuse(name, advice_for_uncallable(function, name))
         if type(attempts) is not int or attempts != 1:
             self._checked(name, check_int, "attempts", attempts, 1, MAX_ATTEMPTS_LIMIT)
         try:
             mocked = self.host.steps.in_test and wrap_mock(function, name, in_workflow=self.in_workflow)
             step_function, codec = mocked or (function, form_of(function))
         except Unstorable as error:
-            self.reject(name, f"{error}. {PLAIN_DATA_HINT}")
+            self.refuse(name, f"{error}. {PLAIN_DATA_HINT}")
         limit_s = None if timeout is None else self._checked(name, check_timeout, "timeout", timeout, MAX_TIMEOUT_S)
         call = self.new_call(name, kind, args, function, item)
         handler = self.run.handler
@@ -108,7 +106,7 @@ class WorkerSteps(Branching, TimeAndRandom):
             if call.compensation is not None:
                 self._compensated_steps |= {name}
         if self.in_workflow and isinstance(function, partial):
-            call.bound_args_digest = self._digest((function.args, function.keywords), function, call.key)
+            call.bound_args_digest = digest_of_data(self.run.job.id, (function.args, function.keywords), call.key)
         call.records_start = find is not None or (has_failure_handler and kind == "step")
         if find is not None:
             call.find_after = self._checked(name, check_seconds, "find_after", find_after, MAX_DELAY_S, allow_zero=True)
@@ -145,11 +143,11 @@ class WorkerSteps(Branching, TimeAndRandom):
         """Return an idempotency key of a child job of the workflow that is being compensated."""
         return undo.key_of_child(self, job_id, record, name, item, number)
 
-    def transaction(self, name: str, timeout: Seconds | None = None, item: Item | None = None) -> StepTransaction:
-        """Reject the `with` form: a replay skips the block, and could only guess what else the block did."""
+    def refuse_block(self, name: str) -> NoReturn:
+        """Reject `step_transaction` without a function: a replay could only guess what else a block did."""
         self.refuse(
             name,
-            "step_transaction cannot be used as a `with` block in a workflow or strict handler. Pass a function: "
+            "step_transaction cannot be used as a `with` block. Pass a function: "
             f"job.step_transaction({name!r}, function, *args)",
         )
 
@@ -164,7 +162,7 @@ class WorkerSteps(Branching, TimeAndRandom):
         """Wait until *when*."""
         offset = getattr(when, "utcoffset", None)
         if offset is None or offset() is None:
-            self.reject(name, "the time must be a datetime with a time zone, such as datetime.now(UTC)")
+            self.refuse(name, "the time must be a datetime with a time zone, such as datetime.now(UTC)")
         call = self.new_call(name, "sleep", item=item)
         # PostgreSQL refuses an offset of 16 hours or more. In the first and the last year, UTC may be out of range.
         call.until = when.astimezone(UTC) if MINYEAR < when.year < MAXYEAR else when
@@ -212,7 +210,7 @@ class WorkerSteps(Branching, TimeAndRandom):
         try:
             gather.check(self.run, name, jobs)
         except InvalidStep as error:
-            self.reject(name, error.reason)
+            self.refuse(name, error.reason)
         jobs = list(self._checked(name, with_inherited_headers, jobs, self.run.job.headers))
         call = self.new_call(name, "jobs", item=item)
         call.jobs = jobs
@@ -244,10 +242,6 @@ class WorkerSteps(Branching, TimeAndRandom):
         self._checked(call.label, check_key, "the name of a stream", name, MAX_STEP_NAME_BYTES)
         return self.conductor.notes.get_or_create_streams().writer(call, name, self.refuse)
 
-    def series(self, *, for_parent: bool) -> Series:
-        """Reject a series: a strict replay cannot know what a library's tasks are waiting for."""
-        self.refuse("agent", AGENT_NOT_STRICT)
-
     def version(self) -> int:
         """Return the version of the handler that started the job."""
         assert self.run.handler is not None
@@ -266,17 +260,6 @@ class WorkerSteps(Branching, TimeAndRandom):
             await streams.flush()
         except SupervisorError as error:  # the library would never see this error without the engine
             self.conductor.halt(error)
-
-    def calls_in_error_handling(self) -> list[tuple[Call, BaseException]]:
-        """Return the calls that only `except` blocks make, each with the exception that was being handled.
-
-        A strict run does not track them, because its branches pass on their errors only through `job`.
-        """
-        return []
-
-    def may_be_in_except_block(self, call: Call) -> bool:
-        """Return whether an `except` block might have made *call*. A strict run does not track that either."""
-        return False
 
     def calls_to_forget(self, retried: list[Call]) -> list[Call]:
         """Return the calls of a library that have failed in a row."""
@@ -335,16 +318,14 @@ class WorkerSteps(Branching, TimeAndRandom):
         self._check_branches_ended()
         if not conductor.loaded:
             return
-        # A background wait is cancelled when the job finishes, but a wait that the handler awaits is not.
-        awaited = [call for call in conductor.waits.open if call.receiver is not None and call.receiver.is_awaited]
-        unfinished = next(iter([*conductor.running, *conductor.waits.paused, *awaited]), None)
+        unfinished = next(iter([*conductor.running, *conductor.waits.paused]), None)
         if unfinished is not None and unfinished is not inside_step.get():
             self.refuse(
                 unfinished.label,
                 "job.transaction() would finish the job while this step is still in progress. Wait for the step first",
             )
         left_out = conductor.journal.first_unreached_step()
-        if left_out is not None and conductor.journal.must_repeat:
+        if left_out is not None:
             self.refuse(
                 label_of(left_out),
                 "the job recorded this step, but the replay reached job.transaction() without calling it. Keep the "

@@ -20,7 +20,6 @@ from supervisor.durable.journal.wordings import timeout_text
 
 class _BlockTimer(Timer):
     interruption: Interruption | None = None
-    blocks_steps = True
 
     def __init__(self, branch: Branch, for_s: float, interruptions: Interruptions) -> None:
         super().__init__(branch, for_s)

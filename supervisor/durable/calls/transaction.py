@@ -81,10 +81,7 @@ class Writes:
 
     def wait(self) -> bool:
         """The first block has ended. Return whether the transaction stays open until the function returns."""
-        self.is_commit_deferred = self.thread_and_mode == (
-            threading.get_ident(),
-            self._connection_kind[1],
-        ) and not self._steps.commits_early(self.call)
+        self.is_commit_deferred = self.thread_and_mode == (threading.get_ident(), self._connection_kind[1])
         return self.is_commit_deferred
 
     def joins_open_transaction(self, lend: LibraryTransactionFactory | None, *, is_async: bool) -> bool:

@@ -52,8 +52,6 @@ def undo(steps: WorkerSteps, finished: EndedStep, as_step: Callable[[str], Any])
     if ended_id is None:  # a test or an operator enqueued this job directly
         return answer
     schema = steps.host.schema or DEFAULT_SCHEMA  # `supervisor check` has no schema, and runs no query
-    # Do not rename `note` (a statement) or `answer` (the step's result). Closures order their variables by name, and
-    # inferred replay digests them in that order.
     note = step_undone(schema, ended_id, steps.run.job.id, finished.name, finished.number)
 
     def as_transaction(write: Callable[[Any], object]) -> Any:

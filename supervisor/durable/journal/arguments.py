@@ -1,4 +1,4 @@
-"""Defines which step arguments a strict replay compares with the recorded call.
+"""Defines which step arguments a replay compares with the recorded call.
 
 Always true: only data is compared. Any other object, such as a client, may differ, and none of its code is run.
 

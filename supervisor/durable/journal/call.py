@@ -112,8 +112,6 @@ class Call:
     """If it has an item: which call with this name and item it is, counted across all branches."""
     interrupted = False
     """Whether `job.timeout` or `JobBranch.cancel` has tried to interrupt the call."""
-    in_series = False
-    """Whether a library made the call on behalf of `branch` (inferred/series.py)."""
 
     # For the next update of the step's row:
     ran_s: float | None = None
@@ -141,8 +139,6 @@ class Call:
     """Whether `run_agent` makes the call, so that the user cannot give it options."""
     only_asks = False
     """Whether the function has no side effect when it fails."""
-    is_exact = False
-    """Whether inferred replay must not match the call to a step with other arguments."""
     max_bytes = MAX_STEP_BYTES
     limit_at = math.inf
     """When the current attempt times out (monotonic)."""
@@ -181,11 +177,6 @@ class Call:
         self.lineage = lineage = self.branch.lineage
         self.turn = lineage.use(self.family)
         self.number_in_lineage = lineage.calls = lineage.calls + 1
-
-    def uncount(self) -> None:
-        """Undo `count`."""
-        self.lineage.uses[self.family] -= 1
-        self.lineage.calls -= 1
 
     def ends(self, state: str, value: str | None, ran_s: float, error_text: str | None = None) -> None:
         """Set the outcome of the call, or of one attempt."""
@@ -252,25 +243,11 @@ class Timer(OrderedEvent):
         self.for_s = for_s
         self.receiver = branch
 
-    @property
-    def outlasts_run(self) -> bool:
-        """Whether the timeout keeps counting after the job releases its worker."""
-        return True
-
-    @property
-    def blocks_steps(self) -> bool:
-        """Whether no new step may start under the timeout once it is due. In its first run, asyncio's rules apply."""
-        return self.has_row
-
     def count(self) -> None:
         """Number the timeout relative to the branch's latest call: code between steps may set more on a replay."""
         self.lineage = lineage = self.branch.lineage
         base_turn = lineage.calls * TIMERS_PER_CALL
         self.turn = lineage.uses[TIMER] = max(base_turn, lineage.uses.get(TIMER, 0)) + 1
-
-    def uncount(self) -> None:
-        """Undo `count`."""
-        self.lineage.uses[TIMER] -= 1
 
 
 class Hold(Call):

@@ -20,7 +20,6 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from itertools import product
 
-from supervisor import compatibility
 from supervisor.durable.branches.tree import Tree
 from supervisor.durable.journal.arguments import DigestWithFields, as_recorded
 from supervisor.durable.journal.call import CANCELLED, TIMER, VALIDATOR_HINT, Call, Unsure, label_of, step_of
@@ -38,7 +37,6 @@ from supervisor.durable.journal.outdated import has_other_arguments, is_shared, 
 from supervisor.durable.journal.versions import is_version
 from supervisor.durable.journal.wordings import may_differ_by_error_message
 from supervisor.durable.queries.steps import Identity, StoredStep
-from supervisor.durable.values.stored_errors import ONLY_ERROR_TEXT_RECORDED
 from supervisor.model.items import item_prefixes
 from supervisor.model.new_job import NewJob
 from supervisor.runtime.log import get_logger
@@ -98,15 +96,10 @@ class Journal:
         code: Identifies the handler's code in the steps that this run adds.
     """
 
-    begun_by_0_2 = False
-    """Whether release 0.2.0 started the job, which then continues even where later releases would stop it."""
-    kind: str | None = None
-    """The job's kind."""
     past: Sequence[StoredStep] = ()
     """The steps that a compensation or an operator removed from the journal so that they run again."""
     has_release_dependent_error = False
     """Whether the handler has received an error whose message differs between releases (wordings.py)."""
-    _without_entry: tuple[str | None, ...] = (FORGOTTEN,)
 
     def __init__(self, tree: Tree, steps: Sequence[StoredStep], code: str) -> None:
         self._tree = tree
@@ -148,7 +141,7 @@ class Journal:
         if step.kind != "branch" and step.name != TIMER:
             self.last_place = step.place
         self._numbers[step.name] = max(step.number, self._numbers[step.name])
-        if step.origin not in self._without_entry:
+        if step.origin != FORGOTTEN:
             entry = Entry(step)
             self._entries.append(entry)
             self._by_origin[entry.origin.branch, entry.name, entry.origin.turn] = entry
@@ -160,10 +153,6 @@ class Journal:
                 self._item_numbers.update(
                     zip(item_prefixes(identity["item"]), identity["item_path"].split("."), strict=False)
                 )
-
-    def keeps(self, point: str) -> bool:
-        """Return whether this job keeps the old behaviour for *point* (see compatibility.py)."""
-        return self.begun_by_0_2 or compatibility.keeps(point, self.kind)
 
     # ---- matching calls to recorded steps
 
@@ -194,7 +183,7 @@ class Journal:
         if entry is not None and entry.item is not None and call.item is not None:
             if not call.waits and call.digest.partition(".")[0] != entry.origin.digest.partition(".")[0]:
                 self._note_other_arguments(entry)
-            return self._take_item(call, entry)
+            return self._take(call, entry)
         if entry is None or not entry.open:
             return False
         same_jobs = call.kind == "jobs" and are_same_jobs(call.digest, entry.origin.digest)
@@ -280,14 +269,9 @@ class Journal:
                 for criteria in product((entry.origin.digest, None), (_item_digests(entry.origin.branch), None)):
                     self._by_item.setdefault((entry.name, entry.item, *criteria), []).append(entry)
 
-    def _take_item(self, call: Call, entry: Entry) -> bool:
-        return self._take(call, entry)
-
     def _fits(self, call: Call, entry: Entry) -> bool:
         """Check that *call* matches *entry*, which has the same branch, name and turn. Raises Unsure."""
         step, origin = entry.step, entry.origin
-        if step.origin is None and step.state == "begun" and step.failures and step.place < self.last_place:
-            raise Unsure(step, ONLY_ERROR_TEXT_RECORDED)
         is_retried = step.state == "failed" and step.again == "next"
         bound = call.bound_args_digest and (step.identity or {}).get("bound", call.bound_args_digest)
         differs = origin.digest != call.digest or bound != call.bound_args_digest
@@ -318,10 +302,6 @@ class Journal:
         )
         return True
 
-    def match_any(self, loose: list[Call]) -> bool:
-        """Match one of the *loose* calls to a step of another branch or turn. A strict replay never does."""
-        return False
-
     def _rename(self, renames: dict[str, str]) -> None:
         """Make renamed steps match the calls of their name family. The stored rows keep their names."""
         self._applied_renames = len(renames)
@@ -343,14 +323,21 @@ class Journal:
         if call.jobs is not None and entry.step.kind == "jobs" and entry.step.origin:
             self._order_jobs(call, call.jobs, entry)
         self._close(entry)
+        if (step := entry.step).origin is None and step.state == "begun" and step.failures and self._went_past(step):
+            call.handled = True  # release 0.2.0 recorded a caught error only as a failed attempt
+            return self._give(call, step._replace(state="failed"))
         is_late = entry.passed and call.kind == "branch"  # as after a retry of its last step; it gets a new place
         return self._give(call, entry.step._replace(seen=None) if is_late else entry.step)
+
+    def _went_past(self, step: StoredStep) -> bool:
+        """Whether release 0.2.0 has recorded a later step than *step*."""
+        return any(entry.step.origin is None and entry.step.place > step.place for entry in self._entries)
 
     def _order_jobs(self, call: Call, jobs: Sequence[NewJob], entry: Entry) -> None:
         """Put the child *jobs* of a gather into their recorded order. Raises Unsure."""
         if places := positions_in(call.job_digests, (entry.step.identity or {}).get("jobs", ())):
             call.jobs = [jobs[place] for place in places]
-        elif have_incompatible_positions(call.digest, entry.origin.digest) and not self.keeps("changed_gather"):
+        elif have_incompatible_positions(call.digest, entry.origin.digest):
             raise Unsure(
                 entry.step,
                 "the number of child jobs has changed since the step was recorded, or release 0.3.0 recorded them in "
@@ -374,14 +361,12 @@ class Journal:
             call.branch.last_place = max(call.branch.last_place, step.place)
         return True
 
-    def begin(self, call: Call, number: int | None = None) -> Identity:
+    def begin(self, call: Call) -> Identity:
         """Add *call* as a new step, and return its identity. Raises Unsure."""
         name, lineage = call.name, call.lineage
         while (lineage.name, call.family, call.turn) in self._by_origin:  # another branch has that step, and its key
             call.turn = lineage.use(call.family)
-        highest_number = self._numbers[name]
-        if (number := number or highest_number + 1) > highest_number:
-            self._numbers[name] = number
+        number = self._numbers[name] = self._numbers[name] + 1
         self.size += 1
         self.count += 1
         self.lacks_version = False
@@ -520,8 +505,3 @@ class Journal:
     def has_due(self) -> bool:
         """Whether any call is queued for delivery."""
         return self.next_due(any_=True) is not None
-
-    @property
-    def must_repeat(self) -> bool:
-        """Whether this run must reach every recorded step."""
-        return True

@@ -2,8 +2,7 @@
 
     the step repeats a past step that was not undone or renewed   that step's key
     the step has an item                                          derived from name and item
-    release 0.2.0 started the job                                 derived from name and number, as in that release
-    otherwise                                                     derived from name, branch and turn, as in 0.3.0
+    otherwise                                                     derived from name, branch and turn
 
 Always true: no two steps of a job share a key, unless one repeats the other. The choice depends only on stored data, so
 a call that was lost before its step was recorded gets the same key again.
@@ -22,7 +21,7 @@ from uuid import UUID
 from supervisor.durable.journal.origin import FORGOTTEN, NO_DIGEST, Origin, is_blank
 from supervisor.durable.queries.steps import StoredStep
 from supervisor.model.claims import ClaimedJob
-from supervisor.model.steps import BEGUN_BY_RELEASE_HEADER, compensated_steps_of, compensating_job_of, restart_count_of
+from supervisor.model.steps import compensated_steps_of, compensating_job_of, restart_count_of
 
 _UUID_NAMESPACE: Final = UUID("5f0d5a3e-6a55-4c0e-9a43-6d1d1f0a8b7e").bytes
 
@@ -70,8 +69,6 @@ class Keys:
         )
         self.former_names: dict[str, list[str]] = {}
         """The earlier names of renamed steps."""
-        self.by_number = BEGUN_BY_RELEASE_HEADER in job.headers
-        """Whether keys are derived as in release 0.2.0."""
         self.requested_before_step = False
         """Whether the handler has requested a key before calling its step."""
         self._used: set[str] = set()
@@ -94,7 +91,7 @@ class Keys:
         self, name: str, number: int, item: int | str | None, branch: str, turn: int, digest: str, place: int
     ) -> str:
         """Choose the key of a new step. The arguments are the fields of `Use`."""
-        is_by_turn = item is None and not (self._past or self._undone or self.by_number)
+        is_by_turn = item is None and not (self._past or self._undone)
         if not is_by_turn or (key := self._made(name, branch, turn)) in self._used:
             key = self._choose(Use(name, number, item, branch, turn, digest, place))
         self._used.add(key)
@@ -123,7 +120,7 @@ class Keys:
         if use.item is not None:
             key = self.derive_key(repr((self.names_of(use.name)[0], str(use.item), use.number)))
         else:
-            key = self._made(use.name, "", use.number) if self.by_number else self._by_turn(use)
+            key = self._by_turn(use)
         while key in self._used or key in spent:
             key = key_of_text(f"after {key}")
         return key
@@ -168,8 +165,8 @@ class Keys:
     def _by_turn(self, use: Use) -> str:
         return self._made(use.name, use.branch, use.turn)
 
-    def _made(self, name: str, branch: str, turn: int, apart: str = "") -> str:
-        """Derive a key from a step's name, branch and turn. *apart* separates steps that share all three."""
+    def _made(self, name: str, branch: str, turn: int) -> str:
+        """Derive a key from a step's name, branch and turn."""
         names = self.names_of(name) if self.former_names else (name,)  # a lost call may have used the oldest name's key
         scope = f"round {self._round}{branch} " if self._round or branch else ""
         if undone := self._undone:
@@ -179,4 +176,4 @@ class Keys:
                 if (follow_up := compensating_job_of(undone, step_name, branch, turn)) is not None
             ]
             scope += f"undone by {' '.join(follow_ups)} " if follow_ups else ""
-        return key_of_text(f"{scope}{apart}{self._job_identity} {names[0]} {turn}")
+        return key_of_text(f"{scope}{self._job_identity} {names[0]} {turn}")

@@ -26,10 +26,9 @@ class Origin(NamedTuple):
 
     Attributes:
         turn: The occurrence number of the step's name in its branch, starting at 1.
-        digest: Three dot-separated digests: of the arguments, of the immutable values bound to the function (such as a
-            lambda's closure), and of the other bound values. Later parts are more likely to differ between runs. A call
-            that takes no arguments has NO_DIGEST, then its item, then the code of its transaction block.
-        code: The handler's version at the time (versions.py), or a digest of its code.
+        digest: A digest of the arguments, followed by two dots, or NO_DIGEST for a wait. Inferred replay put digests of
+            the function's closure behind the dots.
+        code: The handler's version at the time (versions.py). Inferred replay also used a digest of the module.
         branch: The branch name, which is empty for the handler itself.
     """
 

@@ -24,8 +24,7 @@ def has_other_arguments(call: Call, step: StoredStep) -> bool:
         return False
     if call.kind == "jobs":
         return not are_same_jobs(call.digest, digest)
-    # `in_series` means that a library made the call on behalf of the branch.
-    is_comparable = not (call.waits or call.in_series) and call.item is None and step.state == "done"
+    is_comparable = not call.waits and call.item is None and step.state == "done"
     return is_comparable and call.digest.split(".")[:2] != digest.split(".")[:2]
 
 

@@ -11,9 +11,9 @@ from supervisor.durable.queries.steps import StoredStep
 _VERSION: Final = re.compile(r"[sv](\d+)\.")
 
 
-def code_of_version(version: int, *, strict: bool) -> str:
-    """Return an origin's `code`. It includes the replay mode, because each mode digests arguments differently."""
-    return f"{'s' if strict else 'v'}{version}."
+def code_of_version(version: int) -> str:
+    """Return an origin's `code`. Inferred replay began it with a `v`."""
+    return f"s{version}."
 
 
 @lru_cache(1024)

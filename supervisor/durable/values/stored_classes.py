@@ -10,9 +10,8 @@ from __future__ import annotations
 
 import inspect
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from contextvars import ContextVar
 from types import BuiltinFunctionType, MemberDescriptorType
 from typing import Any, Final
 
@@ -21,8 +20,6 @@ from supervisor.durable.values import lazy_imports
 MADE_UP: Final = "_supervisor_stand_in"
 """A key in the namespace of every placeholder class that replaces a real class of the same name."""
 
-callers_variables: Final[ContextVar[Callable[[str], Iterator[Any]] | None]] = ContextVar("variables", default=None)
-"""Given a module name, yields the variables to search first for a class defined inside one of its functions."""
 
 _IGNORED_MEMBERS: Final = frozenset({"__dict__", "__weakref__", "__suppress_context__"})
 
@@ -50,12 +47,7 @@ def _candidates(name: str, root: type) -> Iterator[Any]:
     """Yield the candidates for the class, most likely first."""
     module, _, path = name.partition(":")
     lazy_imports.load(module)
-    if "<locals>" in path:
-        if (variables := callers_variables.get()) is not None:
-            yield from (
-                value for value in variables(module) if issubclass(type(value), type) and full_name(value) == name
-            )
-    elif (target := sys.modules.get(module)) is not None:
+    if "<locals>" not in path and (target := sys.modules.get(module)) is not None:
         # Django creates this class on first access, which may be the `except` clause that should catch the error.
         lazy = path.endswith(".RelatedObjectDoesNotExist")
         for depth, part in enumerate(path.split(".")):

@@ -17,13 +17,13 @@ import json
 import re
 import sys
 import zlib
-from collections.abc import Callable
 from contextlib import suppress
 from itertools import product
 from types import FunctionType
 from typing import Any, Final
 
 from supervisor.durable.values import lazy_imports
+from supervisor.durable.values.error_texts import from_text
 from supervisor.durable.values.stand_ins import NotKept, Refuse, not_kept, probing
 from supervisor.durable.values.stored_classes import (
     MADE_UP,
@@ -38,11 +38,6 @@ from supervisor.errors import SupervisorError
 from supervisor.model.steps import FROM_TEXT
 
 MAX_BYTES: Final = 64 * 1024
-ONLY_ERROR_TEXT_RECORDED: Final = (
-    "release 0.2.0 recorded only the text of this step's error, which strict replay cannot restore. Declare the "
-    'handler with `replay="inferred"` (see docs/reference/legacy.md#steps-in-handlers), and retry the job'
-)
-FromText = Callable[[str, Refuse], BaseException]
 
 _FORMAT: Final = 1
 _VALUE_SIZE_LIMITS: Final = (60_000, 15_000, 2000, 200, 30)
@@ -75,19 +70,12 @@ def encode(error: BaseException) -> str:
     return _TO_ESCAPE.sub(_escape, json.dumps(lost, ensure_ascii=False))
 
 
-def _refuse_text_only(text: str, refuse: Refuse) -> BaseException:
-    refuse(ONLY_ERROR_TEXT_RECORDED)
-
-
-def decode(
-    text: str, refuse: Refuse, from_text: FromText = _refuse_text_only, *, handler_module: str | None = None
-) -> BaseException:
+def decode(text: str, refuse: Refuse, *, handler_module: str | None = None) -> BaseException:
     """Rebuild the exception from the *text* that `encode` returned.
 
     Args:
         refuse: Fails the job with a reason. It is called immediately if the exception cannot be rebuilt with the same
             message, or later if the handler uses a part that was not recorded.
-        from_text: Builds a cause of which only the text is known.
         handler_module: The module whose lazy imports may provide the classes.
     """
     try:
@@ -99,7 +87,7 @@ def decode(
                 raise NotKept(stored["lost"])
             for class_info in stored["classes"]:
                 lazy_imports.load(class_info["name"].partition(":")[0], handler_module)
-            return _Decoder(stored, refuse, from_text).error()
+            return _Decoder(stored, refuse).error()
     except NotKept as lost:
         description = str(lost)
     except Exception as failure:
@@ -253,8 +241,7 @@ class _TruncatedChain(Exception):
 
 
 class _Decoder:
-    def __init__(self, stored: dict[str, Any], refuse: Refuse, from_text: FromText) -> None:
-        self._from_text = from_text
+    def __init__(self, stored: dict[str, Any], refuse: Refuse) -> None:
         self._stored: list[dict[str, Any]] = stored["errors"]
         self._class_infos: list[dict[str, Any]] = stored["classes"]
         self._refuse = refuse
@@ -282,7 +269,7 @@ class _Decoder:
             stored = self._stored[number]
             if "class" not in stored:
                 self._errors[number] = (
-                    _TruncatedChain(self._refuse) if "cut" in stored else self._from_text(stored["text"], self._refuse)
+                    _TruncatedChain(self._refuse) if "cut" in stored else from_text(stored["text"], self._refuse)
                 )
                 return self._errors[number]
             cls = self._class(stored["class"])

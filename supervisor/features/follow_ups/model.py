@@ -65,5 +65,5 @@ def supervisor_declaration(handler: Handler[...]) -> dict[str, Any]:
 
 def uses_later_option(handler: Handler[...]) -> bool:
     """Whether *handler* declares something that release 0.3.0 did not have."""
-    options = (handler.replay, handler.version, handler.steps, handler.progress_timeout, handler.task_rules)
+    options = (handler.version, handler.steps, handler.progress_timeout, handler.task_rules)
     return handler.main_thread or bool(handler.isolated) or any(option is not None for option in options)

@@ -132,7 +132,6 @@ def _wait_on_pool(pool: Any, schema: str, job_id: int, timeout: float | None) ->
         return _wait_on_connection(conn, schema, job_id, wait.left_s)
 
 
-# Do not rename this coroutine or `_over_address`: inferred replay stores the names of a handler's tasks.
 async def _over_pool_async(pool: Any, schema: str, job_id: int, timeout: float | None) -> Any:
     async with AsyncExitStack() as stack:
         with PoolWait(timeout) as wait:

@@ -81,7 +81,6 @@ class Workers:
                 [queue.name for queue in settings.queues],
                 settings.log_format,
                 settings.exclude_queues,
-                settings.replay,
             ),
         )
         self.fleet = Fleet(

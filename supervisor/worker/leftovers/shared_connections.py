@@ -15,10 +15,8 @@ Elsewhere: what counts as a change (autocommit.py); Django's thread for async co
 import asyncio
 import threading
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from types import MethodType
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
 from supervisor.runtime.log import get_logger, owner
@@ -198,14 +196,6 @@ def call_in_executor(caller: Caller, call: Callable[[], T]) -> T:
             changed_in_executor.pop(thread, None)
 
 
-def named_after(function: Callable[..., Any], call: Call) -> Call:
-    """Give *call* the name of *function*. Inferred replay derives the keys of a thread from the submitted name."""
-    with suppress(AttributeError):  # the `__getattr__` of a proxy is not asked
-        plain = function.__func__ if type(function) is MethodType else function
-        vars(call)["__name__"] = object.__getattribute__(plain, "__name__")
-    return call
-
-
 class ExecutorCall(partial[Any]):
     """A call that may use Django's connections. It is a partial, because patches/stacks.py looks for its context."""
 
@@ -216,7 +206,7 @@ class ExecutorCall(partial[Any]):
         """The call of *function* by the current run."""
         call = cls(function, *args, **kwargs)
         call._caller = Caller.current()
-        return named_after(function, call)
+        return call
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
         return call_in_executor(self._caller, super().__call__)

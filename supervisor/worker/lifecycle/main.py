@@ -224,7 +224,7 @@ class Worker:
         own_handler = self._handlers.get(config.kind)
         self._install_sigterm_handler()
         self._channel = Channel(self._sock, on_message=self._on_message, on_eof=self._parent_gone)
-        with gevent_check.around_start_hooks(), workflow_engine.around_start_hooks(self._handlers):
+        with gevent_check.around_start_hooks():
             drain_reason = await self._start_hooks.call(self._channel.send, own_handler, is_extra=self._is_extra)
         if drain_reason is not None:
             self._drain(drain_reason)

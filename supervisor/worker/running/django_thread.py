@@ -31,7 +31,6 @@ from supervisor.worker.leftovers.shared_connections import (
     Caller,
     SharedConnections,
     changed_in_executor,
-    named_after,
     report_left_in_executor,
 )
 from supervisor.worker.state.run import Run, RunKey
@@ -77,7 +76,7 @@ class DjangoThread:
             return type(self._loop).run_in_executor(self._loop, executor, func, *args)
         self._executor = executor
         caller = Caller.current()
-        work = executor.submit(named_after(func, partial(self.connections.call, caller, partial(func, *args))))
+        work = executor.submit(partial(self.connections.call, caller, partial(func, *args)))
         result = asyncio.wrap_future(work, loop=self._loop)
         self._calls[work] = _Call(caller.run, result)
         work.add_done_callback(self._calls.pop)

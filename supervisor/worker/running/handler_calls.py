@@ -141,11 +141,7 @@ class HandlerCalls:
         """Schedule the handler. Nothing may fail after that, or the job would be recorded as finished while it runs."""
         if handler.is_async:
             coroutine = self._marked_async[run.mark](self, run, handler)
-            factory = self._loop.get_task_factory()
-            if factory is not None and getattr(factory, "only_for_branches", False):
-                run.task = asyncio.Task(coroutine, loop=self._loop, context=self._context_of_job())
-            else:
-                run.task = self._loop.create_task(coroutine, context=self._context_of_job())
+            run.task = self._loop.create_task(coroutine, context=self._context_of_job())
             self.ends.new_tasks.append(run)
         else:
             run_in_context = self._context_of_job().run

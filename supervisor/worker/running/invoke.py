@@ -41,7 +41,7 @@ from supervisor.model.retry_on import apply_retry_rules
 from supervisor.model.run_services import RunServices
 from supervisor.model.steps import FOLLOW_UP_SOURCE_JOB_HEADER, INHERITED_HEADER, is_wait
 from supervisor.model.transitions import JobEvent
-from supervisor.runtime.log import bind, get_logger
+from supervisor.runtime.log import bind
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.hooks.running_hooks import HandlerThread, run_without_loop
 from supervisor.worker.hooks.tracing import NO_SPAN, RunSpan
@@ -332,10 +332,6 @@ def outcome_of_error(run: Run, error: BaseException) -> Outcome:
     """The outcome of a run whose handler raised *error*. If the run was asked to stop, that reason takes precedence."""
     if run.suspend_outcome is not None and is_wait(error):
         return run.suspend_outcome
-    if run.ended_in_step and run.stop_reason not in ("recycle", "drain", "frozen") and not isinstance(error, LeaseLost):
-        text = Outcome.failed(error).error
-        get_logger("worker").warning("job.raised_after_commit", job_id=run.job.id, kind=run.job.kind, error=text)
-        return Outcome(JobEvent.DONE)
     if run.stop_reason == "timeout":
         timeout = effective_timeout(run.job.timeout_s, run.handler, run.job.headers)
         if run.progress_extension is not None and run.deadline < run.progress_extension.max_deadline:

@@ -5,15 +5,12 @@ This module imports the workflow engine, so a worker imports it only through wor
 Elsewhere: the interface (model/job.py); transactions (transactions.py); steps (durable/).
 """
 
-from collections.abc import Callable
-from functools import cache
 from typing import Final
 
 from supervisor.durable.calls.step import is_out_of_time
 from supervisor.durable.calls.steps import WorkerSteps
 from supervisor.durable.calls.transaction import StepBlock, writes_of_caller
 from supervisor.durable.root import Root
-from supervisor.model.replay import default_replay
 from supervisor.model.run_services import JobTransaction, LibraryTransactionFactory
 from supervisor.worker.services.shared_services import SharedServices
 from supervisor.worker.services.transactions import FinishingTransaction
@@ -23,19 +20,6 @@ _OUTSIDE_OF_STEP: Final = (
     "a workflow may open job.transaction(), job_session or job_atomic only inside a step, even to read. Move the block "
     'into a function that takes `job`, and write `{}job.step("name", function, job)`'
 )
-
-before_import: Final[list[Callable[[], None]]] = []
-"""Checks that may refuse the import of inferred replay."""
-
-
-@cache
-def inferred_root() -> type[Root]:
-    """The entry point of inferred replay. The first call imports it."""
-    for check in before_import:
-        check()
-    from supervisor.durable.inferred.root import InferredRoot
-
-    return InferredRoot
 
 
 class WorkerRunServices:
@@ -49,8 +33,7 @@ class WorkerRunServices:
         self._run = run
         self._shared = shared
         self._steps: WorkerSteps | None = None
-        strict = default_replay() == "strict" if run.handler is None else run.handler.is_strict
-        self.root = run.root = (Root if strict else inferred_root())(run, shared)
+        self.root = run.root = Root(run, shared)
 
     @property
     def run(self) -> Run:

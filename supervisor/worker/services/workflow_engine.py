@@ -5,8 +5,6 @@ Any `Job` object can start a step, so creating a `Job` requires the engine. A wo
     after importing the handlers   if `is_needed`. This is usually before the fork, so workers share the engine's memory
     at the first `Job`             otherwise: a running job has declared a handler or a hook that gets one
 
-With SUPERVISOR_REPLAY=strict, inferred replay (durable/inferred/) is imported only for a handler that asks for it.
-
 Always true: a worker never runs the engine of another release. If a deploy has replaced the engine's files since the
 worker's own code was imported, `load` raises instead of importing them.
 
@@ -20,14 +18,11 @@ import sys
 import threading
 import zlib
 from collections.abc import Callable, Mapping
-from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from supervisor.model.finders import finders
-from supervisor.model.handler import registry
 from supervisor.model.hooks import hooks
-from supervisor.runtime import this_worker
 
 if TYPE_CHECKING:
     from supervisor.db.connections.link import Link
@@ -45,7 +40,6 @@ _ENGINE: Final = (
     "adapters/step_writes.py",
     "model/items.py",
     "db/connections/cancelling.py",
-    "db/connections/committed_step.py",
     "features/follow_ups/queries.py",
 )
 
@@ -81,20 +75,9 @@ def load() -> None:
     global _loaded
     if not _loaded:
         _refuse_replaced_files()
-        import supervisor.durable.worker.step_store  # noqa: F401
-    from supervisor.worker.services import job_services
-
-    if _may_infer(registry()):
-        job_services.inferred_root()
-    if not _loaded:
-        job_services.before_import.append(_refuse_replaced_files)
+        import supervisor.durable.worker.step_store
+        import supervisor.worker.services.job_services  # noqa: F401
     _loaded = True
-
-
-def _may_infer(handlers: Mapping[str, Handler[...]]) -> bool:
-    """Whether inferred replay is this worker's default, or one of its *handlers* asks for it."""
-    is_default = this_worker.run_options.replay != "strict"
-    return is_default or any(handler.replay == "inferred" for handler in handlers.values())
 
 
 def _refuse_replaced_files() -> None:
@@ -111,15 +94,6 @@ def run_services() -> type[WorkerRunServices]:
     from supervisor.worker.services.job_services import WorkerRunServices
 
     return WorkerRunServices
-
-
-def around_start_hooks(handlers: Mapping[str, Handler[...]]) -> AbstractContextManager[None]:
-    """A block around the application's start hooks, which installs the engine's patches if *handlers* need them."""
-    if not (_loaded and _may_infer(handlers)):
-        return nullcontext()
-    from supervisor.durable.inferred import watch
-
-    return watch.around_start_hooks(handlers)
 
 
 def step_store(

@@ -22,7 +22,6 @@ from typing import Final, NoReturn
 import uvloop
 
 from supervisor import compatibility, metrics
-from supervisor.model import replay
 from supervisor.model.handler import Handler, registry
 from supervisor.patches import exit_functions, uncaught_errors
 from supervisor.runtime import exit_codes, log, this_worker
@@ -57,7 +56,6 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, sta
         else:
             log.bind_process(worker=f"{config.name}/{config.number}", slot=config.number, **settings.log_fields)
         compatibility.set_expected_release(config.as_release)
-        replay.use(config.settings.replay)
         this_worker.facts = this_worker.WorkerFacts(
             config.number, config.database_url, settings.schema_, config.metrics_dir
         )

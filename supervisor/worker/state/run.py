@@ -82,7 +82,6 @@ class Run:
         "deadline",
         "diverged",
         "ended",
-        "ended_in_step",
         "entry",
         "exact_result",
         "finished",
@@ -186,8 +185,6 @@ class Run:
         """The failed step whose error the handler acted on and then raised. A retry would end the same way."""
         self.diverged = False
         """Whether it has failed because its replay does not match the recorded steps."""
-        self.ended_in_step = False
-        """Whether its last step has committed a transaction that, in release 0.3.0, would have finished the job."""
         self.step_calls: StepCalls | None = None
         """Which steps were executed rather than replayed. None until the handler requests a step.
 

@@ -1,1 +1,0 @@
-"""Inferred replay: the heuristics and monkey patches for handlers that are not strict."""
