@@ -97,7 +97,7 @@ HookUrl = Annotated[str, AfterValidator(check_url)]
 async def deliver(job: Job, url: HookUrl, event: str, data: dict[str, Any]) -> None:
     """Send *event* with *data* to *url*."""
     # In a new application, replace the next two lines with `message_id = f"msg_{job.step_key('id')}"`, and delete
-    # _choose_id. A step in a handler is legacy: this one only keeps the ids of jobs that earlier releases enqueued.
+    # _choose_id. Existing jobs need the step: they have recorded it, or have sent an id of an earlier form.
     has_database = job.services is not None and job.id != 0  # a unit test has none
     message_id = await job.step_transaction("id", _choose_id, job) if has_database else f"job_{job.id}"
     try:

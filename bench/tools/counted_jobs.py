@@ -109,19 +109,12 @@ async def step(job: Job, n: int) -> None:
 
 @handler("costs.five-steps")
 async def five_steps(job: Job, n: int) -> None:
-    """Run five steps with inferred replay."""
+    """Run five steps."""
     for name in "abcde":
         await job.step(name, _same, n)
 
 
-@handler("costs.five-strict", replay="strict")
-async def five_strict(job: Job, n: int) -> None:
-    """Run five steps with strict replay."""
-    for name in "abcde":
-        await job.step(name, _same, n)
-
-
-@handler("costs.order", replay="strict")
+@handler("costs.order")
 async def order(job: Job, n: int) -> None:
     """Run two steps, wait for a signal, and run two more."""
     await job.step("reserve", _same, n)

@@ -26,7 +26,7 @@ from supervisor import NewJob, enqueue_many, signal
 
 BACKLOGS: Final = {
     "empty": 5000, "def": 2000, "ordered": 2000, "log": 1000, "fails": 500, "transaction": 300, "step": 500,
-    "five-steps": 200, "five-strict": 200, "order": 100,
+    "five-steps": 200, "order": 100,
     "django": 500, "celery": 100, "celery-result": 100, "celery-late": 300,
 }  # fmt: skip
 """The kinds of job, and the size of each one's backlog."""

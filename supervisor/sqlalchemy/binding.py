@@ -26,6 +26,7 @@ from sqlalchemy import Connection, Engine, event, inspect
 from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.orm import Session
 
+from supervisor.adapters.exactly_once import allows_settings_mismatch
 from supervisor.adapters.step_writes import buffers
 from supervisor.errors import NotExactlyOnce
 from supervisor.model.job import Job
@@ -172,6 +173,8 @@ class SessionBinding(AbstractContextManager["SessionBinding"]):
 
     def _replacement(self, bind: Engine | Connection) -> Engine | Connection:
         target = self._target_of(bind.engine)
+        if target is None and bind is self._main_bind and allows_settings_mismatch(self._job.kind):
+            target = self._job_target
         if target is None or bind.get_execution_options().get("postgresql_readonly"):
             return bind
         self._check_isolation_level(bind)
@@ -193,7 +196,11 @@ class SessionBinding(AbstractContextManager["SessionBinding"]):
             bind.dialect, "on_connect_isolation_level"
         )
         level = str(level).upper().replace("_", " ")
-        if level in ("REPEATABLE READ", "SERIALIZABLE") and not self._read_committed:
+        if (
+            level in ("REPEATABLE READ", "SERIALIZABLE")
+            and not self._read_committed
+            and not allows_settings_mismatch(self._job.kind)
+        ):
             raise NotExactlyOnce(
                 self._job.id,
                 f"the engine asks for the isolation level {level}, but completing a job needs READ COMMITTED",
@@ -218,9 +225,14 @@ class SessionBinding(AbstractContextManager["SessionBinding"]):
         target = _targets.get(engine.dialect)
         # The server may have been restarted. Listeners may choose another schema at each checkout.
         if target is None or target.database != self._job_target.database or engine.pool.dispatch.checkout:
-            with closing(engine.raw_connection()) as conn, closing(conn.cursor()) as cursor:
-                cursor.execute(_TARGET_QUERY)
-                target = _Target(*cursor.fetchall()[0])
+            try:
+                with closing(engine.raw_connection()) as conn, closing(conn.cursor()) as cursor:
+                    cursor.execute(_TARGET_QUERY)
+                    target = _Target(*cursor.fetchall()[0])
+            except Exception:  # each driver has its own errors
+                if not allows_settings_mismatch(self._job.kind):
+                    raise
+                target = self._job_target
             _targets[engine.dialect] = target
         return target if target.database == self._job_target.database else None
 
@@ -231,7 +243,7 @@ class SessionBinding(AbstractContextManager["SessionBinding"]):
             self._listen(connection, "before_cursor_execute", self._refuse_writes)
 
     def _refuse_writes(self, connection: Connection, cursor: object, text: str, *_: object) -> None:
-        if may_modify_data(text):
+        if may_modify_data(text) and not allows_settings_mismatch(self._job.kind):
             raise NotExactlyOnce(
                 self._job.id,
                 f"its session would write on a connection of its own, to the database "
@@ -256,7 +268,7 @@ class SessionBinding(AbstractContextManager["SessionBinding"]):
                     self._listen(connection, "before_cursor_execute", self._refuse_new_session_writes)
 
     def _refuse_new_session_writes(self, connection: Connection, cursor: object, text: str, *_: object) -> None:
-        if may_modify_data(text):
+        if may_modify_data(text) and not allows_settings_mismatch(self._job.kind):
             raise self._new_session_error()
 
     def _new_session_error(self) -> NotExactlyOnce:

@@ -1,6 +1,8 @@
 """Handlers that write one order of a tenant. A test can hold up their commit on the node, by a row of `held`."""
 
-from typing import Final
+from typing import Any, Final
+
+import psycopg
 
 from supervisor import Job, handler
 
@@ -20,6 +22,9 @@ async def in_transaction(job: Job, tenant: int) -> None:
 
 @handler("in.step", max_attempts=10)
 async def in_step(job: Job, tenant: int) -> None:
-    async with job.step_transaction("write") as conn:
+
+    async def write_all(conn: psycopg.AsyncConnection[Any]) -> None:
         for write in WRITES:
             await conn.execute(write, [tenant])
+
+    await job.step_transaction("write", write_all)

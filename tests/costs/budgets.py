@@ -14,8 +14,7 @@ ALONE = {
     "fails": Cost(calls=624, statements=2, trips=2),
     "transaction": Cost(calls=714, statements=8, trips=4),
     "step": Cost(calls=775, statements=3, trips=3),
-    "five-steps": Cost(calls=1830, statements=7, trips=7),
-    "five-strict": Cost(calls=1955, statements=8, trips=8),
+    "five-steps": Cost(calls=1955, statements=8, trips=8),
     "order": Cost(calls=3460, statements=12, trips=12),
     "django": Cost(calls=940, statements=2, trips=2),
     "celery": Cost(calls=1075, statements=3, trips=3),
@@ -32,8 +31,7 @@ IN_BACKLOG = {
     "fails": Cost(calls=215, statements=0.05, trips=0.04),
     "transaction": Cost(calls=400, statements=7.2, trips=2.1),
     "step": Cost(calls=300, statements=0.23, trips=0.22),
-    "five-steps": Cost(calls=970, statements=0.88, trips=0.87),
-    "five-strict": Cost(calls=980, statements=0.93, trips=0.92),
+    "five-steps": Cost(calls=980, statements=0.93, trips=0.92),
     "order": Cost(calls=1800, statements=1.41, trips=1.4),
     "django": Cost(calls=530, statements=0.21, trips=0.2),
     "celery": Cost(calls=930, statements=1.21, trips=1.2),
@@ -47,7 +45,7 @@ FURTHER_TRIP = Cost(calls=450, statements=1, trips=1)
 
 MOST_TRIPS = {
     "empty": 0.05, "def": 0.15, "ordered": 0.1, "log": 0.3, "fails": 0.4, "transaction": 3.5, "step": 1.2,
-    "five-steps": 3.5, "five-strict": 4, "order": 6,
+    "five-steps": 4, "order": 6,
     "django": 1.2, "celery": 2.2, "celery-result": 3.2, "celery-late": 2.2,
 }  # fmt: skip
 """The round trips of a job in a backlog, however busy the machine is. More than these mean that batching is broken."""

@@ -33,7 +33,7 @@ async def needy() -> None:
     raise Unavailable("bank", retry_after=3600)
 
 
-@handler("order", replay="strict")
+@handler("order")
 async def order(job: Job) -> None:
     await job.step("charge", work)
     await job.gather("pack", [plain.new_job(seconds) for seconds in (0.1, 0.5, 0.2)])
@@ -42,20 +42,20 @@ async def order(job: Job) -> None:
     await job.step("ship", work)
 
 
-@handler("talk", replay="strict")
+@handler("talk")
 async def talk(job: Job) -> None:
     while True:
         await job.receive("question", timeout=86400)
         await job.step("answer", work)
 
 
-@handler("undo", replay="strict")
+@handler("undo")
 async def undo(job: Job, ended: Ended) -> None:
     for step in reversed(ended.steps):
         await job.undo(step, work)
 
 
-@handler("saga", replay="strict", when_dead=undo)
+@handler("saga", when_dead=undo)
 async def saga(job: Job, address: str = "nowhere") -> None:
     await job.step("reserve", work)
     await job.step("charge", work)
@@ -63,7 +63,7 @@ async def saga(job: Job, address: str = "nowhere") -> None:
         raise Cancel("there is no such address")
 
 
-@handler("branches", replay="strict")
+@handler("branches")
 async def branches(job: Job) -> None:
     async def ask(seconds: float) -> None:
         await job.step("quote", work, seconds, item=str(seconds))

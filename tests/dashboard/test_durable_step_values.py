@@ -10,16 +10,18 @@ VALUE = {"a\x00": ["one\x00\x00two", "\\u0000", "\\\x00"]}
 IN_HISTORY = {"a\\u0000": ["one\\u0000\\u0000two", "\\u0000", "\\\\u0000"]}
 
 
+def write(conn):
+    conn.execute("select 1")
+    return VALUE
+
+
 @handler("values.nul")
 def reads_nul(job: Job) -> None:
     assert job.step("read", lambda: VALUE) == VALUE
-    step = job.step_transaction("write")
-    with step as conn:
-        conn.execute("select 1")
-        step.value = VALUE
+    written = job.step_transaction("write", write)
     assert job.step("unfit", object) == VALUE
     job.wait_for("go")
-    assert step.value == VALUE
+    assert written == VALUE
 
 
 def test_a_value_may_hold_nul(db, tmp_path, dashboard):

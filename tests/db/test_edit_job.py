@@ -29,7 +29,7 @@ both_ways = pytest.mark.usefixtures("stored_as")
 def mail(db):
     @handler("correct.mail", unique_key="m:{to}", fair_key="f:{to}", tags=["to:{to}", "mail"])
     def mail(job: Job, to: str, copies: int | None = 1, lang: Literal["en", "de"] = "en") -> None:
-        job.step("render", mail.calls.append, f"render {to}")
+        job.step("render", lambda: mail.calls.append(f"render {to}"))
         if "@" not in to:
             raise Cancel("no such address")
         mail.calls.append((to, copies))
@@ -163,12 +163,12 @@ def test_encrypted_arguments_need_their_key_and_keep_it(db):
 
 
 def test_steps_that_have_used_the_old_value_are_named_and_can_be_repeated(db):
-    @handler("correct.strict", replay="strict")
-    def strict(job: Job, to: str) -> None:
+    @handler("correct.steps")
+    def steps(job: Job, to: str) -> None:
         job.wait_for(job.step("name", str.upper, to))
 
     conn = db.connect()
-    job = strict.enqueue(conn, "a")
+    job = steps.enqueue(conn, "a")
     drain(conn)
     assert correct_job(conn, job, {"to": "b"}).kept_steps == ("name", "A")
     with pytest.raises(InvalidJob, match="cancel it first"):

@@ -144,23 +144,32 @@ def test_a_transaction_that_takes_too_long_is_rolled_back(stage, in_handler, han
             time.sleep(0.002)
 
     async def order(job: Job):
-        with pytest.raises(StepTimeout) as caught:
-            async with job.step_transaction("book", timeout=0.1) as conn:
-                stage.do("began")
-                await conn.execute(f"insert into booked values (1); {statement}")
-                await asyncio.sleep(600) if hangs == "in its code" else wait(job)
-        async with job.step_transaction("book", timeout=600) as conn:
+        async def hang(conn):
+            stage.do("began")
+            await conn.execute(f"insert into booked values (1); {statement}")
+            await asyncio.sleep(600) if hangs == "in its code" else wait(job)
+
+        async def book(conn):
             await conn.execute("insert into booked values (2)")
+
+        with pytest.raises(StepTimeout) as caught:
+            await job.step_transaction("book", hang, timeout=0.1)
+        await job.step_transaction("book", book, timeout=600)
         await job.sleep("rest", DAY)
         return [str(caught.value), job.cancelled]
 
     def plainly(job: Job):
-        with pytest.raises(StepTimeout) as caught, job.step_transaction("book", timeout=0.1) as conn:
+        def hang(conn):
             stage.do("began")
             conn.execute(f"insert into booked values (1); {statement}")
             until_cancelled(job) if hangs == "in its code" else wait(job)
-        with job.step_transaction("book", timeout=600) as conn:
+
+        def book(conn):
             conn.execute("insert into booked values (2)")
+
+        with pytest.raises(StepTimeout) as caught:
+            job.step_transaction("book", hang, timeout=0.1)
+        job.step_transaction("book", book, timeout=600)
         job.sleep("rest", DAY)
         return [str(caught.value), job.cancelled]
 
@@ -171,7 +180,7 @@ def test_a_transaction_that_takes_too_long_is_rolled_back(stage, in_handler, han
 
 def test_no_statement_of_a_plain_transaction_succeeds_after_its_limit(stage):
     def load(job: Job):
-        with pytest.raises(StepTimeout), job.step_transaction("load", timeout=0.05) as conn:
+        def outlast(conn):
             cursor = conn.cursor()
             while not job.cancelled:
                 time.sleep(0.002)
@@ -179,17 +188,21 @@ def test_no_statement_of_a_plain_transaction_succeeds_after_its_limit(stage):
                 with suppress(QueryCanceled), conn.transaction():
                     stage.do(send("select 1"))
             stage.do(conn.execute("select 1"))
-        with job.step_transaction("next") as conn:
-            conn.execute("select 1")
+
+        with pytest.raises(StepTimeout):
+            job.step_transaction("load", outlast, timeout=0.05)
+        assert job.step_transaction("next", lambda conn: conn.execute("select 1").fetchone()[0]) == 1
 
     assert stage.play(load).done() == []
 
 
 def test_a_transaction_that_has_timed_out_runs_again_in_the_next_attempt(stage):
     async def order(job: Job):
-        async with job.step_transaction("book", timeout=turned(job, 0.01, 600)):
+        async def book(_conn):
             stage.do("book")
             await asyncio.sleep(turned(job, 600, 0))
+
+        await job.step_transaction("book", book, timeout=turned(job, 0.01, 600))
 
     assert stage.play(order).done() == ["book"] * 2
 
@@ -227,7 +240,7 @@ def test_other_timeouts_and_errors_are_not_taken_for_that_of_the_step(stage):
         with pytest.raises(TimeoutError, match="its own"):
             await job.step("own", own, timeout=60)
         with pytest.raises(TimeoutError) as caught:
-            async with asyncio.timeout(0.01):
+            async with job.timeout(0.01):
                 await job.step("slow", asyncio.sleep, 600, timeout=60)
         return type(caught.value).__name__
 

@@ -25,6 +25,10 @@ class Payment(BaseModel):
 def pay(job) -> Payment:
     return Payment(id=did(job, "charge"), cents=5)
 
+def book(conn, job) -> None:
+    conn.execute("select 1")
+    did(job, "book")
+
 @handler("part")
 def part(n: int) -> int:
     return n
@@ -46,9 +50,7 @@ def KIND(job: Job, order: int, note: str = ""):
     for item in range(2):
         job.step("pick", did, job, f"pick {item}")
     job.sleep("settle", 0)
-    with job.step_transaction("book") as conn:
-        conn.execute("select 1")
-        did(job, "book")
+    job.step_transaction("book", book, job)
     job.wait_for("go")
     job.step("ship", did, job, "ship")
 """,
@@ -59,7 +61,7 @@ async def KIND(job: Job, order: int, note: str = ""):
         await job.step("tell", did, job, f"tell {name}")
         await job.wait_for("go")
     parts = await job.gather("parts", [part.new_job(n) for n in (1, 2)])
-    await asyncio.gather(one("a"), one("b"))
+    await job.wait_all([job.spawn("one", one, name, item=name) for name in ("a", "b")])
     await job.step("ship", did, job, "ship")
 """,
 }
@@ -108,7 +110,7 @@ EDITS = {
     "gather_grown": Edit("step", "branches", "(1, 2)", "(1, 2, 3)"),
     "step_renamed": Edit("order", "line", CHARGE, '"pay", pay, job'),
     "first_step_renamed": Edit("order", "line", 'step("reserve"', 'step("hold"'),
-    "transaction_renamed": Edit("order", "plain", 'transaction("book")', 'transaction("enter")'),
+    "transaction_renamed": Edit("order", "plain", 'transaction("book"', 'transaction("enter"'),
     "renamed_in_a_branch": Edit("order", "branches", 'step("tell"', 'step("notify"'),
     "signal_renamed": Edit("order", "line", '"go"', '"approved"'),
     "step_put_before": Edit("order", "line", RESERVE, f"{RESERVE}    {FRAUD}"),
@@ -129,13 +131,13 @@ EDITS = {
     "step_options_changed": Edit(None, "line", CHARGE, f"{CHARGE}, attempts=3, timeout=9, find=pay"),
     "step_with_former_name": Edit(None, "line", CHARGE, '"pay", pay, job, formerly="charge"'),
     "loop_with_former_names": Edit(None, "plain", '"pick", did, job, f"pick {item}"', '"take", did, job, f"pick {item}", formerly=["get", "pick"]'),
-    "transaction_with_former_name": Edit(None, "plain", 'transaction("book")', 'transaction("enter", formerly="book")'),
+    "transaction_with_former_name": Edit(None, "plain", '"book", book, job', '"enter", book, job, formerly="book"'),
     "gather_with_former_name": Edit(None, "branches", 'gather("parts", [part.new_job(n) for n in (1, 2)]', 'gather("all", [part.new_job(n) for n in (1, 2)], formerly="parts"'),
     "later_step_renamed": Edit(None, "branches", 'step("ship"', 'step("send"'),
     "put_before_for_new_jobs": Edit(None, "line", RESERVE, f"{RESERVE}    if job.created_at.year > 3000:\n        {FRAUD}"),
     "stored_step_removed": Edit(None, "line", RESERVE, ""),
     "sleep_removed": Edit(None, "plain", '    job.sleep("settle", 0)\n', ""),
-    "branches_swapped": Edit(None, "branches", 'one("a"), one("b")', 'one("b"), one("a")'),
+    "branches_swapped": Edit(None, "branches", '("a", "b")', '("b", "a")'),
 }  # fmt: skip
 
 

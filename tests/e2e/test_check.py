@@ -310,7 +310,7 @@ async def pauses(job: Job):
 @handler("gives up", backoff=lambda _: 3600)
 async def gives_up(job: Job):
     await job.step("first", int)
-    await asyncio.wait_for(job.step("NAME", charge), 0.5)
+    await job.step("NAME", charge, timeout=0.5)
 """
 
 
@@ -370,14 +370,13 @@ def test_a_name_that_an_unrelated_step_has_had_is_warned_of(db, shop):
 
 
 FLAGGED = """
-import asyncio
 from supervisor import Job, handler
 REVIEW = True
 
 @handler("flagged")
 async def flagged(job: Job):
     if REVIEW:
-        await asyncio.gather(job.step("read", int), job.step("review", int))
+        await job.wait_all([job.spawn(name, job.step, name, int) for name in ("read", "review")])
     await job.wait_for("go")
 """
 
@@ -442,20 +441,15 @@ def test_a_database_without_a_queue_passes_only_if_asked_for(db, shop):
 
 
 @pytest.mark.slow
-def test_the_check_lists_handlers_and_jobs_that_would_fail_strict_replay(db, shop):
+def test_the_check_names_the_line_of_a_handler_that_waits_in_a_task_of_its_own(shop):
     shop.write(
         "import asyncio\nfrom supervisor import Job, handler\n"
         "@handler('tasks')\nasync def tasks(job: Job): await asyncio.gather(job.wait_for('go'))\n"
         "@handler('spawns')\nasync def spawns(job: Job): await job.spawn('one', job.wait_for, 'go')\n"
     )
-    for kind in ("tasks", "spawns"):
-        enqueue(db.connect(), kind)
-    shop.until_all_wait(2)
-    assert shop.found(code=0)["findings"] == []
-    of_job, of_handler = found = shop.found("--strict")["findings"]
-    assert [(one["kind"], one["check"]) for one in found] == [("tasks", "step"), ("tasks", "strict")]
-    assert "job.spawn" in of_job["detail"]
-    assert "shop.py:4: gather" in of_handler["detail"]
+    [found] = shop.found()["findings"]
+    assert found["kind"] == "tasks"
+    assert "shop.py:4: gather" in found["detail"]
 
 
 @pytest.mark.slow
@@ -489,18 +483,3 @@ def test_a_result_that_no_longer_fits_is_not_called_a_renamed_step(db, shop):
     shop.write(source.replace("-> str", "-> int"))
     [found] = shop.found()["findings"]
     assert (found["check"], found["remedy"].startswith("make the return annotation accept")) == ("step", True), found
-
-
-@pytest.mark.parametrize(
-    ("words", "writes"), [([], True), (["--import-network"], True), (["--no-import-network"], False)]
-)
-def test_an_import_may_write_unless_the_network_is_forbidden(db, shop, cli, words, writes):
-    db.execute("create table imports (n int)")
-    shop.write(
-        f"import psycopg\nwith psycopg.connect({db.conninfo!r}) as c: c.execute('insert into imports values (1)')"
-    )
-
-    ran = cli("check", "--handlers", "shop", *words, **shop.env)
-
-    assert (ran.code == 0, bool(db.rows("table imports"))) == (writes, writes), ran
-    assert ("add --import-network" in ran.err) is not writes

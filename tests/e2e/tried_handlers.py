@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
+from typing import Any
 
 import psycopg
 
@@ -39,8 +40,11 @@ if os.environ.get("TRIED_HOOKS"):
 
 @handler("write", unique_key="the only one", queue="mail")
 def write(job: Job, fail: bool = False) -> int:
-    with job.step_transaction("first") as conn:
+
+    def first(conn: psycopg.Connection[Any]) -> None:
         conn.execute(WRITE, [job.id])
+
+    job.step_transaction("first", first)
     if fail:
         job.step("divide", divide, 0)
     print("written in", job.queue)
@@ -94,8 +98,11 @@ def script(job: Job, last: str, by: str = "connection") -> None:
 
 @handler("locked out", timeout=0.5)
 def locked_out(job: Job) -> None:
-    with job.step_transaction("lock") as conn:
+
+    def lock(conn: psycopg.Connection[Any]) -> None:
         conn.execute("select pg_advisory_xact_lock(7)")
+
+    job.step_transaction("lock", lock)
     with psycopg.connect(os.environ["SUPERVISOR_DATABASE_URL"]) as own:
         own.execute("select pg_advisory_xact_lock(7)")
 

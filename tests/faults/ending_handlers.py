@@ -6,6 +6,8 @@ import signal
 import time
 from typing import Any
 
+import psycopg
+
 from supervisor import Batch, Cancel, Ended, Job, handler
 from tests.support.handlers import record
 
@@ -58,20 +60,29 @@ async def deaf_step(job: Job, blocks: bool) -> None:
 
 @handler("end.locked", max_attempts=1)
 async def locked(job: Job) -> None:
-    async with job.step_transaction("book", timeout=0.2) as conn:
+
+    async def book(conn: psycopg.AsyncConnection[Any]) -> None:
         await conn.execute("select pg_advisory_xact_lock(7)")
+
+    await job.step_transaction("book", book, timeout=0.2)
 
 
 @handler("end.locked_plainly", max_attempts=1)
 def locked_plainly(job: Job) -> None:
-    with job.step_transaction("book", timeout=0.2) as conn:
+
+    def book(conn: psycopg.Connection[Any]) -> None:
         conn.execute("select pg_advisory_xact_lock(7)")
 
+    job.step_transaction("book", book, timeout=0.2)
 
-@handler("end.deaf_block", kill_after=0.3, max_attempts=1)
-def deaf_block(job: Job) -> None:
-    with job.step_transaction("book", timeout=0.2):
+
+@handler("end.deaf_transaction", kill_after=0.3, max_attempts=1)
+def deaf_transaction(job: Job) -> None:
+
+    def book(_: psycopg.Connection[Any]) -> None:
         time.sleep(600)
+
+    job.step_transaction("book", book, timeout=0.2)
 
 
 @handler("end.batch", batch=10, kill_after=0.1)

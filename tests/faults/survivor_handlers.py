@@ -72,15 +72,21 @@ async def order(job: Job, number: int, signal: str) -> int:
     total = 0
     for name in ("check", "price"):
         total += (await job.step(name, part, job, name, number))["value"]
-    async with job.step_transaction("reserve") as conn:
+
+    async def reserve(conn: psycopg.AsyncConnection[Any]) -> None:
         await conn.execute("insert into ledger (job_id, account, amount) values (%s, 'stock', %s)", [job.id, -number])
+
+    await job.step_transaction("reserve", reserve)
     await job.sleep("cool", timedelta(milliseconds=20))
     total += await job.wait_for(signal)
     total += sum(await job.gather("children", [child.new_job(number=number)]))
     for parcel in range(3):
         total += (await job.step("ship", part, job, f"ship {parcel}", number))["value"]
-    async with job.step_transaction("book") as conn:
+
+    async def book(conn: psycopg.AsyncConnection[Any]) -> None:
         await conn.execute("insert into ledger (job_id, account, amount) values (%s, 'sales', %s)", [job.id, total])
+
+    await job.step_transaction("book", book)
     return total
 
 
@@ -90,15 +96,21 @@ def order_sync(job: Job, number: int, signal: str) -> int:
     total = 0
     for name in ("check", "price"):
         total += job.step(name, part, job, name, number)["value"]
-    with job.step_transaction("reserve") as conn:
+
+    def reserve(conn: psycopg.Connection[Any]) -> None:
         conn.execute("insert into ledger (job_id, account, amount) values (%s, 'stock', %s)", [job.id, -number])
+
+    job.step_transaction("reserve", reserve)
     job.sleep("cool", timedelta(milliseconds=20))
     total += job.wait_for(signal)
     total += sum(job.gather("children", [child.new_job(number=number)]))
     for parcel in range(3):
         total += job.step("ship", part, job, f"ship {parcel}", number)["value"]
-    with job.step_transaction("book") as conn:
+
+    def book(conn: psycopg.Connection[Any]) -> None:
         conn.execute("insert into ledger (job_id, account, amount) values (%s, 'sales', %s)", [job.id, total])
+
+    job.step_transaction("book", book)
     return total
 
 

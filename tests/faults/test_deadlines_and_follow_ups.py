@@ -116,7 +116,7 @@ def test_the_timeout_of_a_transaction_ends_a_wait_for_a_lock_and_kills_only_a_bl
             enqueue(conn, kind)
         db.wait_for("select count(*) from supervisor.dead_letter where last_error like '%%StepTimeout%%'", 2, 60)
         assert db.value("select count(*) from pg_locks where objid = 7 and not granted") == 0
-        deaf = enqueue(conn, "end.deaf_block").id
+        deaf = enqueue(conn, "end.deaf_transaction").id
     wait_until(lambda: job(db, deaf)["status"] == "dead", 60, "the job is dead")
     assert [one["job_id"] for one in running.events("job.killed")] == [deaf]
 

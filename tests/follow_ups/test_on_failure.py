@@ -1,6 +1,5 @@
 """on_failure: a job is added for each death, and nothing waits for it."""
 
-import asyncio
 from itertools import count
 
 import pytest
@@ -58,7 +57,7 @@ def test_child_jobs_go_on_and_the_alert_takes_no_concurrency_key(stage, alert):
         job.wait_for("never")
 
     async def parent(job: Job):
-        children = asyncio.create_task(job.gather("parts", [parts.new_job()]))
+        children = job.spawn("parts", job.gather, "parts", [parts.new_job()])
         await job.wait_for("fail")
         assert children.done()
 

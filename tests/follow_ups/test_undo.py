@@ -12,7 +12,6 @@ from supervisor.control.story import tell
 from supervisor.db.queries import operator
 from tests.db.shared import shares_db
 from tests.durable.stage import DAY, db, key, shared_dbs, stage, turned  # noqa: F401
-from tests.durable.test_items import for_each, replay_of
 from tests.follow_ups.test_when_dead import declared, undoing
 from tests.support.upkeep import remove_dead_jobs
 
@@ -20,7 +19,7 @@ pytestmark = shares_db
 # ruff: noqa: F811 - the fixtures
 
 
-@pytest.mark.parametrize("way", ["loop", "tasks", "pool", "strict loop", "strict spawned", "tasks without items"])
+@pytest.mark.parametrize("way", ["loop", "branches", "two at a time", "pool", "branches without items"])
 @pytest.mark.parametrize("seed", range(4))
 def test_a_retry_repeats_only_the_items_that_were_compensated(stage, way, seed, request):
     if seed % 2:
@@ -34,24 +33,34 @@ def test_a_retry_repeats_only_the_items_that_were_compensated(stage, way, seed, 
             await job.undo(step, stage.do, "undo")
 
     async def order(job: Job):
-        left, room = list("abcd"), asyncio.Semaphore(4 if "strict" in way else 2)
+        left = list("abcd")
 
         async def call(*words):
             keys.setdefault(words, []).append(job.step_key())
             return stage.do(*words)
 
         async def one(item):
-            async with room:
-                for name in ("charge", "mail"):
-                    await job.step(name, call, name, item, item=None if "without" in way else item)
+            for name in ("charge", "mail"):
+                await job.step(name, call, name, item, item=None if "without" in way else item)
 
-        await for_each(job, way, one, left)
+        async def worker():
+            while left:
+                await one(left.pop(0))
+
+        if way == "loop":
+            await worker()
+        elif way == "pool":
+            await job.wait_all([job.spawn("worker", worker) for _ in range(2)])
+        elif way == "branches":
+            await job.wait_all([job.spawn("one", one, item, item=item) for item in left])
+        else:
+            await job.wait_all([job.spawn("one", one, item, limit=2) for item in left])
         await job.step("total", call, "total", "")
         if "undo" not in stage.effects:
             raise Cancel("no")
         await job.sleep("rest", DAY)
 
-    stage.play(order, when_dead=declared(undo), replay=replay_of(way)).retry().done()
+    stage.play(order, when_dead=declared(undo)).retry().done()
     assert {words: len(set(used)) for words, used in keys.items() if len(used) > 1} == {
         **{("charge", item): 2 for item in undone}, **{("mail", item): 1 for item in undone}, ("total", ""): 1,
     }  # fmt: skip
@@ -67,7 +76,7 @@ def test_a_later_step_of_another_branch_is_not_repeated(stage):
             await job.sleep("patience", DAY)
             await job.step("mail", stage.do, "mail")
 
-        await asyncio.gather(hotel(), mail())
+        await job.wait_all([job.spawn("hotel", hotel), job.spawn("mail", mail)])
         if "undo" not in stage.effects:
             raise Cancel("no")
 
@@ -78,10 +87,9 @@ def reserve_box(stage):
     return stage.do("box", str(1 + stage.effects.count("undo")))
 
 
-@pytest.mark.parametrize("replay", ["inferred", "strict"])
 @pytest.mark.parametrize("item", [None, 7])
 @pytest.mark.parametrize("ends", ["after", "during", "by its failure"])
-def test_a_gather_that_gets_other_jobs_after_a_compensation_runs_them_once(stage, replay, item, ends):
+def test_a_gather_that_gets_other_jobs_after_a_compensation_runs_them_once(stage, item, ends):
     async def label(job: Job, box: str) -> str:
         if box == "box 1" and ends == "by its failure":
             raise Cancel("no")
@@ -97,7 +105,7 @@ def test_a_gather_that_gets_other_jobs_after_a_compensation_runs_them_once(stage
         await job.step("ship", stage.do, "ship", box, *labels)
 
     child = declared(label)
-    stage.start(order, when_dead=undoing(stage, "reserve"), replay=replay, max_attempts=1)
+    stage.start(order, when_dead=undoing(stage, "reserve"), max_attempts=1)
     cancel_jobs(stage.conn, stage.id)
     effects = stage.signal("packed").retry().done()
     assert effects[effects.index("undo") :] == ["undo", "box 2", "label of box 2", "ship box 2 label of box 2"]
@@ -117,8 +125,7 @@ def test_a_gather_of_another_item_is_not_repeated_whatever_its_jobs_are(stage):
     assert stage.play(order, when_dead=undoing(stage, "reserve")).retry().done().count("pay bob") == 1
 
 
-@pytest.mark.parametrize("replay", ["inferred", "strict"])
-def test_a_step_that_got_the_compensated_value_from_another_branch_is_repeated_with_its_key(stage, replay):
+def test_a_step_that_got_the_compensated_value_from_another_branch_is_repeated_with_its_key(stage):
     keys, listed = [], []
 
     async def undo(job: Job, ended: Ended):
@@ -138,17 +145,14 @@ def test_a_step_that_got_the_compensated_value_from_another_branch_is_repeated_w
             await job.step("address", stage.do, "address")
             return await job.step("label", write, await box)
 
-        start = (
-            (lambda one: job.spawn(one.__name__, one)) if replay == "strict" else lambda one: asyncio.create_task(one())
-        )
-        box = start(reserve)
-        text = await start(label)
+        box = job.spawn("reserve", reserve)
+        text = await job.spawn("label", label)
         if stage.effects.count("undo") < 2:
             raise Cancel("no")
         await job.sleep("rest", DAY)
         await job.step("ship", stage.do, "ship", text)
 
-    assert stage.play(order, when_dead=declared(undo), replay=replay).retry().retry().done() == [
+    assert stage.play(order, when_dead=declared(undo)).retry().retry().done() == [
         "address", "box 1", "label of box 1", "undo", "box 2", "label of box 2", "undo", "box 3", "label of box 3",
         "ship label of box 3",
     ]  # fmt: skip
@@ -156,7 +160,7 @@ def test_a_step_that_got_the_compensated_value_from_another_branch_is_repeated_w
     assert (listed[0], listed[-1]) == (["label of box 1"], ["label of box 2"])
 
 
-def test_a_step_in_a_task_keeps_its_key_when_a_compensation_has_changed_its_arguments(stage):
+def test_a_step_in_a_branch_keeps_its_key_when_a_compensation_has_changed_its_arguments(stage):
     keys = []
 
     async def order(job: Job):
@@ -165,7 +169,7 @@ def test_a_step_in_a_task_keeps_its_key_when_a_compensation_has_changed_its_argu
         async def pay():
             await job.step("charge", lambda box: keys.append(job.step_key()), box)
 
-        await asyncio.gather(pay(), job.step("note", int))
+        await job.wait_all([job.spawn("pay", pay), job.spawn("note", job.step, "note", int)])
         if "undo" not in stage.effects:
             raise Cancel("no")
 
@@ -173,8 +177,7 @@ def test_a_step_in_a_task_keeps_its_key_when_a_compensation_has_changed_its_argu
     assert (len(keys), len(set(keys))) == (2, 1)
 
 
-@pytest.mark.parametrize("replay", ["inferred", "strict"])
-def test_no_branch_is_retried_after_the_handler_has_compensated_their_errors(stage, replay):
+def test_no_branch_is_retried_after_the_handler_has_compensated_their_errors(stage):
     async def book(item):
         stage.do("book", item)
         raise ConnectionError(item)
@@ -191,7 +194,7 @@ def test_no_branch_is_retried_after_the_handler_has_compensated_their_errors(sta
             await job.step("refund", stage.do, "refund")
             raise
 
-    effects = stage.play(trip, replay=replay, max_attempts=6).effects
+    effects = stage.play(trip, max_attempts=6).effects
     assert (effects.count("refund"), len(set(effects))) == (1, len(effects))
     assert set(stage.events) == {"waiting", "dead"}
 
@@ -238,7 +241,7 @@ def test_an_error_stays_caught_if_the_attempt_ends_while_its_branch_answers_it(s
 
         await job.wait_all([job.spawn("pay", pay), job.spawn("book", job.step, "book", later)])
 
-    assert sorted(stage.play(trip, replay="strict").done()) == ["book", "book failed", "charge failed", "invoice"]
+    assert sorted(stage.play(trip).done()) == ["book", "book failed", "charge failed", "invoice"]
 
 
 def test_the_event_history_keeps_compensated_steps_also_when_the_job_is_done(stage):
@@ -366,22 +369,20 @@ def test_a_cancel_by_filter_spares_a_failure_handler_and_its_jobs_unless_it_name
     assert len(list_jobs(conn, status="queued")) == 0
 
 
-def test_an_error_that_another_task_has_answered_is_not_tried_again(stage):
+def test_an_error_that_another_branch_has_answered_is_not_tried_again(stage):
     ship = stage.failing(1)
 
     async def order(job: Job):
-        todo = asyncio.Queue()
+        shipping = job.spawn("ship", job.step, "ship", ship, "ship")
 
         async def clerk():
-            await job.step("refund", stage.do, await todo.get())
+            try:
+                await shipping
+            except ValueError:
+                await job.step("refund", stage.do, "refund")
 
-        task = asyncio.create_task(clerk())
-        try:
-            await job.step("ship", ship, "ship")
-        except ValueError:
-            todo.put_nowait("refund")
-            await task
-            raise
+        await job.spawn("clerk", clerk)
+        await shipping
 
     stage.play(order).error("handled")
     assert stage.effects == ["ship failed", "refund"]
@@ -400,7 +401,7 @@ def test_changed_code_does_not_try_a_step_that_the_job_has_given_up(stage):
         return await job.wait_for("told")
 
     stage.start(order).conn.execute("update supervisor.step set origin = regexp_replace(origin, '[^ ]+ $', 'other ')")
-    assert "had given up" in stage.signal("told").error("step")
+    assert "recorded this step next, but the code now calls 'ship'" in stage.signal("told").error("step")
     assert stage.effects == ["ship failed", "refund"]
 
 
@@ -420,7 +421,7 @@ def test_compensation_treats_an_item_and_its_sub_items_as_dependent(stage, undon
         if job.token == 1:
             raise Cancel("no")
 
-    assert stage.play(orders, when_dead=declared(undo), replay="strict").retry().done() == again
+    assert stage.play(orders, when_dead=declared(undo)).retry().done() == again
 
 
 @pytest.mark.parametrize("own", [{}, {"concurrency_key": "k", "concurrency_limit": 1}])
@@ -456,6 +457,6 @@ def test_a_transaction_that_followed_keeps_its_key_and_warns_unless_it_is_compen
 
     stage.conn.execute("create table booking (key text primary key)")
     with capture_logs() as lines:
-        stage.play(order, when_dead=declared(undo), replay="strict").retry().done()
+        stage.play(order, when_dead=declared(undo)).retry().done()
     assert stage.conn.execute("select from booking").rowcount == 1 + undone_too
     assert ("step.writes_again" in [line["event"] for line in lines]) != undone_too

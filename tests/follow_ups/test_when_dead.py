@@ -213,7 +213,7 @@ def three_charges(stage, undone, *, together=False):
             return item
 
         if together:
-            await asyncio.gather(*(job.step("charge", charge, item) for item in keys))
+            await job.wait_all([job.spawn("charge", job.step, "charge", charge, item) for item in keys])
         for item in () if together else keys:
             await job.step("charge", charge, item)
 
@@ -255,9 +255,11 @@ def test_a_forgotten_item_of_a_pool_keeps_its_key_whichever_worker_takes_it(stag
 
         async def worker():
             while left:
-                await job.step("book", book, left.pop(0), *([job.step_key("book")] if key_as_argument else []))
+                item = left.pop(0)
+                key = [job.step_key("book", item=item)] if key_as_argument else []
+                await job.step("book", book, item, *key, item=item)
 
-        await asyncio.gather(worker(), worker())
+        await job.wait_all([job.spawn("worker", worker) for _ in range(2)])
         if job.token == 2:
             raise Cancel("no")
 
@@ -337,7 +339,9 @@ def test_a_retry_repeats_only_what_began_after_a_compensated_step_had_ended(stag
             await job.step("hotel", book)
             await job.step("taxi", stage.do, "taxi")
 
-        await asyncio.gather(*(branch() for branch in ([hotel, mails] if hotel_first else [mails, hotel])))
+        await job.wait_all(
+            [job.spawn(one.__name__, one) for one in ([hotel, mails] if hotel_first else [mails, hotel])]
+        )
         await job.step("tell", stage.do, "tell")
         if "undo" not in stage.effects:
             raise Cancel("no")
@@ -347,13 +351,13 @@ def test_a_retry_repeats_only_what_began_after_a_compensated_step_had_ended(stag
     assert stage.retry().done() == ["mail 1", "mail 2", *booked, "undo", *booked]
 
 
-@pytest.mark.parametrize("way", ["steps", "semaphore", "pool"])
+@pytest.mark.parametrize("way", ["all at once", "two at a time", "pool"])
 def test_an_item_that_is_compensated_is_the_only_one_that_runs_again(stage, way):
     async def undo(job: Job, ended: Ended):
         await job.undo(ended.steps[-1], stage.do, "undo")
 
     async def order(job: Job):
-        room, left = asyncio.Semaphore(2), list("abc")
+        left = list("abc")
 
         async def book(item):
             if item == "a":
@@ -361,18 +365,16 @@ def test_an_item_that_is_compensated_is_the_only_one_that_runs_again(stage, way)
                     await asyncio.sleep(0.01)
             return stage.do(item)
 
-        async def in_turn(item):
-            async with room:
-                await job.step("book", book, item)
-
         async def worker():
             while left:
-                await job.step("book", book, left.pop(0))
+                item = left.pop(0)
+                await job.step("book", book, item, item=item)
 
         if way == "pool":
-            await asyncio.gather(worker(), worker())
+            await job.wait_all([job.spawn("worker", worker) for _ in range(2)])
         else:
-            await asyncio.gather(*(job.step("book", book, one) if way == "steps" else in_turn(one) for one in left))
+            limit = 2 if way == "two at a time" else None
+            await job.wait_all([job.spawn("book", job.step, "book", book, one, limit=limit) for one in left])
         if "undo" not in stage.effects:
             raise Cancel("no")
 
@@ -400,7 +402,7 @@ def test_the_cancel_reason_of_child_jobs_names_an_operator_only_if_there_was_one
 
     async def whole(job: Job, again: bool = False):
         if not again:
-            gathering = asyncio.create_task(job.gather("parts", [parts.new_job(1)]))
+            gathering = job.spawn("parts", job.gather, "parts", [parts.new_job(1)])
             if way == "restart":
                 await job.sleep("patience", DAY)
                 job.restart(again=True)
@@ -511,7 +513,7 @@ def test_steps_that_one_statement_has_stored_come_in_the_order_in_which_they_end
         async def fast():
             ended.set()
 
-        await asyncio.gather(job.step("slow", ended.wait), job.step("fast", fast))
+        await job.wait_all([job.spawn("slow", job.step, "slow", ended.wait), job.spawn("fast", job.step, "fast", fast)])
         raise Cancel("no")
 
     stage.play(order, when_dead=told)

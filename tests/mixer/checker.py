@@ -91,7 +91,7 @@ class Checker:
                 "no_retry": act in ("fail", "flaky"),
                 "cancel": act == "cancel",
                 "crashes": True,
-                "jobs": one.kind in ("mix.steps", "mix.strict"),
+                "jobs": one.kind in ("mix.steps", "mix.versioned"),
             }
             writes = end.status == "done" and act == "write" and one.kind != "mix.batch"
             right = reasons.get(end.reason, False) and end.attempts <= end.max_attempts and end.written == writes

@@ -44,7 +44,7 @@ DECLARED: Final[dict[str, dict[str, Any]]] = {
     "mix.needy": {"needs": "api:{tenant}", "backoff": Backoff(0.05, 0.2), "retry_on": {KeyError: None}},
     "mix.batch": {"batch": 5, "batch_by": (), "batch_window": 0.2, "tags": ("mixed", "batch"), "when_dead": follow_up},
     "mix.steps": {"tags": ("steps", "of:{account}"), "when_dead": follow_up, "finish_within": 3600},
-    "mix.strict": {"replay": "strict", "version": 2, "when_dead": follow_up},
+    "mix.versioned": {"version": 2, "when_dead": follow_up},
     "mix.isolated": {"isolated": True, "rate_key": "r:{tenant}", "rate_limit": 10, "rate_period": 1, "rate_cost": 1},
     "mix.reused": {"isolated": "reuse", "min_processes": 1, "max_processes": 2, "unique_key": "u:{account}:{tenant}"},
     QUARANTINED: {"ordering_key": "o:{account}"},
@@ -159,10 +159,10 @@ async def steps(job: Job, account: int, tenant: int = 0, act: str = "ok", until:
     await _run(job, act, tenant, until)
 
 
-@_handler("mix.strict")
-async def strict(job: Job, account: int, tenant: int = 0, act: str = "ok", until: float = 0.0) -> None:
+@_handler("mix.versioned")
+async def versioned(job: Job, account: int, tenant: int = 0, act: str = "ok", until: float = 0.0) -> None:
     await steps.fn(job, account, tenant, act, until)
 
 
-_OWN: Final = {one.kind: one for one in (thread, computing, batch, steps, strict)}
+_OWN: Final = {one.kind: one for one in (thread, computing, batch, steps, versioned)}
 HANDLERS: Final[dict[str, Any]] = {kind: _OWN.get(kind) or _declare(kind) for kind in DECLARED}

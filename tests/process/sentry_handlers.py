@@ -105,11 +105,8 @@ def with_threads(job: Job) -> list[str]:
         def run(self) -> None:
             ran.append("subclass")
 
-    for thread in (
-        threading.Thread(target=ran.append, args=["target"]),
-        Own(),
-        threading.Thread(target=lambda: job.step("note", ran.append, "step")),
-    ):
+    for thread in (threading.Thread(target=ran.append, args=["target"]), Own()):
         thread.start()
         thread.join()
+    job.wait_all([job.spawn("note", job.step, "note", ran.append, "step")])
     return ran

@@ -13,7 +13,7 @@ from tests.support.jobs import enqueue
 from tests.support.service import ROOT, Service
 
 HANDLERS = """
-    import asyncio, os
+    import os
 
     WRITE = "insert into effects values (0, '', 0, 0, now(), 'written')"
 
@@ -29,7 +29,7 @@ HANDLERS = """
         async def write(conn):
             await conn.execute(WRITE)
 
-        async with asyncio.timeout(600):
+        async with job.timeout(600):
             await job.step_transaction("write", write)
 """
 
@@ -57,7 +57,6 @@ def slow(*values):
         ("psycopg", r"\.lock", set()),
         slow("psycopg", "_num_transactions", {"connection_twin"}),
         slow("psycopg", "_execute_gen", {"statement_hook"}),
-        slow("asyncio", "_timeout_handler", {"time_limits"}),
         slow("prometheus_client", r"\._buckets", set()),
     ],
 )

@@ -188,7 +188,7 @@ def test_workflows_run_with_gevent_and_its_harmful_patches_are_named(
         {call}
         import subprocess
 
-        @handler("order", replay="strict")
+        @handler("order")
         async def order(job: Job) -> None:
             for number in range(5):
                 await job.step("positive", abs, number)

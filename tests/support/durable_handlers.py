@@ -8,6 +8,7 @@ import time
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
+from typing import Any
 
 import psycopg
 from pydantic import BaseModel
@@ -44,8 +45,11 @@ async def order(job: Job, die_after: str = "") -> list[str]:
     payment = await job.step("charge", charge, job, "12.50")
     assert payment == Payment(amount=Decimal("12.50"), on=date(2026, 2, 3)), payment
     _die_once(job, die_after, "charge")
-    async with job.step_transaction("reserve") as conn:
+
+    async def reserve(conn: psycopg.AsyncConnection[Any]) -> None:
         await conn.execute("insert into stock (job_id) values (%s)", [job.id])
+
+    await job.step_transaction("reserve", reserve)
     _die_once(job, die_after, "reserve")
     parcels = [await job.step("ship", ship, job, number) for number in range(3)]
     assert [parcel.number for parcel in parcels] == [0, 1, 2]
@@ -62,8 +66,11 @@ def order_sync(job: Job, die_after: str = "") -> list[str]:
     payment = job.step("charge", charge, job, "12.50")
     assert payment == Payment(amount=Decimal("12.50"), on=date(2026, 2, 3)), payment
     _die_once(job, die_after, "charge")
-    with job.step_transaction("reserve") as conn:
+
+    def reserve(conn: psycopg.Connection[Any]) -> None:
         conn.execute("insert into stock (job_id) values (%s)", [job.id])
+
+    job.step_transaction("reserve", reserve)
     _die_once(job, die_after, "reserve")
     parcels = [job.step("ship", ship, job, number) for number in range(3)]
     _die_once(job, die_after, "ship")
@@ -196,17 +203,23 @@ async def progress(job: Job, steps: int) -> None:
 @handler("d.refused")
 async def refused(job: Job) -> None:
     """Its transactions are undone: by an error, by the database at the commit, by a decision."""
+
+    async def write(conn: psycopg.AsyncConnection[Any], deferred: bool) -> None:
+        await conn.execute("create temp table once (id int unique deferrable initially deferred)")
+        await conn.execute("insert into once values (1), (1)")
+        if not deferred:
+            raise ValueError("not now")
+
     for deferred in (False, True):
         try:
-            async with job.step_transaction("refused") as conn:
-                await conn.execute("create temp table once (id int unique deferrable initially deferred)")
-                await conn.execute("insert into once values (1), (1)")
-                if not deferred:
-                    raise ValueError("not now")
+            await job.step_transaction("refused", write, deferred)
         except (ValueError, psycopg.errors.UniqueViolation):
             record(job, "refused")
-    async with job.step_transaction("cancelled"):
+
+    async def cancel(_: psycopg.AsyncConnection[Any]) -> None:
         raise Cancel("enough")
+
+    await job.step_transaction("cancelled", cancel)
 
 
 @handler("d.misused")
@@ -241,7 +254,7 @@ async def beside(job: Job, name: str) -> str:
             await job.step("chain", _slow, job, number)
         return 5
 
-    count, value = await asyncio.gather(chain(), job.wait_for(name))
+    count, value = await job.wait_all([job.spawn("chain", chain), job.spawn("signal", job.wait_for, name)])
     return f"{count} {value}"
 
 

@@ -53,7 +53,7 @@ async def import_on_loop(job: Job, seconds: float, then: Literal["return", "stal
         await on_loop(job, seconds, then)
 
 
-@handler("progress.retrying", progress_timeout=LIMIT_S, replay="strict", max_attempts=1)
+@handler("progress.retrying", progress_timeout=LIMIT_S, max_attempts=1)
 async def retrying(job: Job) -> None:
     failures = ["the first attempt fails"]
 

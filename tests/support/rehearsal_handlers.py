@@ -44,8 +44,11 @@ async def write_async(job: Job, n: int) -> None:
 
 @handler("r.steps", max_attempts=1)
 def in_steps(job: Job, n: int) -> None:
-    with job.step_transaction("write") as conn:
+
+    def write(conn: psycopg.Connection[Any]) -> None:
         conn.execute("insert into writes (n) values (%s)", [n])
+
+    job.step_transaction("write", write)
     judge(n)
 
 
@@ -73,8 +76,11 @@ def connects_if_possible() -> None:
 @handler("r.deferred")
 def deferred(job: Job, first: str, last: str) -> None:
     statements: Any = (first, last)
-    with job.step_transaction("first") as conn:
+
+    def execute_first(conn: psycopg.Connection[Any]) -> None:
         conn.execute(statements[0])
+
+    job.step_transaction("first", execute_first)
     with job.transaction() as conn:
         conn.execute(statements[1])
 

@@ -9,7 +9,9 @@ import json
 import os
 import threading
 from collections.abc import Sequence
+from typing import Any
 
+import psycopg
 import structlog
 from opentelemetry import trace
 from opentelemetry.sdk.resources import Resource
@@ -164,10 +166,13 @@ def _fails(card: str) -> None:
 async def steps(job: Job) -> None:
     """Waits once between its steps, so it runs twice."""
     await job.step("charge", _charge)
-    async with job.step_transaction("reserve") as conn:
-        await conn.execute("select 1")  # here a later run leaves the block
+
+    async def reserve(conn: psycopg.AsyncConnection[Any]) -> None:
+        await conn.execute("select 1")
         with tracer.start_as_current_span("stock"):
             pass
+
+    await job.step_transaction("reserve", reserve)
     await job.sleep("cool", 0.05)
     await job.step("ship", _ship)
     await job.step("ship", _ship)
@@ -180,10 +185,13 @@ async def steps(job: Job) -> None:
 def steps_sync(job: Job) -> None:
     """The same in a thread."""
     job.step("charge", _charge)
-    with job.step_transaction("reserve") as conn:
+
+    def reserve(conn: psycopg.Connection[Any]) -> None:
         conn.execute("select 1")
         with tracer.start_as_current_span("stock"):
             pass
+
+    job.step_transaction("reserve", reserve)
     job.sleep("cool", 0.05)
     job.step("ship", _ship)
     job.step("ship", _ship)

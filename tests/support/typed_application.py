@@ -287,7 +287,7 @@ async def find_nodes(sync: Connection[Any], aio: AsyncConnection[Any]) -> None:
         assert_type(routed.closed, bool)
 
 
-@handler("orders.charge", replay="strict", version=2)
+@handler("orders.charge", version=2)
 async def charge_all(job: Job, orders: list[int]) -> None:
     async def one(order: int) -> None:
         await job.step("charge", charge, job.uuid(item=order).hex, item=order)

@@ -1,5 +1,6 @@
 """An agent of Pydantic AI that works in a job. What it does is written to the table `effects` (handlers.record)."""
 
+import asyncio
 import os
 import signal
 import time
@@ -11,8 +12,8 @@ from pydantic_ai.messages import ModelMessage, ModelResponse, TextPart, ToolCall
 from pydantic_ai.models.function import AgentInfo, FunctionModel
 from pydantic_ai.tools import DeferredToolRequests
 
-from supervisor import Job, handler
-from supervisor.pydantic_ai import JobDurability, steps_of
+from supervisor import AsyncJob, Job, handler
+from supervisor.pydantic_ai import JobDurability, run_agent
 from tests.support.handlers import record
 
 current: ContextVar[tuple[Job, str]] = ContextVar("current")
@@ -60,7 +61,7 @@ async def weigh(parcel: int) -> float:
     return parcel * 1.5
 
 
-@clerk.tool_plain
+@clerk.tool_plain(durable=False)
 async def consult() -> str:
     return (await expert.run("May I?")).output
 
@@ -72,13 +73,11 @@ def refund(amount: int) -> str:
 
 
 @handler("a.clerk", result_for=600)
-async def work(job: Job, die: str = "") -> str:
+async def work(job: AsyncJob, die: str = "") -> str:
     current.set((job, die))
-    with steps_of(job):
-        return (await clerk.run("Help me")).output
+    return (await run_agent(job, clerk.run("Help me"))).output
 
 
 @handler("a.plain")
-def plain(job: Job) -> None:
-    with steps_of(job):
-        pass
+def plain(job: AsyncJob) -> None:
+    asyncio.run(run_agent(job, clerk.run("Help me")))

@@ -289,10 +289,13 @@ def test_connection_settings_of_a_block_end_with_it(shop: Database, autocommit: 
 
     @handler("d.sets")
     def sets(job: Job) -> None:
-        with job.step_transaction("first") as own:
+
+        def first(own: psycopg.Connection[Any]) -> None:
             own.row_factory = dict_row
             set_json_loads(len, own)
             seen.append(own.execute(query).fetchone())
+
+        job.step_transaction("first", first)
         with job.transaction() as own:
             seen.append(own.execute(query).fetchone())
 
@@ -464,24 +467,29 @@ def test_jobs_at_gates_run_when_they_may_and_no_rate_is_waited_for(
 def drained_blocks(conn: psycopg.Connection[Any], blocks: list[str], *, is_async: bool) -> list[Any]:
     """Run each text in a step transaction of one job. Returns the last row of each, or the class of its error."""
     seen: list[Any] = []
+    rows: list[Any] = []
+
+    def execute(lent: psycopg.Connection[Any], block: str) -> None:
+        cursor = lent.execute(block.encode())
+        rows.append(cursor.fetchone() if cursor.description else None)
+
+    async def execute_async(lent: psycopg.AsyncConnection[Any], block: str) -> None:
+        cursor = await lent.execute(block.encode())
+        rows.append(await cursor.fetchone() if cursor.description else None)
 
     def plain(job: Job) -> None:
         for block in blocks:
             try:
-                with job.step_transaction("block") as lent:
-                    cursor = lent.execute(block.encode())
-                    row = cursor.fetchone() if cursor.description else None
-                seen.append(row)
+                job.step_transaction("block", execute, block)
+                seen.append(rows[-1])
             except (psycopg.Error, RuntimeError) as error:
                 seen.append(type(error))
 
     async def awaiting(job: Job) -> None:
         for block in blocks:
             try:
-                async with job.step_transaction("block") as lent:
-                    cursor = await lent.execute(block.encode())
-                    row = await cursor.fetchone() if cursor.description else None
-                seen.append(row)
+                await job.step_transaction("block", execute_async, block)
+                seen.append(rows[-1])
             except (psycopg.Error, RuntimeError) as error:
                 seen.append(type(error))
 

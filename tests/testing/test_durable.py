@@ -132,8 +132,11 @@ def test_a_misused_step_and_a_transaction_without_a_database() -> None:
     @handler("s.misused")
     async def misused(job: Job, name: str) -> None:
         await job.step(name, pay, 1)
-        async with job.step_transaction("reserve"):
+
+        async def reserve(_: psycopg.AsyncConnection[Any]) -> None:
             pass
+
+        await job.step_transaction("reserve", reserve)
 
     @handler("s.nested")
     def nested(job: Job) -> None:
@@ -201,8 +204,11 @@ def test_a_failed_run_keeps_its_steps(conn: psycopg.Connection[Any]) -> None:
     @handler("s.fails")
     def fails(job: Job) -> None:
         job.step("pay", pay, 1)
-        with job.step_transaction("reserve") as mine:
+
+        def reserve(mine: psycopg.Connection[Any]) -> None:
             mine.execute("insert into business values (1)")
+
+        job.step_transaction("reserve", reserve)
         conn.execute("insert into business values (%s)", [job.attempt + 10])
         if job.token == 1:
             conn.execute("select 1 / 0")
@@ -218,10 +224,13 @@ def test_a_failed_run_keeps_its_steps(conn: psycopg.Connection[Any]) -> None:
 def test_a_step_transaction_is_a_savepoint(conn: psycopg.Connection[Any], shop: Database) -> None:
     @handler("s.reserves")
     def reserves(job: Job, fail: bool) -> None:
-        with job.step_transaction("reserve") as mine:
+
+        def reserve(mine: psycopg.Connection[Any]) -> None:
             mine.execute("insert into business values (1)")
             if fail and job.token == 1:
                 raise ValueError
+
+        job.step_transaction("reserve", reserve)
 
     reserves.enqueue(conn, fail=True)
     assert ends(drain(conn)) == [("failed", "queued")]
@@ -235,8 +244,11 @@ def test_a_step_transaction_is_a_savepoint(conn: psycopg.Connection[Any], shop: 
 async def test_an_async_connection(shop: Database) -> None:
     @handler("s.reserves")
     async def reserves(job: Job) -> None:
-        async with job.step_transaction("reserve") as mine:
+
+        async def reserve(mine: psycopg.AsyncConnection[Any]) -> None:
             await mine.execute("insert into business values (1)")
+
+        await job.step_transaction("reserve", reserve)
         await job.sleep("cool", 60)
 
     async with await shop.aconnect(autocommit=False) as conn:
@@ -299,18 +311,17 @@ async def test_other_async_connections(driver: str | None, open_async: Async) ->
 
 
 def test_a_job_that_waits_meets_new_code(conn: psycopg.Connection[Any]) -> None:
-    """Steps that are gone are ignored, and new ones run."""
+    """Recorded steps are not repeated, and a new step after them runs."""
 
     deployed = False
 
     @handler("s.release")
     def release(job: Job) -> None:
         assert job.step("pay", pay, 1) == Paid(amount=1)
+        job.step("ship", ship, "book")
+        job.wait_for("go")
         if deployed:
             job.step("insure", ship, "lamp")
-        else:
-            job.step("ship", ship, "book")
-        job.wait_for("go")
 
     release.enqueue(conn)
     drain(conn)

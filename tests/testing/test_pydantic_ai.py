@@ -1,6 +1,5 @@
 """supervisor.pydantic_ai: agents of Pydantic AI run as steps. With them comes a suite for engines such as this one."""
 
-import re
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from datetime import timedelta
@@ -15,10 +14,9 @@ from pydantic_ai.exceptions import ModelUnavailableError
 from pydantic_ai.messages import ModelMessage, ModelResponse, TextPart
 from pydantic_ai.models.function import AgentInfo, FunctionModel
 
-from supervisor import AsyncJob, Job, Snooze, enqueue, handler, result_of, signal, workflow
-from supervisor.errors import InvalidHandler
-from supervisor.pydantic_ai import JobDurability, run_agent, steps_of
-from supervisor.testing import drain, run
+from supervisor import AsyncJob, Snooze, enqueue, handler, result_of, signal, workflow
+from supervisor.pydantic_ai import JobDurability, run_agent
+from supervisor.testing import drain
 from tests.db.shared import own_db, shares_db
 from tests.support.database import Database
 from tests.support.service import Service
@@ -52,25 +50,7 @@ def test_an_agent_in_a_sync_handler_is_refused_with_the_remedy(db: Database) -> 
     with db.connect(autocommit=False) as conn:
         enqueue(conn, "a.plain")
         [ran] = drain(conn)
-    assert "steps_of needs an `async def` handler" in (ran.error or "")
-
-
-greeter = Agent("test", name="greeter", capabilities=[JobDurability()])
-
-
-async def greet(job: AsyncJob) -> None:
-    with steps_of(job):
-        await greeter.run("Hello")
-
-
-def test_the_error_for_an_agent_in_a_workflow_names_the_right_decorator() -> None:
-    """Tests and `check` find the mistake in the source, and a worker finds it when the agent starts."""
-    remedy = '`@handler(..., replay="inferred")` (see docs/agents.md#use-pydantic-ai)'
-    with pytest.raises(InvalidHandler, match=re.escape(remedy)):
-        run(workflow("a.greet.workflow")(greet))
-    ran = run(handler("a.greet.strict", replay="strict")(greet))
-    assert ran.status == "dead"
-    assert remedy in (ran.error or "")
+    assert "it needs an async workflow" in (ran.error or "")
 
 
 @pytest.mark.parametrize(("delay_s", "events"), [(0, ["done"]), (100, ["waiting", "done"])])
@@ -91,9 +71,8 @@ def test_a_long_wait_takes_no_worker(db: Database, delay_s: int, events: list[st
     answers = []
 
     @handler("p.patient")
-    async def run(job: Job) -> None:
-        with steps_of(job):
-            answers.append((await agent.run("Are you there?")).output)
+    async def run(job: AsyncJob) -> None:
+        answers.append((await run_agent(job, agent.run("Are you there?"))).output)
 
     with db.connect(autocommit=False) as conn:
         run.enqueue(conn)
@@ -119,14 +98,13 @@ class Engine:
         self._prompt = ""
         self._output: str | BaseException | None = None
 
-        @handler("c.agent")
-        async def run(job: Job) -> None:
+        @workflow("c.agent")
+        async def run(job: AsyncJob) -> None:
             assert self._agent is not None
-            with steps_of(job):
-                try:
-                    self._output = (await self._agent.run(self._prompt)).output
-                except Exception as error:
-                    self._output = error
+            try:
+                self._output = (await run_agent(job, self._agent.run(self._prompt))).output
+            except Exception as error:
+                self._output = error
             raise Snooze(after=1)
 
         self._handler = run
@@ -157,15 +135,8 @@ class Engine:
             "select name, state from supervisor.step where job_id = %s and kind <> 'branch' order by place", [job_id]
         )
         steps = await cursor.fetchall()
-        assert self._agent is not None
         done, failed = [
-            # The suite wants a colon before the name of a model.
-            [
-                name.removeprefix(f"{self._agent.name}__").replace("request.", "request:")
-                for name, state in steps
-                if state == wanted
-            ]
-            for wanted in ("done", "failed")
+            [name.partition(".")[2] for name, state in steps if state == wanted] for wanted in ("done", "failed")
         ]
         return EngineRun(str(job_id), self._output, done, failed=failed)
 
@@ -176,7 +147,6 @@ class TestAgents(DurableEngineSuite):
     cases: ClassVar = {
         name: calls for name, calls in DurableEngineSuite.cases.items() if name != "MCP"
     }  # it needs a server
-    test_concurrent_units_keep_their_results = None  # tools run one after the other
 
     @pytest.fixture
     def anyio_backend(self) -> str:
@@ -190,49 +160,8 @@ class TestAgents(DurableEngineSuite):
 
     def expected_units(self, name: str) -> list[str]:
         if name in self.cases:
-            return ["run", "function_toolset__echo.call_tool:echo"]
-        return ["run", "function_toolset__scenario.call_tool:work"] + ["capability__in_unit.act"] * name.endswith(
-            "_in_unit"
-        )
-
-    def model_request_unit(self, name: str) -> str:
-        return "model.request" if name in self.cases else "model.request_stream"
-
-
-class WorkflowEngine(Engine):
-    """The same through `run_agent`."""
-
-    def __init__(self, conn: psycopg.AsyncConnection[Any]) -> None:
-        super().__init__(conn)
-
-        @workflow("c.agent.workflow")
-        async def run(job: AsyncJob) -> None:
-            assert self._agent is not None
-            try:
-                self._output = (await run_agent(job, self._agent.run(self._prompt))).output
-            except Exception as error:
-                self._output = error
-            raise Snooze(after=1)
-
-        self._handler = run
-
-    async def _ended(self, job_id: int) -> EngineRun:
-        run = await super()._ended(job_id)
-        done, failed = ([name.partition(".")[2] for name in names] for names in (run.units, run.failed))
-        return EngineRun(run.id, run.output, done, failed=failed)
-
-
-class TestAgentsInWorkflows(TestAgents):
-    test_concurrent_units_keep_their_results = DurableEngineSuite.test_concurrent_units_keep_their_results
-
-    @pytest.fixture
-    async def engine(self, db: Database) -> AsyncIterator[Engine]:
-        async with await db.aconnect(autocommit=False) as conn:
-            yield WorkflowEngine(conn)
-            await conn.rollback()
-
-    def expected_units(self, name: str) -> list[str]:
-        return [re.sub(".*call_tool:", "tool.", unit) for unit in super().expected_units(name)]
+            return ["run", "tool.echo"]
+        return ["run", "tool.work"] + ["capability__in_unit.act"] * name.endswith("_in_unit")
 
     def model_request_unit(self, name: str) -> str:
         return "model"

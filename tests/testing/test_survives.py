@@ -131,9 +131,12 @@ def test_an_object_that_changes_later_is_compared_as_it_was(conn: psycopg.Connec
 def test_jobs_are_counted_and_a_transaction_is_exactly_once(conn: psycopg.Connection[Any]) -> None:
     @handler("v.enqueues")
     def enqueues(job: Job, outside: bool) -> None:
-        with job.step_transaction("reserve") as mine:
+
+        def reserve(mine: psycopg.Connection[Any]) -> None:
             mine.execute("insert into business select coalesce(max(id), 0) + 1 from business")
             mail.at(in_=timedelta(days=30)).enqueue(mine)
+
+        job.step_transaction("reserve", reserve)
         job.sleep("cool", timedelta(days=1))
         if outside:
             mail.enqueue(conn)
@@ -177,14 +180,16 @@ async def test_branches(shop: Database, bank: Bank, is_async: bool) -> None:
         async def find(number: int) -> str | None:
             return await bank.find(f"{number}")
 
-        async def reserve() -> None:
-            async with job.step_transaction("reserve") as mine:
-                for number in range(5):
-                    await mine.execute("insert into business values (%s)", [number])
-                    await asyncio.sleep(0.01)
+        async def reserve(mine: psycopg.AsyncConnection[Any]) -> None:
+            for number in range(5):
+                await mine.execute("insert into business values (%s)", [number])
+                await asyncio.sleep(0.01)
 
-        steps = [job.step(f"charge {number}", charge, number, find=find) for number in range(3)]
-        await asyncio.gather(reserve(), *steps)
+        async def pay(number: int) -> None:
+            await job.step(f"charge {number}", charge, number, find=find)
+
+        reserving = job.spawn("reserve", job.step_transaction, "reserve", reserve)
+        await job.wait_all([reserving, *(job.spawn("pay", pay, number) for number in range(3))])
 
     if not is_async:
         sync = shop.connect(autocommit=False)
@@ -257,12 +262,12 @@ def test_a_refund_is_compared_when_the_job_ends_dead(conn, where, keyed):
         if not keyed or job.step_key() not in refunds:
             refunds.append(job.step_key())
 
-    @handler("v.undo", replay="strict")
+    @handler("v.undo")
     def undo(job: Job, ended: Ended) -> None:
         job.sleep("patience", 60)
         job.undo(ended.steps[0], refund, job)
 
-    @handler("v.saga", replay="strict", max_attempts=1, when_dead=undo if where == "when_dead" else None)
+    @handler("v.saga", max_attempts=1, when_dead=undo if where == "when_dead" else None)
     def saga(job: Job) -> None:
         job.step("charge", int)
         try:
@@ -313,7 +318,7 @@ async def test_on_asyncpg_steps_work_and_a_transaction_says_what_to_do(shop, ope
     async def book(conn) -> None:
         await conn.execute("select 1")
 
-    @handler("v.asyncpg", replay="strict")
+    @handler("v.asyncpg")
     async def order(job: Job, writes: bool) -> None:
         await job.step("charge", int)
         await job.sleep("rest", 60)

@@ -154,31 +154,15 @@ def test_a_filter_on_the_stored_form_of_a_call_gets_no_notice_about_tasks(subjec
     assert said == []
 
 
-def test_a_step_that_failed_behind_a_lock_does_not_run_after_its_refund(subject):
+def test_a_step_that_failed_while_others_waited_for_their_turn_does_not_run_after_its_refund(subject):
     above = """
-from concurrent.futures import ThreadPoolExecutor
-
 def ship(parcel):
     seen.append(parcel)
     if seen == ["a"]:
         raise ConnectionError
-
-async def ship_all(job):
-    turns = asyncio.Lock()
-
-    async def one(parcel):
-        async with turns:
-            await job.step("ship", ship, parcel)
-
-    await asyncio.gather(one("a"), one("b"))
-
-def ship_all_in_pool(job):
-    with ThreadPoolExecutor(1) as pool:
-        futures = [pool.submit(job.step, "ship", ship, parcel) for parcel in "ab"]
-    return [future.result() for future in futures]
 """
-    body = f"""try:
-        await {"ship_all" if subject.is_async else "ship_all_in_pool"}(job)
+    body = """try:
+        await job.wait_all([job.spawn("ship", job.step, "ship", ship, parcel, limit=1) for parcel in "ab"])
     except ConnectionError:
         await job.step("refund", seen.append, "refund")
         raise"""
@@ -191,11 +175,16 @@ def ship_all_in_pool(job):
 
 @ways("handler", "task")
 @pytest.mark.parametrize("by_alias", [False, True])
-def test_drain_in_a_transaction_stores_the_steps_of_a_thread_pool(subject, by_alias):
-    body = """with ThreadPoolExecutor(2) as pool:
-        futures = [pool.submit(job.step, "double", double, number, item=number) for number in (1, 2, 3)]
-    return [future.result() for future in futures]"""
-    subject.deploy(body=body, above="from concurrent.futures import ThreadPoolExecutor\ndef double(n): return 2 * n")
+def test_drain_in_a_transaction_stores_the_steps_of_branches_in_threads(subject, by_alias):
+    above = """
+def double(number):
+    return 2 * number
+
+def one(job, number):
+    return job.step("double", double, number, item=number)
+"""
+    body = 'return job.wait_all([job.spawn("one", one, job, number, limit=2) for number in (1, 2, 3)])'
+    subject.deploy(body=body, above=above)
     subject.enqueue(7)
 
     with transaction.atomic():

@@ -9,7 +9,6 @@ import pytest
 
 from supervisor import correct_job, delete_jobs, enqueue, list_jobs
 from supervisor.django import interface
-from supervisor.durable.inferred.digests import digest_of
 from supervisor.durable.journal.arguments import digest_of_data
 from supervisor.errors import InvalidJob
 from supervisor.runtime import encryption
@@ -179,5 +178,4 @@ def test_a_task_or_its_job_keeps_its_digest_as_the_argument_of_a_recorded_step(s
 
     assert unmarked.headers_json == "{}" != marked.headers_json
     assert digest_of_data(1, ([marked],), None) == digest_of_data(1, ([unmarked],), None)
-    assert digest_of(1, ([marked],)) == digest_of(1, ([unmarked],))
     assert [field.name for field in fields(subject.function)][len(fields(interface.Task)) :] == ["options"]

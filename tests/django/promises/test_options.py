@@ -122,10 +122,10 @@ def test_a_failure_handler_gets_the_arguments(subject, option):
     assert subject.module.seen == [{"args": [7], "kwargs": {}} if subject.differs("payload") else {"user": 7}]
 
 
-@covers("replay=", "version=")
+@covers("version=")
 def test_steps_and_a_restart(subject):
     body = "return await job.step('a', int, job.version) if user == 8 else await job.restart(user=8)"
-    subject.deploy("replay='strict', version=3", body=body)
+    subject.deploy("version=3", body=body)
     subject.enqueue(7)
     assert subject.results() == [3]
 
