@@ -32,7 +32,6 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from supervisor.adapters import psycopg
 from supervisor.adapters.base import OrmAdapter, inline_job_db_alias
-from supervisor.adapters.exactly_once import allows_settings_mismatch
 from supervisor.adapters.operation import Statement, sqlstate
 from supervisor.adapters.transaction_state import in_transaction
 from supervisor.errors import InvalidJob, NotExactlyOnce, SchemaMissing
@@ -157,7 +156,7 @@ def own_transaction(alias: str, job: Job, read_committed: bool) -> Iterator[Any]
             conn.fetch(Statement("set transaction isolation level read committed"))
         # A statement begins the transaction, so that further blocks are savepoints.
         [(level,)] = conn.fetch(Statement("select upper(current_setting('transaction_isolation'))"))
-        if level != "READ COMMITTED" and not allows_settings_mismatch(job.kind):
+        if level != "READ COMMITTED":
             raise NotExactlyOnce(
                 job.id,
                 f"the database {alias!r} has the isolation level {level}, but completing a job needs READ COMMITTED",

@@ -18,7 +18,6 @@ from typing import Any, Final
 
 from celery import Task
 
-from supervisor import compatibility
 from supervisor.celery import beat, check_guesses, check_queues, internals, memory
 from supervisor.celery.allow_list.entry import (
     NOTE,
@@ -150,9 +149,8 @@ def _check_transport(app: Any) -> Iterator[FeatureUse]:
             )
     if memory.has_placeholder_url(app) and beat.uses_our_transport(app):
         entry = different(
-            "With this URL, tasks stay in the memory of the caller, unless the database keeps the behaviour of release "
-            '0.4. Outside of tests, set `broker_url = "supervisor://"`.',
-            NOTE if compatibility.is_kept(memory.COMPATIBILITY_POINT) else PROBLEM,
+            'Outside of tests, sending a task with this URL is an error. Set `broker_url = "supervisor://"`.',
+            PROBLEM,
         )
         yield FeatureUse(entry, "broker_url = 'memory://'")
     if has_moved_all_queues(app):

@@ -62,7 +62,6 @@ class _Lifecycle:
     def run_companion(self, companion: Companion, settings: Settings) -> None:
         app, worker = self._app, self._worker
         receiver_errors.report()
-        removed_log_handlers.restore_if_expected()
         removed_log_handlers.warn()
         with logs.redirecting_print(app, only_in_tasks=False), beat.running(app, companion, settings):
             _log_findings(app, settings, repeats_signals=self._repeats_signals)
@@ -109,7 +108,6 @@ def prepare_workers(app: Any, declare_tasks: Callable[[], None]) -> None:
         facts = this_worker.facts
         assert facts is not None
         internals.set_process_index(facts.number)
-        removed_log_handlers.restore_if_expected()
         with logs.redirecting_print(app, only_in_tasks=not has_only_celery_tasks()):
             app.loader.init_worker_process()
             send(signals.worker_process_init, sender=None)

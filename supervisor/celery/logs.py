@@ -76,8 +76,7 @@ def redirecting_print(app: Any, *, only_in_tasks: bool) -> Iterator[None]:
     """Log what is written to stdout and stderr. With *only_in_tasks*, native handlers keep the real streams."""
     out, err = sys.stdout, sys.stderr
     with ExitStack() as stack:
-        should_redirect = app.conf.worker_redirect_stdouts and not signals.setup_logging.receivers
-        if should_redirect and not removed_log_handlers.is_old_logging_kept():
+        if app.conf.worker_redirect_stdouts and not signals.setup_logging.receivers:
             app.log.redirect_stdouts(app.conf.worker_redirect_stdouts_level)
             stack.enter_context(redirect_stdout(cast("TextIO", _RedirectedStream(sys.stdout, out, only_in_tasks))))
             stack.enter_context(redirect_stderr(cast("TextIO", _RedirectedStream(sys.stderr, err, only_in_tasks))))

@@ -46,10 +46,6 @@ select {schema}.celery_uncommitted(%(keys)s::text[])
 select true from {schema}.celery_fill(%(id)s::bigint, %(payload)s::jsonb)
 
 
--- celery_expected_release: the release whose behaviour the database keeps.
-select {schema}.celery_expected_release()
-
-
 -- celery_nodes: the supervisors that have Celery tasks. This and the next four call celery/sql/inspect.sql.
 select to_json(n)::text from {schema}.celery_nodes() n
 

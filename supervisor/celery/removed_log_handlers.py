@@ -1,14 +1,9 @@
-"""Follows up on the application's log handlers that Celery removes when it sets logging up (logs.py).
-
-Release 0.4 did not let Celery set logging up, so its applications get these handlers back. Others get a warning.
-The fork server does not know which release the database expects, so each of its forks decides.
-"""
+"""Warns of the application's log handlers that Celery removes when it sets logging up (logs.py)."""
 
 import logging
 import sys
 from typing import Final
 
-from supervisor import compatibility
 from supervisor.runtime.log import get_logger
 
 _LOGGERS: Final = ("root", "celery", "celery.task", "celery.redirected")  # each parent before its children
@@ -17,25 +12,12 @@ _original_handlers: Final[list[tuple[logging.Logger, logging.Handler]]] = []
 log = get_logger("celery")
 
 
-def is_old_logging_kept() -> bool:
-    """Whether the application expects the logging of release 0.4, for both `print` and its handlers."""
-    return compatibility.is_kept("celery_print")
-
-
 def snapshot_handlers() -> None:
     """Note which handlers get the lines of each logger. Call this before Celery sets logging up."""
     for logger in map(logging.getLogger, _LOGGERS):
         _original_handlers.extend(
             (logger, handler) for handler in _effective_handlers(logger) if _has_own_destination(handler)
         )
-
-
-def restore_if_expected() -> None:
-    """Give the handlers back, if the application expects the logging of release 0.4."""
-    if is_old_logging_kept():
-        for logger, handler in _original_handlers:
-            if not _reaches(logger, handler):
-                logger.addHandler(handler)
 
 
 def warn() -> None:

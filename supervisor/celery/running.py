@@ -29,7 +29,6 @@ from supervisor.celery import control, database, internals, interrupting, sendin
 from supervisor.celery.backend import Backend
 from supervisor.celery.message import TaskMessage, encode_stored_payload
 from supervisor.celery.sending import SentTask
-from supervisor.compatibility import keeps
 from supervisor.errors import DatabaseUnavailable, InvalidJob
 from supervisor.model.ended import Ended
 from supervisor.model.job import Job
@@ -81,7 +80,7 @@ class TaskRun:
                 self._fail(task_error)
         if isinstance(task_error, Retry | Snooze | Unavailable):  # for Celery the task has failed
             raise Cancel(f"a Celery task cannot raise {type(task_error).__name__}: use self.retry")
-        if state == states.FAILURE and (not _is_expected(task, task_error) or keeps("expected_error", task.name)):
+        if state == states.FAILURE and not _is_expected(task, task_error):
             raise task_error
 
     def _check_start(self) -> None:

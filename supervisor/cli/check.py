@@ -65,14 +65,14 @@ def check(
         typer.Option("--if-migrated", help="Succeed if the schema does not exist yet, as before the first deploy."),
     ] = False,
     import_network: Annotated[
-        bool | None,
+        bool,
         typer.Option(
             "--import-network/--no-import-network",
             help="Whether an import that fails with the network blocked is repeated with the network and a writable "
-            "database. By default it is, unless the database comes directly from release 0.5.0 or earlier.",
+            "database. By default it is.",
             show_default=False,
         ),
-    ] = None,
+    ] = True,
     skip_down: SkipDown = False,
     database_url: DatabaseUrl = None,
     schema: Schema = None,

@@ -42,10 +42,6 @@ def migrate(
         typer.Option("--keep-newer", help="If the schema is from a newer release, leave it unchanged and succeed."),
     ] = False,
     as_json: Json = False,
-    as_release: Annotated[
-        str | None,
-        typer.Option(metavar="RELEASE", help="Also record that your handlers expect the behaviour of this release."),
-    ] = None,
 ) -> None:
     """Create the database schema, or upgrade it to this release.
 
@@ -75,7 +71,6 @@ def migrate(
     from supervisor.cli.common import load_settings
     from supervisor.cli.each_database import MultiDatabaseCommand
     from supervisor.cli.error_report import usage_error
-    from supervisor.compatibility import release_of
     from supervisor.db.configured_database import database
     from supervisor.db.queries.operator import translate_database_errors
     from supervisor.db.schema.migrate import MigrationReport, known_version
@@ -94,16 +89,10 @@ def migrate(
         raise usage_error("--from", "needs --sql")
     if since is not None and not 0 <= since <= known_version():
         raise usage_error("--from", f"must be 0 to {known_version()}, the version of this release")
-    if as_release is not None and print_only:
-        raise usage_error("--as-release", "cannot be used with --print")
-    try:
-        release = None if as_release is None else release_of(as_release)
-    except ValueError as error:
-        raise usage_error("--as-release", str(error)) from None
     settings = load_settings(several=not as_sql, database_url=database_url, schema=schema)
     prefix = (role_prefix or settings.schema_) if roles else None
     if as_sql:
-        sys.stdout.write(schema_script(settings.schema_, since or 0, prefix, settings.database_name, release))
+        sys.stdout.write(schema_script(settings.schema_, since or 0, prefix, settings.database_name))
         return
     if prefix is not None and print_only:
         sys.stdout.write(role_script(settings.schema_, prefix))
@@ -117,7 +106,6 @@ def migrate(
                     db_settings.schema_,
                     role_prefix=prefix,
                     database_name=db_settings.database_name,
-                    as_release=release,
                     say=lambda text: error_report.print_notice(output.clean(text)),
                 )
             except SchemaTooNew as too_new:
@@ -150,14 +138,12 @@ def _document(report: MigrationReport) -> dict[str, Any]:
         "functions_installed": report.functions_installed,
         "functions_of": report.functions_of,
         "roles": list(report.roles),
-        **({} if report.as_release is None else {"as_release": report.as_release}),
         **({} if report.named is None else {"named": report.named, "earlier_ids": report.earlier_ids}),
     }
 
 
 def _show(report: MigrationReport) -> None:
     from supervisor.cli import output
-    from supervisor.compatibility import legacy_behaviours_of
     from supervisor.db.schema.migrate import known_version
     from supervisor.db.schema.naming import EARLIER_IDS_MESSAGE, EARLIER_IDS_REMEDY
     from supervisor.runtime.id_ranges import id_range_of
@@ -171,8 +157,6 @@ def _show(report: MigrationReport) -> None:
         outcome = "its functions were replaced" if report.functions_installed else "nothing to do"
         if report.named is not None and not report.functions_installed:
             outcome = "stored the database name"
-        if report.as_release is not None and not report.functions_installed:
-            outcome = "stored the release"
         if report.after > known_version():
             outcome = "left it as it is, because it is newer than this release"
         if report.functions_of is not None:
@@ -180,10 +164,6 @@ def _show(report: MigrationReport) -> None:
         out.print(f"schema {report.schema} is at version {report.after}: {outcome}")
     else:
         out.print(f"schema {report.schema} went from version {report.before} to {report.after}")
-    if report.as_release is not None:
-        out.print(f"behaviour as in release {report.as_release}, for supervisors that start from now on")
-        if legacy_behaviours_of(report.as_release):
-            out.print("note      `supervisor doctor` lists what later releases do differently")
     for role in report.roles:
         out.print(f"granted   {role}")
     if report.named is not None:

@@ -158,7 +158,7 @@ def _import_handler(kind: str, settings: Settings) -> Handler[...]:
     from supervisor.model.finders import find_handler
     from supervisor.model.handler import registry
     from supervisor.runtime.application_log import leave_root_logger
-    from supervisor.worker.leftovers import legacy_overrides
+    from supervisor.worker.services import log_levels
     from supervisor.worker.starting.handler_import import import_handlers
 
     if os.getcwd() not in sys.path:
@@ -171,7 +171,7 @@ def _import_handler(kind: str, settings: Settings) -> Handler[...]:
             raise KeyboardInterrupt from None
         print_traceback(error.__cause__)
         raise
-    legacy_overrides.adopt_logging(settings)
+    log_levels.adopt_logging(settings)
     if (handler := registry().get(kind) or find_handler(kind)) is not None:
         return handler
     suggestions = difflib.get_close_matches(kind, registry(), n=1)

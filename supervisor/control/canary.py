@@ -18,7 +18,7 @@ import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, Literal
 
-from supervisor.control import as_0_2, paging
+from supervisor.control import paging
 from supervisor.db.queries import job_commands as commands
 
 if TYPE_CHECKING:
@@ -54,10 +54,7 @@ class Canary:
     def advance(self, schema: str) -> Operation[None]:
         """Check the retried jobs, and retry the next ones if it is time."""
         if self._round_ids:
-            snoozes_count = yield from as_0_2.is_expected(schema)
-            good, failed = yield from commands.count_retry_outcomes(
-                schema, self._round_ids, snoozes_count=snoozes_count
-            )
+            good, failed = yield from commands.count_retry_outcomes(schema, self._round_ids)
             if sum(self._earlier_counts) + good + failed != self.good + self.failed:
                 self._last_progress_at = time.monotonic()
             self.good, self.failed = self._earlier_counts[0] + good, self._earlier_counts[1] + failed

@@ -17,7 +17,6 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias, TypedDict, TypeVar, get_args
 
-from supervisor.control import as_0_2
 from supervisor.control.text_search import build_search
 from supervisor.db.queries.failures import check_failure_id
 from supervisor.db.schema.constants import GATES
@@ -274,12 +273,10 @@ class Selection:
         }
         if self.with_held and "queued" in self.statuses:
             flags |= {"status": (*self.statuses, "dead"), "with_held": True}
-        legacy_flags = {"as_0_2": True} if "scheduled" in self.statuses and as_0_2.is_chosen_by_environment() else {}
         return {
             "status": self.statuses,
             **self.conditions,
             **flags,
-            **legacy_flags,
             **({} if at is None else {"at": at}),
         }
 

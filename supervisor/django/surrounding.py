@@ -10,8 +10,8 @@ If several databases could have the task and none of them is the inner one, it i
 
 Always true: a replica takes no task. Nor does a queue that no service has ever run, if the project seems to use only
 the usual one: the task would wait there for ever. But if the usual one depends on the tenant or the worker, it gets no
-task of another tenant. Without a router, a queue that Django's `migrate` has made does not show that it is wanted,
-unless release 0.3.0 has had it. In other doubtful cases the task commits with its transaction, with a warning.
+task of another tenant. Without a router, a queue that Django's `migrate` has made does not show that it is wanted.
+In other doubtful cases the task commits with its transaction, with a warning.
 
 Elsewhere: the order of the blocks (patches/django_nesting.py).
 """
@@ -29,10 +29,9 @@ from django.db import DEFAULT_DB_ALIAS, connections, router
 from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.recorder import MigrationRecorder
 
-from supervisor import adapters, compatibility
+from supervisor import adapters
 from supervisor.adapters.django import divert_tasks
 from supervisor.db.queries import tasks as tasks_sql
-from supervisor.db.statements import queue_schema
 from supervisor.django.aliases import are_same_database
 from supervisor.django.database import (
     LABEL,
@@ -162,7 +161,7 @@ def _takes_tasks(alias: str, usual_alias: str, *, warn: bool) -> bool:
     if served or (alias != DEFAULT_DB_ALIAS and not is_always_queue_alias(usual_alias)):
         return True
     if not ((allows_queue(usual_alias) and was_served(usual_alias)) or _has_apps_of_its_own(alias)):
-        if router.routers or not _is_queue_incidental(alias) or _expects_release_0_3(alias):
+        if router.routers or not _is_queue_incidental(alias):
             return True
         divert_tasks(alias, usual_alias)
     if warn:
@@ -183,13 +182,6 @@ def _is_queue_incidental(alias: str) -> bool:
     if MigrationLoader.migrations_module(LABEL)[0] is None:  # as in tests without migrations
         return True
     return any(app == LABEL for app, _ in MigrationRecorder(connections[alias]).applied_migrations())
-
-
-def _expects_release_0_3(alias: str) -> bool:
-    """Whether the project is known to expect that release, which lets the task wait in *alias*."""
-    if (release := compatibility.release_from_environment()) is not None:
-        return release.removesuffix(compatibility.VIA_0_4) == "0.3"
-    return bool(adapters.of(connections[alias]).run(tasks_sql.may_be_of_0_3(queue_schema(None))))
 
 
 def _has_apps_of_its_own(alias: str) -> bool:

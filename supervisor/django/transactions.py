@@ -21,7 +21,6 @@ from typing import Any
 from django.db import connections, transaction
 
 from supervisor.adapters.django import own_transaction
-from supervisor.adapters.exactly_once import allows_settings_mismatch, may_end_transaction_early
 from supervisor.django.database import queue_alias, worker_database
 from supervisor.django.one_database import current_atomic_block, other_database_error
 from supervisor.errors import NotExactlyOnce
@@ -99,7 +98,7 @@ def _raise_if_needs_rollback(job: Job, alias: str) -> None:
 
 
 def _refuse_transaction_end(job: Job, execute: Callable[..., Any], sql: Any, *args: Any) -> Any:
-    if ends_transaction(text_of(sql, args[-1]["connection"].connection)) and not may_end_transaction_early(job.kind):
+    if ends_transaction(text_of(sql, args[-1]["connection"].connection)):
         raise NotExactlyOnce(
             job.id,
             "a statement in job_atomic would end its transaction before the job has finished",
@@ -110,6 +109,6 @@ def _refuse_transaction_end(job: Job, execute: Callable[..., Any], sql: Any, *ar
 
 def _refuse_writes(job: Job, alias: str, execute: Callable[..., Any], sql: Any, *args: Any) -> Any:
     other_conn = args[-1]["connection"]
-    if may_modify_data(text_of(sql, other_conn.connection)) and not allows_settings_mismatch(job.kind):
+    if may_modify_data(text_of(sql, other_conn.connection)):
         raise other_database_error(job, alias, other_conn.alias)
     return execute(sql, *args)

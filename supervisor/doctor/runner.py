@@ -72,7 +72,6 @@ CHECKS: Final[tuple[Check, ...]] = (
     Check("listening", Prerequisite.SERVER, connection.listening),
     Check("schema", Prerequisite.SERVER, tables.schema),
     Check("citus", Prerequisite.SERVER, citus.cluster),
-    Check("release", Prerequisite.SCHEMA, tables.release),
     Check("rights", Prerequisite.SCHEMA, tables.rights),
     Check("connections", Prerequisite.SERVER, server.connections),
     Check("notifications", Prerequisite.SERVER, server.notifications),

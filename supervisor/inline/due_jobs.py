@@ -18,7 +18,7 @@ from contextlib import nullcontext
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeVar, runtime_checkable
 
-from supervisor import adapters, compatibility
+from supervisor import adapters
 from supervisor.adapters.base import AsyncAdapter, SyncAdapter
 from supervisor.adapters.operation import drive, drive_async
 from supervisor.db.queries import testing as testing_sql
@@ -215,17 +215,15 @@ class Runs:
         self.schema = schema
         self.queue = queue
         self.session = secrets.randbits(63)
-        self.release = compatibility.LATEST
         self._steps: ConnectionStore | None = None
 
     def start(self) -> Actions[None]:
         """Open the session under which the jobs run."""
-        self.release = yield testing_sql.open_session(self.schema, self.session)
+        yield testing_sql.open_session(self.schema, self.session)
 
     def declare_follow_ups(self) -> Actions[None]:
         """Tell the database the failure handler of each kind, as a service does when it starts."""
-        with compatibility.expecting(self.release):
-            follow_ups = {kind: follow_up_rules.declaration(handler) for kind, handler in registry().items()}
+        follow_ups = {kind: follow_up_rules.declaration(handler) for kind, handler in registry().items()}
         if any(follow_ups.values()):
             yield follow_ups_sql.declare(self.schema, follow_ups)
 
@@ -256,11 +254,7 @@ class Runs:
         schema, session = self.schema, self.session
         has_savepoint: bool = yield testing_sql.set_handler_savepoint(self.adapter)
         inline_run = self.inline_run(job)
-        with (
-            self.adapter.kept_open() if has_savepoint else nullcontext(),
-            self.adapter.running_job(),
-            compatibility.expecting(self.release),
-        ):
+        with self.adapter.kept_open() if has_savepoint else nullcontext(), self.adapter.running_job():
             yield inline_run
         self.ended(inline_run)
         writes_kept: bool = True

@@ -16,7 +16,6 @@ from contextlib import AbstractContextManager, asynccontextmanager, contextmanag
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
-from supervisor.adapters.exactly_once import may_end_transaction_early
 from supervisor.adapters.psycopg import (
     PsycopgAdapter,
     PsycopgAsyncAdapter,
@@ -27,7 +26,6 @@ from supervisor.adapters.psycopg import (
     is_idle,
     read_missing_settings,
 )
-from supervisor.db.connections.lasting import state_persists_in_run
 from supervisor.db.queries import commits as commits_sql
 from supervisor.inline.session_check import SessionCheck, is_cleanup_off
 from supervisor.patches.sql_text import custom_settings, ends_transaction, text_of
@@ -100,11 +98,10 @@ class Savepoints:
     def connection_for_handler(self, conn: Any, *, is_async: bool) -> Iterator[Any]:
         """Yield a new connection object on the session of *conn*, with psycopg's defaults as in a worker.
 
-        So the loaders and factories of the caller, such as Django's, and those of the handler do not meet. A program
-        of release 0.2.0 gets *conn* itself, and so finds its adapters in its next block.
+        So the loaders and factories of the caller, such as Django's, and those of the handler do not meet.
         """
         session = conn.pgconn
-        if session.pipeline_status or state_persists_in_run():  # only the object that has begun a pipeline can use it
+        if session.pipeline_status:  # only the object that has begun a pipeline can use it
             yield conn
             return
         notify_handler = session.notify_handler
@@ -123,7 +120,7 @@ class Savepoints:
     def _open(self, conn: Any, snapshot: SessionSnapshot) -> Iterator[None]:
         self._settings = snapshot.settings
         try:
-            with refusing_transaction_end(conn, snapshot.settings, is_own=is_idle(conn)), self._watching(conn):
+            with refusing_transaction_end(conn, snapshot.settings), self._watching(conn):
                 yield
         finally:
             self._settings = None
@@ -165,19 +162,16 @@ def _settings_in(source: str) -> tuple[str, ...]:
 
 
 @contextmanager
-def refusing_transaction_end(
-    conn: Any, settings: dict[str, str] | None = None, *, is_own: bool = False
-) -> Iterator[None]:
+def refusing_transaction_end(conn: Any, settings: dict[str, str] | None = None) -> Iterator[None]:
     """Let the cursors of the psycopg connection *conn* refuse COMMIT and ROLLBACK.
 
     Args:
         settings: Gets the value that each custom setting has before a statement sets it.
-        is_own: Whether the transaction is only that of the block.
     """
 
     def check(statement: Any, params: Any) -> StatementGenerator | None:
         text = "" if statement is None else text_of(statement, conn)
-        if ends_transaction(text) and not (is_own and may_end_transaction_early(None)):
+        if ends_transaction(text):
             raise RuntimeError(
                 "a statement with COMMIT or ROLLBACK was not sent: it would end the transaction in which the whole job "
                 "runs here. In a worker it would end the job's transaction too early. Remove it: the end of a block "

@@ -141,8 +141,7 @@ class Job:
         `app.tenant`, in the `options` of the connection string. Behind a connection pooler, use `SET LOCAL` in each
         block, because the cleanup can miss custom settings (docs/reference/handlers.md#session-state-behind-a-pooler).
         Without a pooler, `statement_timeout` and `lock_timeout` are 0, because the job's `timeout` already limits the
-        block. In a database that was upgraded from 0.4.0 or earlier, prepared statements stay
-        (docs/reference/legacy.md).
+        block.
 
         Raises:
             LeaseLost: At the end of the block, if this run no longer owns the job. The whole transaction is rolled

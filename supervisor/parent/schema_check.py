@@ -4,16 +4,15 @@ Elsewhere: which schema versions are compatible (db/schema/migrate.py).
 """
 
 import asyncio
-from typing import Final, NamedTuple
+from typing import Final
 
-from supervisor import compatibility
 from supervisor.db.connections.driver_check import check_driver
 from supervisor.db.connections.link import DatabaseError, first_line, is_pooled
 from supervisor.db.connections.service_connection import ServiceConnection
 from supervisor.db.connections.shared_links import AnyLink
 from supervisor.db.queries import citus as citus_sql
 from supervisor.db.queries import parent as parent_sql
-from supervisor.db.schema import expected_release, naming
+from supervisor.db.schema import naming
 from supervisor.db.schema.migrate import check_version
 from supervisor.errors import DatabaseUnavailable, SchemaMissing, SchemaTooNew
 from supervisor.parent.health import Degraded, HealthState
@@ -28,21 +27,13 @@ _SCHEMA_MISSING_SQLSTATES: Final = ("42P01", "42703", "3F000")
 log = get_logger("parent")
 
 
-class Expected(NamedTuple):
-    """What the applications of a database expect (db/schema/expected_release.py), and how it is reached."""
-
-    release: str
-    skipped_0_6: bool
-    is_pooled: bool = False
-
-
 async def wait_for_schema(
     link: AnyLink, schema: str, name: str | None, *, periodic: Periodic, health: HealthState, until: asyncio.Event
-) -> Expected | None:
+) -> bool | None:
     """Wait until the database answers, however long that takes, or until *until* is set.
 
     Returns:
-        The behaviour that the database expects. None if it has not answered.
+        Whether the connection goes through a pooler. None if the database has not answered.
 
     Raises:
         SchemaMissing: the schema does not exist or is too old.
@@ -55,8 +46,6 @@ async def wait_for_schema(
         try:
             await check_driver(link)
             version = await link.call(lambda conn: parent_sql.version(conn, schema))
-            release = await link.call(lambda conn: expected_release.read_async(conn, schema))
-            skipped_0_6 = await link.call(lambda conn: expected_release.skipped_0_6_async(conn, schema))
             citus = await link.call(lambda conn: citus_sql.facts(conn, schema))
             identity = None if name is None else await link.call(lambda conn: naming.identity_async(conn, schema))
             pooled = await link.call(_is_pooled)
@@ -90,7 +79,7 @@ async def wait_for_schema(
                     reason="this Citus coordinator commits a node's rows before the queue's: a crash can lose a job",
                     remedy="run `supervisor migrate`",
                 )
-            return Expected(release, skipped_0_6, pooled)
+            return pooled
         health.tick()
         await wait_at_most(until, pauses.next_s())
     return None
@@ -108,34 +97,3 @@ def log_pooler_rule(settings: Settings) -> None:
         "clients if it is made by SET, or by set_config with false as its third argument",
         remedy="use SET LOCAL or set_config(..., true) in handlers (docs/postgresql.md#pgbouncer)",
     )
-
-
-def release_to_expect(chosen: str | None, stored: str) -> str:
-    """Return the release whose behaviour the workers get, and warn if the *chosen* one may not be what was meant."""
-    if reason := compatibility.changed_meaning(chosen, stored):
-        log.warning(
-            "compatibility.ambiguous",
-            reason=reason,
-            remedy=f"to keep the behaviour of 0.4.0, set {compatibility.VARIABLE}={chosen}{compatibility.VIA_0_4}. If "
-            f"you want that of {chosen}.0, `supervisor migrate --as-release {chosen}` turns this warning off",
-        )
-    return chosen or stored
-
-
-def extra_workers_allowed(settings: Settings, expected: Expected) -> int:
-    """Return the limit on automatic extra workers. Before release 0.6.0, SUPERVISOR_PROCESSES=1 meant one process."""
-    explicit_settings = settings.model_fields_set
-    if (
-        not expected.skipped_0_6
-        or settings.processes != 1
-        or "processes" not in explicit_settings
-        or "extra_workers" in explicit_settings
-    ):
-        return settings.extra_workers
-    log.info(
-        "extra_workers.off",
-        reason="SUPERVISOR_PROCESSES is 1, and this database was upgraded from a release that then used one process",
-        did="starting no extra workers for quarantine, after a crash, or for recycling",
-        remedy=f"if your handlers can run in several processes, set SUPERVISOR_EXTRA_WORKERS={settings.extra_workers}",
-    )
-    return 0

@@ -32,7 +32,7 @@ from supervisor.parent.health import Degraded, ServiceState
 from supervisor.parent.maintenance.maintenance import Maintenance
 from supervisor.parent.reporting.reporting import Reporting
 from supervisor.parent.reporting.startup_banner import log_banner
-from supervisor.parent.schema_check import extra_workers_allowed, log_pooler_rule, release_to_expect, wait_for_schema
+from supervisor.parent.schema_check import log_pooler_rule, wait_for_schema
 from supervisor.parent.shutdown_cleanup import ShutdownCleanup
 from supervisor.parent.shutdown_signals import ShutdownSignals
 from supervisor.parent.until_idle import UntilIdle
@@ -126,7 +126,7 @@ class Parent:
         if grace_problem is not None:
             log.warning("grace.short", reason=grace_problem)
         try:
-            expected = await wait_for_schema(
+            is_pooled = await wait_for_schema(
                 self._common.links,
                 self._common.schema,
                 self._settings.database_name,
@@ -134,10 +134,8 @@ class Parent:
                 health=self._common.health,
                 until=self._shutdown.exit,
             )
-            if expected is not None and not self._shutdown.exit.is_set():
-                self._workers.as_release = release_to_expect(self._settings.as_release, expected.release)
-                self._workers.room.limit = extra_workers_allowed(self._settings, expected)
-                if expected.is_pooled:
+            if is_pooled is not None and not self._shutdown.exit.is_set():
+                if is_pooled:
                     log_pooler_rule(self._settings)
                 await self._serve(started_at)
         except (SchemaMissing, CitusUnsupported, DriverUnsupported, SettingsInvalid) as error:

@@ -41,16 +41,6 @@ class ConnectionCloner:
         twin.__dict__ = conn.__dict__
         return twin
 
-    def changed_attributes(self, conn: Any) -> dict[str, Any]:
-        """The attributes that `of` would set back, if a handler has changed one of them."""
-        current = {name: getattr(conn, name) for name in ("_adapters", "_notice_handlers", "_notify_handlers")}
-        conn_adapters, *handlers = current.values()
-        return (
-            {}
-            if _same_adapters(conn_adapters, self._adapters) and handlers == [self._notice, self._notify]
-            else current
-        )
-
 
 def _same_adapters(first: AdaptersMap, second: AdaptersMap) -> bool:
     return (first._dumpers, first._loaders) == (second._dumpers, second._loaders)

@@ -64,26 +64,19 @@ def recording_unseeded_generators() -> Iterator[None]:
         _unseeded_of_numpy.extend(generator for generator in generators if _is_seeded_from(generator, system_seeds))
 
 
-def reseed(*, even_if_seeded: bool = False) -> bool:
-    """Seed the generators anew. Call it in a worker that has inherited the handlers.
-
-    Returns:
-        Whether the global generator of numpy or torch keeps a seed that it was given. Never with *even_if_seeded*.
-    """
+def reseed() -> None:
+    """Seed the generators anew, unless the application has. Call it in a worker that has inherited the handlers."""
     for generator in _unseeded.values():
         generator.seed()
     for bit_generator in _unseeded_of_numpy:
         type(bit_generator).__init__(bit_generator)
     numpy = sys.modules.get("numpy.random")
-    numpy_keeps = numpy and not even_if_seeded and _was_seeded(numpy)
-    if numpy and not numpy_keeps:
+    if numpy and not _was_seeded(numpy):
         numpy.seed()
     torch_generator = getattr(sys.modules.get("torch"), "default_generator", None)
     # The seeds that torch chooses are longer than those of people.
-    torch_keeps = torch_generator is not None and not even_if_seeded and torch_generator.initial_seed() < 2**32
-    if torch_generator is not None and not torch_keeps:
+    if torch_generator is not None and torch_generator.initial_seed() >= 2**32:
         torch_generator.seed()
-    return bool(numpy_keeps or torch_keeps)
 
 
 def _was_seeded(numpy: Any) -> bool:

@@ -19,7 +19,6 @@ from typing import IO, TYPE_CHECKING, Any, Final
 
 from supervisor.db.queries import operator as operator_sql
 from supervisor.db.queries import preflight as preflight_sql
-from supervisor.db.schema import expected_release
 from supervisor.db.schema.dependents import blocking_objects
 from supervisor.errors import HandlersFailed, SupervisorError
 from supervisor.preflight.findings import Findings, Incompatibility
@@ -52,14 +51,13 @@ def check(
     wanted: preflight_sql.JobSelection,
     *,
     limit_s: float,
-    import_network: bool | None,
+    import_network: bool,
     on_failed_import: Callable[[bool], None],
 ) -> Findings:
     """Check the handlers of *settings* against the *wanted* jobs, and against the added schedules.
 
     Args:
-        import_network: Whether an import that fails without the network is repeated with it. None leaves that to the
-            database: releases before 0.6.0 never did.
+        import_network: Whether an import that fails without the network is repeated with it.
         on_failed_import: Called after such a failure, with whether the import is repeated.
 
     Raises:
@@ -75,8 +73,6 @@ def check(
     ) as conn:
         jobs, last_id = preflight_sql.job_count_and_last_id(conn, schema, wanted)
         blocking = blocking_objects(conn, schema)
-        if import_network is None:
-            import_network = not expected_release.skipped_0_6(conn, schema)
     # An import may wait forever for the network. Leave time for a second one, but do not give up on a slow import.
     import_deadline = time.monotonic() + max(limit_s / 2, _MIN_IMPORT_S) if import_network else deadline
     count = max(1, min(_MAX_PROCESSES, usable_cpus(), jobs // _JOBS_PER_PROCESS))

@@ -23,10 +23,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 from typing import IO, TYPE_CHECKING, Any, Final, NoReturn
 
-from supervisor import adapters, compatibility
+from supervisor import adapters
 from supervisor.db.queries import operator as operator_sql
 from supervisor.db.queries import preflight as preflight_sql
-from supervisor.db.schema import expected_release
 from supervisor.durable.calls.gather import result_codec
 from supervisor.durable.queries.steps import read_step
 from supervisor.errors import CannotDecrypt, HandlersFailed, PayloadInvalid, SupervisorError
@@ -85,7 +84,6 @@ def _check(request: dict[str, Any], output: IO[str]) -> None:
     with operator_sql.connect(
         request["url"], schema, statement_timeout_s=request["statement_timeout_s"], connect_timeout_s=10.0
     ) as conn:
-        compatibility.set_expected_release(expected_release.read(conn, schema))
         # Before the import, in which gevent may replace its queue.
         threads = ThreadPoolExecutor(10 * _CONCURRENT_REPLAYS)
         cannot_replay = None

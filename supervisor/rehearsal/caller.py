@@ -78,8 +78,6 @@ class Rehearsed:
         programs: The subprocesses that the job started.
         written: The files that the job was able to write because they were already open.
         may_call: Whether the job's handler has `rehearse=True`.
-        may_write, changed: Whether the job was allowed to change files (as in release 0.2.0), and the files that it
-            changed.
     """
 
     id: int
@@ -96,8 +94,6 @@ class Rehearsed:
     programs: list[str] = field(default_factory=list)
     written: list[str] = field(default_factory=list)
     may_call: bool = False
-    may_write: bool = False
-    changed: list[str] = field(default_factory=list)
 
     @property
     def why(self) -> str:
@@ -129,7 +125,7 @@ class Alike:
     def text(self) -> str:
         """A sentence with the number of jobs, their outcome and its cause."""
         why = f": {self.example.why}" if self.example.why and self.end not in GOOD else ""
-        risk = "" if self.example.files_guarded or self.example.may_write else f". {_UNGUARDED}"
+        risk = "" if self.example.files_guarded else f". {_UNGUARDED}"
         return f"{self.count:,} {ENDS[self.end]}{why} (job {self.example.id}, {self.example.kind}){risk}"
 
     def document(self) -> dict[str, Any]:
@@ -168,8 +164,6 @@ def traces(found: Sequence[Rehearsed]) -> str:
         "runs that did not finish": any(rehearsal.end in ("killed", "stuck") for rehearsal in found),
     }
     effects = [f"they wrote to files that were already open: {', '.join(written[:5])}"] if written else []
-    if changed := sorted({path for rehearsal in found for path in rehearsal.changed}):
-        effects.append(f"files were changed: {', '.join(changed[:5])}")
     if unknown := [source for source, applies in blind_spots.items() if applies]:
         effects.append(f"it is unknown what {' and '.join(unknown)} have changed")
     return "; ".join(["their transactions were rolled back", *effects]) if effects else "nothing was changed"

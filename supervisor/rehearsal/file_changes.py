@@ -15,7 +15,6 @@ import os
 import re
 import sys
 import tempfile
-from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, NoReturn
@@ -43,19 +42,10 @@ def refuse_file_changes(scratch: str) -> bool:
     Returns:
         Whether the kernel does it too. If not, C libraries and other programs can still change files.
     """
-    _watch(scratch, _deny)
-    return sandbox.confine_writes(scratch)
-
-
-def note_file_changes(scratch: str, changed: list[str]) -> None:
-    """Refuse nothing, but add the paths that Python code changes outside of *scratch* to *changed*."""
-    _watch(scratch, lambda path: changed.append(str(path)))
-
-
-def _watch(scratch: str, on_change: Callable[[Path], None]) -> None:
     os.environ["TMPDIR"] = tempfile.tempdir = scratch
     sys.dont_write_bytecode = True
-    sys.addaudithook(partial(_audit, Path(scratch).resolve(), on_change))
+    sys.addaudithook(partial(_audit, Path(scratch).resolve()))
+    return sandbox.confine_writes(scratch)
 
 
 def is_blocked_file_error(error: str) -> bool:
@@ -63,7 +53,7 @@ def is_blocked_file_error(error: str) -> bool:
     return _REFUSAL_TEXTS.search(error) is not None
 
 
-def _audit(scratch: Path, on_change: Callable[[Path], None], event: str, arguments: tuple[Any, ...]) -> None:
+def _audit(scratch: Path, event: str, arguments: tuple[Any, ...]) -> None:
     if event not in _EVENTS or (event == "open" and not arguments[2] & _WRITE_FLAGS):
         return
     for path_index, dir_fd_index in _EVENTS[event]:
@@ -73,12 +63,11 @@ def _audit(scratch: Path, on_change: Callable[[Path], None], event: str, argumen
         base = this_process.path_of(directory) if directory >= 0 else ""
         path = Path(base or "", os.fsdecode(arguments[path_index]))
         if base is None and not path.is_absolute():  # it may be anywhere
-            on_change(path)
-            continue
+            _deny(path)
         # These change a link itself, and not the file that it points to.
         path = path.parent.resolve() / path.name if event in ("os.remove", "os.rename") else path.resolve()
         if not (path.is_relative_to(scratch) or _changes_nothing(event, path)):
-            on_change(path)
+            _deny(path)
 
 
 def _deny(path: Path) -> NoReturn:

@@ -25,12 +25,11 @@ from dataclasses import replace
 from functools import partial
 from typing import IO, TYPE_CHECKING, Any, Final
 
-from supervisor import adapters, compatibility
+from supervisor import adapters
 from supervisor.db.connections.link import refuse_writes
 from supervisor.db.queries import commits as commits_sql
 from supervisor.db.queries import operator as operator_sql
 from supervisor.db.queries import testing as testing_sql
-from supervisor.db.schema import expected_release
 from supervisor.errors import HandlersFailed, SupervisorError
 from supervisor.inline.due_jobs import Actions, Runs, carry_out
 from supervisor.inline.savepoints import refusing_transaction_end
@@ -40,7 +39,6 @@ from supervisor.patches import caught_errors
 from supervisor.rehearsal.file_changes import (
     file_changes,
     is_blocked_file_error,
-    note_file_changes,
     refuse_file_changes,
 )
 from supervisor.rehearsal.outside_calls import (
@@ -59,7 +57,6 @@ if TYPE_CHECKING:
     from supervisor.model.handler import Handler
     from supervisor.worker.services.shared_services import SharedServices
 
-_FILES_COMPATIBILITY: Final = "rehearsal_files"
 _DEFAULT_TIMEOUT_S: Final = 60.0
 _MAX_TIMEOUT_S: Final = 600.0
 
@@ -144,16 +141,12 @@ def _rehearse(request: dict[str, Any], output: IO[str]) -> None:
     with operator_sql.connect(
         request["url"], schema, statement_timeout_s=request["statement_timeout_s"], connect_timeout_s=10.0
     ) as conn:
-        compatibility.set_expected_release(expected_release.read(conn, schema))
         job_conn, rolled_back = read_only(conn)
         if not may_call:
             refuse_outside_calls()
         sys.path.insert(0, os.getcwd())
         import_handlers(request["handlers"])
-        changed: list[str] = []
-        if may_write := compatibility.is_kept(_FILES_COMPATIBILITY):
-            note_file_changes(request["scratch"], changed)
-        files_guarded = not may_write and refuse_file_changes(request["scratch"])
+        files_guarded = refuse_file_changes(request["scratch"])
         watch = SideEffectWatcher(
             lambda text: is_blocked_file_error(text) or (not may_call and is_blocked_network_error(text))
         )
@@ -166,7 +159,6 @@ def _rehearse(request: dict[str, Any], output: IO[str]) -> None:
             _write_report(output, id=job_id, limit_s=_kill_after_s(handler))
             outside_calls.clear()
             file_changes.clear()
-            changed.clear()
             watch.begin()
             began = time.monotonic()
             outcome: Any
@@ -180,14 +172,7 @@ def _rehearse(request: dict[str, Any], output: IO[str]) -> None:
                 outcome = {"end": "refused", "error": f"{type(error).__name__}: {error}"}
             took_s = time.monotonic() - began
             probe(caught_errors.patch)  # a start hook or the handler may have set a tracer
-            attempted = {
-                "calls": outside_calls[:5],
-                "files": file_changes[:5],
-                "files_guarded": files_guarded,
-                "may_write": may_write,
-            }
-            if changed and compatibility.keeps(_FILES_COMPATIBILITY, kind):
-                attempted["changed"] = sorted(set(changed))[:5]
+            attempted = {"calls": outside_calls[:5], "files": file_changes[:5], "files_guarded": files_guarded}
             observed = {
                 "refusals": watch.refusals,
                 "programs": watch.subprocesses()[:5],

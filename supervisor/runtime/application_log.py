@@ -100,19 +100,6 @@ def stricter_setting(min_level: int) -> str | None:
     return None
 
 
-def lower_levels(min_level: int) -> None:
-    """Override each setting that `stricter_setting` would report. Other filters stay, because they may hide secrets."""
-    logging.root.setLevel(min(logging.root.level, min_level))
-    terminals = _root_terminals()
-    if terminals and all(map(_debug_only_filters, terminals)):
-        for log_filter in _debug_only_filters(terminals[0]):
-            terminals[0].removeFilter(log_filter)
-    for handler in terminals:
-        handler.setLevel(min(handler.level, min_level))
-    if _structlog_level() > min_level:
-        structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(min_level))
-
-
 def _debug_only_filters(handler: logging.Handler) -> list[Any]:
     """The filters with which Django turns *handler* off, because DEBUG is off."""
     if (django_log := sys.modules.get("django.utils.log")) is None:

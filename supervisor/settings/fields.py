@@ -23,7 +23,6 @@ from pydantic_settings import (
     SettingsConfigDict,
 )
 
-from supervisor.compatibility import release_of
 from supervisor.runtime.platform.cgroup import usable_cpus
 from supervisor.settings.environment import PREFIX, clean_variables
 from supervisor.settings.quoting import parse_in_field_unit
@@ -418,12 +417,6 @@ class Fields(BaseSettings):
         "[encryption.md](../encryption.md).",
         None,
         default_text="nothing is encrypted",
-    )
-    as_release: Annotated[str, AfterValidator(release_of)] | None = _setting(
-        "Keep the behaviour of an earlier release, such as `0.2`, for handlers that were written for it. Also applies "
-        "in tests. See [legacy.md](legacy.md).",
-        None,
-        default_text="the release stored in the database",
     )
     keep_payload: bool = _setting(
         "Keep the payloads of successful jobs in the history. A `@workflow` uses its own `keep_payload` option "

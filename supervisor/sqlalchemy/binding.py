@@ -26,7 +26,6 @@ from sqlalchemy import Connection, Engine, event, inspect
 from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.orm import Session
 
-from supervisor.adapters.exactly_once import allows_settings_mismatch
 from supervisor.adapters.step_writes import buffers
 from supervisor.errors import NotExactlyOnce
 from supervisor.model.job import Job
@@ -173,8 +172,6 @@ class SessionBinding(AbstractContextManager["SessionBinding"]):
 
     def _replacement(self, bind: Engine | Connection) -> Engine | Connection:
         target = self._target_of(bind.engine)
-        if target is None and bind is self._main_bind and allows_settings_mismatch(self._job.kind):
-            target = self._job_target
         if target is None or bind.get_execution_options().get("postgresql_readonly"):
             return bind
         self._check_isolation_level(bind)
@@ -196,11 +193,7 @@ class SessionBinding(AbstractContextManager["SessionBinding"]):
             bind.dialect, "on_connect_isolation_level"
         )
         level = str(level).upper().replace("_", " ")
-        if (
-            level in ("REPEATABLE READ", "SERIALIZABLE")
-            and not self._read_committed
-            and not allows_settings_mismatch(self._job.kind)
-        ):
+        if level in ("REPEATABLE READ", "SERIALIZABLE") and not self._read_committed:
             raise NotExactlyOnce(
                 self._job.id,
                 f"the engine asks for the isolation level {level}, but completing a job needs READ COMMITTED",
@@ -225,14 +218,9 @@ class SessionBinding(AbstractContextManager["SessionBinding"]):
         target = _targets.get(engine.dialect)
         # The server may have been restarted. Listeners may choose another schema at each checkout.
         if target is None or target.database != self._job_target.database or engine.pool.dispatch.checkout:
-            try:
-                with closing(engine.raw_connection()) as conn, closing(conn.cursor()) as cursor:
-                    cursor.execute(_TARGET_QUERY)
-                    target = _Target(*cursor.fetchall()[0])
-            except Exception:  # each driver has its own errors
-                if not allows_settings_mismatch(self._job.kind):
-                    raise
-                target = self._job_target
+            with closing(engine.raw_connection()) as conn, closing(conn.cursor()) as cursor:
+                cursor.execute(_TARGET_QUERY)
+                target = _Target(*cursor.fetchall()[0])
             _targets[engine.dialect] = target
         return target if target.database == self._job_target.database else None
 
@@ -243,7 +231,7 @@ class SessionBinding(AbstractContextManager["SessionBinding"]):
             self._listen(connection, "before_cursor_execute", self._refuse_writes)
 
     def _refuse_writes(self, connection: Connection, cursor: object, text: str, *_: object) -> None:
-        if may_modify_data(text) and not allows_settings_mismatch(self._job.kind):
+        if may_modify_data(text):
             raise NotExactlyOnce(
                 self._job.id,
                 f"its session would write on a connection of its own, to the database "
@@ -268,7 +256,7 @@ class SessionBinding(AbstractContextManager["SessionBinding"]):
                     self._listen(connection, "before_cursor_execute", self._refuse_new_session_writes)
 
     def _refuse_new_session_writes(self, connection: Connection, cursor: object, text: str, *_: object) -> None:
-        if may_modify_data(text) and not allows_settings_mismatch(self._job.kind):
+        if may_modify_data(text):
             raise self._new_session_error()
 
     def _new_session_error(self) -> NotExactlyOnce:

@@ -35,7 +35,6 @@ class WorkerConfig:
     settings: Settings
     database_url: str
     metrics_dir: str
-    as_release: str
     is_companion: bool = False
     """Whether it is the companion process (worker/lifecycle/celery_companion.py), which runs no jobs."""
     role: Role = Role.REGULAR

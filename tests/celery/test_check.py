@@ -9,7 +9,6 @@ from celery.app import defaults
 from kombu import Exchange, Queue
 from kombu.common import Broadcast
 
-from supervisor import compatibility
 from supervisor.celery import internals
 from supervisor.celery.allow_list.entry import NOTE, PROBLEM, WARNING
 from supervisor.celery.allow_list.tasks import TASK_OPTIONS
@@ -227,11 +226,6 @@ def test_signals_that_are_not_sent_and_bootsteps_are_warnings(findings):
 def test_a_time_limit_is_a_warning_with_threads(findings, conf, task):
     assert only(findings(conf, task, {"celery_threads": 8}))[:2] == (WARNING, "time_limit or soft_time_limit of job")
     assert findings(conf, task) == []
-
-
-def test_a_memory_broker_is_only_a_note_where_its_tasks_still_become_jobs(findings):
-    with compatibility.expecting("0.4"):
-        assert only(findings({"broker_url": "memory://"}))[0] == NOTE
 
 
 def test_a_custom_serializer_is_a_note(findings):

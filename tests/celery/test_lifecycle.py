@@ -89,14 +89,12 @@ def test_receivers_see_the_queues_and_the_concurrency_of_the_supervisor(service)
     assert look()[1] == [["celery", "reports"], 3, None, 3, ["celery", "reports"]]
 
 
-@pytest.mark.parametrize(("release", "lines", "warnings"), [("0.4", 1, 0), ("0.5", 0, 1)])
-def test_a_log_file_gets_its_lines_or_the_remedy_is_named(db, service, tmp_path, release, lines, warnings):
-    db.execute("update supervisor.migration set as_release = %s", [release])
+def test_a_log_file_that_celery_removes_gets_a_warning(db, service, tmp_path):
     running = service(**plant("log_file root_logger", PLANT_DIR=str(tmp_path)))
     shop.app.send_task("talk").get(timeout=PATIENCE_S)
     assert running.stop() == 0
-    assert [(tmp_path / "plant.log").read_text().count(one) for one in ("paid with", "of a library")] == [lines] * 2
-    assert len(running.events("celery.log_handlers_removed")) == warnings
+    assert [(tmp_path / "plant.log").read_text().count(one) for one in ("paid with", "of a library")] == [0, 0]
+    assert len(running.events("celery.log_handlers_removed")) == 1
 
 
 def test_without_a_fork_server_each_process_prepares_itself(db, slow_service):
@@ -166,15 +164,6 @@ def test_a_task_can_pass_its_redirected_stdout_to_a_subprocess(db, service):
     running = service(**plant(""))
     shop.app.send_task("echo_in_subprocess").get(timeout=PATIENCE_S)
     assert (running.stop(), running.stdout()) == (0, "of a subprocess\n")
-
-
-def test_an_upgraded_database_keeps_print_on_stdout_and_exit_functions_in_workers(db, service):
-    db.execute("update supervisor.migration set as_release = '0.4'")
-    running = service(**plant("thread"))
-    worker = look()[0]
-    shop.app.send_task("talk").get(timeout=PATIENCE_S)
-    assert (running.stop(), running.stdout()) == (0, "printed\n")
-    assert (worker,) in db.rows("select pid from effects where note = 'atexit'")
 
 
 def test_a_setting_that_celeryd_init_changes_applies_to_tasks(db, service):

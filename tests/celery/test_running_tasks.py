@@ -64,17 +64,6 @@ def test_each_process_runs_exactly_its_share_of_tasks(start, limit):
     assert set(Counter(map(get, results)).values()) == {int(limit)}
 
 
-def test_for_code_of_release_0_4_the_task_limit_of_the_only_worker_waits_for_its_handlers(db, start):
-    running = start({"worker_max_tasks_per_child": 2}, as_release="0.4", extra_workers=0, drain_timeout_s=0)
-    waiting = enqueue(db.connect(), "native.wait")
-    wait_until(lambda: noted(db, "waits"), PATIENCE_S)
-    assert len({get(tasks.pid.delay()) for _ in range(5)}) == 1
-
-    cancel_jobs(db.connect(), [waiting.id])
-
-    running.wait_event("worker.recycling", PATIENCE_S, reason="max_tasks")
-
-
 def test_a_process_is_replaced_after_the_task_that_passed_the_memory_limit(start):
     results = [tasks.pid.delay(size) for size in (0, 400, 0, 0)]
     running = start({"worker_max_memory_per_child": 350_000})

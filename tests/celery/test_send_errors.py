@@ -12,7 +12,7 @@ from kombu import Connection, Exchange, Queue
 from kombu.exceptions import OperationalError
 
 from supervisor.celery import commit_with, database, memory, sending
-from supervisor.errors import DatabaseUnavailable
+from supervisor.errors import DatabaseUnavailable, SettingsInvalid
 from tests.celery import shop
 from tests.celery.test_sending import application
 from tests.support.advice import advised
@@ -30,6 +30,7 @@ settings.configure(INSTALLED_APPS=["supervisor.django"], DATABASES={"default": d
 django.setup()
 from celery import chord, group
 from django.db import OperationalError, connection, transaction
+from supervisor.errors import SettingsInvalid
 from tests.celery.shop import add, app, total
 app.conf.broker_connection_timeout = 0.01
 admin = psycopg.connect(dbname="postgres", autocommit=True, **options)
@@ -166,34 +167,20 @@ def test_a_test_with_a_memory_broker_needs_no_database(db, monkeypatch):
     assert in_memory("in a test") == 2
 
 
-@pytest.mark.parametrize(("release", "jobs"), [("0.4", 1), ("0.5", 0)])
-def test_outside_of_tests_the_database_decides_about_a_memory_broker(db, monkeypatch, release, jobs):
+@pytest.mark.parametrize("options", [{"pool of": "production"}, {"queues": ["mail"]}])
+def test_outside_of_tests_a_memory_broker_is_an_error(db, monkeypatch, options):
     monkeypatch.setattr(memory, "_is_in_test_runner", lambda: False)
-    db.execute("update supervisor.migration set as_release = %s", [release])
-    app = application(broker_url="memory:///", broker_transport_options={"pool of": release})
-    with monkeypatch.context() as away, pytest.raises(OperationalError):
-        away.setenv("SUPERVISOR_DATABASE_URL", db.server.conninfo("no_such_database"))
-        app.send_task("add", queue="placeholder")
-    with advised("broker_url is memory://"):
-        app.send_task("add", queue="placeholder")
-    assert (db.value("select count(*) from supervisor.job"), in_memory("placeholder")) == (jobs, 1 - jobs)
+    app = application(broker_url="memory:///", broker_transport_options=options)
+    for _ in range(2):
+        with pytest.raises(SettingsInvalid, match='Set broker_url = "supervisor://"'):
+            app.send_task("add", queue="placeholder")
+    assert (db.statuses(), in_memory("placeholder")) == ({}, 0)
 
 
-def test_with_the_variable_for_0_4_a_memory_broker_enqueues_even_in_a_test(db, monkeypatch):
+def test_a_memory_broker_in_a_test_gets_a_warning(db):
     with advised("seems to be a test"):
         application(broker_url="memory://", broker_transport_options={"pool of": "test"}).send_task("add", queue="t")
-    monkeypatch.setenv("SUPERVISOR_AS_RELEASE", "0.4")
-    with advised("tasks become jobs"):
-        application(broker_url="memory://", broker_transport_options={"pool of": "old"}).send_task("add", queue="t")
-    assert (db.statuses(), in_memory("t")) == ({"queued": 1}, 1)
-
-
-def test_with_the_variable_for_0_4_a_test_with_results_in_memory_needs_no_database(db, monkeypatch):
-    monkeypatch.setattr(database, "connection", None)
-    monkeypatch.setenv("SUPERVISOR_AS_RELEASE", "0.4")
-    settings = {"result_backend": "cache+memory://", "broker_transport_options": {"pool of": "both"}}
-    application(broker_url="memory://localhost", **settings).send_task("add", queue="both")
-    assert in_memory("both") == 1
+    assert (db.statuses(), in_memory("t")) == ({}, 1)
 
 
 WITH_OUTBOX = """

@@ -96,13 +96,12 @@ def test_the_caller_of_a_removed_task_learns_that_it_is_dead(db, service):
     wait_until(lambda: noted(db, "errback"), PATIENCE_S)
 
 
-def test_a_task_gets_its_final_state_in_any_queue_and_an_upgraded_database_keeps_dead_jobs(db, service):
-    db.execute("update supervisor.migration set as_release = '0.4'")
+def test_a_task_gets_its_final_state_in_any_queue(db, service):
     options = {"celery": APP, "handlers": "", "processes": 1}
-    chosen = service(queues="chosen", **options)
+    chosen = service(queues="chosen", keep_payload=True, **options)
     with pytest.raises(WorkerLostError):
         shop.crash.apply_async(["chosen"], queue="chosen").get(timeout=PATIENCE_S)
-    job_of(db, shop.order.apply_async([True], queue="chosen"), "dead")
+    job_of(db, shop.order.apply_async([True], queue="chosen"), "done")
     chosen.stop()
 
     service(queues="celery", **options)

@@ -4,7 +4,6 @@ import pytest
 
 from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.control.canary import Canary
-from supervisor.db.schema.migrate import migrate
 from supervisor.durable.queries.steps import Wait
 from tests.support.database import Database
 from tests.support.jobs import dead
@@ -58,16 +57,6 @@ def test_a_job_that_has_not_got_through_begins_no_round(db: Database, what: str,
         )
     adapter.run(canary.advance(db.schema))
     assert (canary.state, canary.retried, canary.good, canary.failed) == expected
-
-
-def test_as_release_0_2_a_job_that_snoozes_begins_the_next_round(db: Database) -> None:
-    migrate(db.conninfo, as_release="0.2")
-    canary, holder = Canary([dead(db, "mail")[0] for _ in range(10)], 0.1), Holder(db)
-    adapter = PsycopgAdapter(db.connect())
-    adapter.run(canary.advance(db.schema))
-    holder.settle(holder.claim().jobs[0], "snoozed", delay_s=3600.0)
-    adapter.run(canary.advance(db.schema))
-    assert (canary.retried, canary.good) == (3, 1)
 
 
 def test_a_round_that_does_not_move_says_where_to_look(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -137,53 +137,14 @@ async def test_a_failed_commit_holds_its_locks_to_the_end_and_leaves_nothing_in_
     assert db.statuses() == {"running": 1}
 
 
-@pytest.mark.parametrize(("release", "second"), [("0.2", "other"), ("0.3", '"$user", public')])
-async def test_as_release_0_2_only_the_next_block_sees_leftover_session_state(db, monkeypatch, release, second):
-    monkeypatch.setenv("SUPERVISOR_AS_RELEASE", release)
+async def test_the_next_block_of_a_run_sees_no_leftover_session_state(db):
     run, seen = a_run(), []
     async with of_one(db) as pools:
         for one in (run, run, a_run()):
             with borrow(pools, one) as conn:
                 seen += conn.execute("show search_path").fetchone()
                 conn.execute("set search_path = other")
-    assert seen == ['"$user", public', second, '"$user", public']
-
-
-@pytest.mark.parametrize("between", [0, 2])
-async def test_as_release_0_2_session_state_survives_other_jobs_on_the_connection(db, monkeypatch, between):
-    monkeypatch.setenv("SUPERVISOR_AS_RELEASE", "0.2")
-    db.execute(DISTURB.replace(", set_config('shop.clerk', 'ann', false)", ""))
-    run, asked = a_run(), f"{STATE}, 7"
-    async with of_one(db) as pools:
-        with borrow(pools, run) as conn:
-            opened = conn.execute(asked).fetchone()
-            conn.execute("select public.disturb(); set shop.desk = 3; set role pg_database_owner")
-            conn.adapters.register_loader("int4", TextLoader)
-            left = (*conn.execute(asked).fetchone()[:7], "stage", ["news"], 1, "7")
-        for other in [a_run() for _ in range(between)]:
-            with borrow(pools, other) as conn:
-                assert conn.execute(asked).fetchone() == (*opened[:7], "stage", ["news"], 1, 7)
-                conn.execute("set shop.desk = 4")
-                other.finishing = True
-        for _ in range(2):
-            with borrow(pools, run) as conn:
-                assert conn.execute(asked).fetchone() == left
-        run.ended = 1.0
-        with borrow(pools, a_run()) as conn:
-            assert conn.execute(asked).fetchone() == opened
-
-
-@pytest.mark.parametrize("result", [None, "7"])
-@pytest.mark.parametrize("then", [[], ["insert into loaded values (2)"]])
-async def test_as_release_0_2_an_sql_script_may_commit(db, monkeypatch, result, then):
-    monkeypatch.setenv("SUPERVISOR_AS_RELEASE", "0.2")
-    holder, [job] = claimed(db, 1)
-    async with of_one(db) as pools, pools.connection(a_run()) as conn:
-        for text in ("begin; create table loaded as select 1; commit;", *then):
-            await conn.execute(text)
-        assert db.value("select count(*) from loaded") == 1
-        assert await send_last(conn, db.schema, ending(holder, job, result))
-    assert (db.statuses(), db.value("select count(*) from loaded")) == ({"done": 1}, 1 + len(then))
+    assert seen == ['"$user", public'] * 3
 
 
 @pytest.mark.parametrize("fails", [False, True])

@@ -183,18 +183,6 @@ def test_without_a_router_an_incidentally_created_queue_takes_no_task(queues, dr
     assert enqueue_in("two").id.startswith("two:")
 
 
-@pytest.mark.parametrize("known_by", ["database", "variable"])
-def test_as_release_0_3_an_incidentally_created_queue_takes_the_task(queues, monkeypatch, known_by):
-    call_command("migrate", "supervisor", database="two", verbosity=0)
-    if known_by == "database":
-        queues["two"].execute("update supervisor.migration set functions_by = '0.3.0' where version = 42")
-    else:
-        monkeypatch.setenv("SUPERVISOR_AS_RELEASE", "0.3")
-    with pytest.warns(RuntimeWarning, match="waits in the queue of 'two'"):
-        assert enqueue_in("two").id.startswith("two:")
-    assert with_jobs(queues) == ["two"]
-
-
 def test_a_result_names_its_database(queues):
     first = add.enqueue(40, 2)
     second = enqueue_in("two")

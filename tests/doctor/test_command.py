@@ -44,7 +44,6 @@ def test_the_page_names_every_check() -> None:
 
 def test_a_new_database_gets_no_finding_about_earlier_releases(db: Database) -> None:
     _, report = document(db.conninfo)
-    assert len(found(report, "release", "ok")) == 1
     past = re.compile(r"(earlier|previous|old|older) release|release 0\.\d(?!\.)|as[-_]release|legacy", re.IGNORECASE)
     assert [one for one in report["findings"] if past.search(f"{one['what']} {one['remedy']}")] == []
 

@@ -24,12 +24,6 @@ WARNING, PROBLEM, NOTE, OK = Level.WARNING, Level.PROBLEM, Level.NOTE, Level.OK
 # -- what is shipped ------------------------------------------------------------------------------
 
 
-def test_behaviour_of_an_earlier_release_is_listed_until_one_command_ends_it(patient: Patient) -> None:
-    patient.db.execute("update supervisor.migration set as_release = '0.2'")
-    patient.is_cured_of("release", NOTE, "handled_error is as in release 0.2", "With the behaviour of release 0.3")
-    assert "unset SUPERVISOR_AS_RELEASE" in patient.finds("release", NOTE, "lossy_value", as_release="0.2.0").remedy
-
-
 @pytest.mark.completeness
 def test_the_schema_parsed_from_the_migrations_matches_the_database(db: Database) -> None:
     """Every table's storage parameters and every index, and nothing else."""

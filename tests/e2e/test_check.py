@@ -483,3 +483,18 @@ def test_a_result_that_no_longer_fits_is_not_called_a_renamed_step(db, shop):
     shop.write(source.replace("-> str", "-> int"))
     [found] = shop.found()["findings"]
     assert (found["check"], found["remedy"].startswith("make the return annotation accept")) == ("step", True), found
+
+
+@pytest.mark.parametrize(
+    ("words", "writes"), [([], True), (["--import-network"], True), (["--no-import-network"], False)]
+)
+def test_an_import_may_write_unless_the_network_is_forbidden(db, shop, cli, words, writes):
+    db.execute("create table imports (n int)")
+    shop.write(
+        f"import psycopg\nwith psycopg.connect({db.conninfo!r}) as c: c.execute('insert into imports values (1)')"
+    )
+
+    ran = cli("check", "--handlers", "shop", *words, **shop.env)
+
+    assert (ran.code == 0, bool(db.rows("table imports"))) == (writes, writes), ran
+    assert ("add --import-network" in ran.err) is not writes

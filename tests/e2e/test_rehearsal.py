@@ -155,14 +155,6 @@ def test_a_dry_run_changes_no_file_but_its_temporary_ones(db: Database, tmp_path
     assert any(text.startswith(f"6 tried to change a file, which a dry run blocks: {upload} ") for text in said)
 
 
-def test_as_release_0_2_a_dry_run_writes_files_and_warns(db: Database, tmp_path: Path) -> None:
-    db.execute("update supervisor.migration set as_release = '0.2'")
-    (upload := tmp_path / "upload").write_text("before")
-    [found] = run(db, [dead(db, "r.files", json.dumps({"how": "write", "path": str(upload)}))]).values()
-    assert (found.end, upload.read_text() != "before") == ("done", True)
-    assert f"files were changed: {upload}" in traces([found])
-
-
 def test_a_job_fails_if_one_of_its_commits_would(db: Database) -> None:
     db.execute("create table parent (id int primary key)")
     db.execute("create table child (id int references parent deferrable initially deferred)")

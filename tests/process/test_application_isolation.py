@@ -201,10 +201,7 @@ def test_data_that_the_application_redacts_reaches_neither_log_nor_database(db, 
     assert (kept.count("[gone]"), "hush" in kept) == (2, False)
 
 
-@pytest.mark.parametrize(
-    ("release", "method", "left"), [("0.2", "forkserver", 3), ("0.3", None, 0), ("0.3-via-0.4", None, 1), ("", None, 1)]
-)
-def test_a_subprocess_in_a_session_of_its_own_outlives_the_worker_except_as_release_0_3(look, release, method, left):
+def test_a_subprocess_in_a_session_of_its_own_outlives_the_worker(look):
     code = """
         import multiprocessing
         from subprocess import DEVNULL, Popen, check_output
@@ -214,33 +211,28 @@ def test_a_subprocess_in_a_session_of_its_own_outlives_the_worker_except_as_rele
             orphan = int(check_output("sleep 300 > /dev/null 2>&1 & echo $!", shell=True, start_new_session=True))
             return multiprocessing.get_start_method(allow_none=True), [leader, orphan, Popen(["sleep", "300"]).pid]
     """
-    one, (chosen, pids) = look(code, env={"SUPERVISOR_AS_RELEASE": release})
+    one, (chosen, pids) = look(code)
     try:
         assert one.stop() == exit_codes.OK
-        assert (chosen, list(filter(runs, pids))) == (method, pids[:left])
-        assert len(one.events("compatibility.changed")) == (release == "")
+        assert (chosen, list(filter(runs, pids))) == (None, pids[:1])
     finally:
         for pid in filter(runs, pids):
             proc.kill(pid, signal.SIGKILL)
 
 
-@pytest.mark.parametrize(("release", "is_fixed"), [("0.2", True), ("0.3", False), ("", True)])
-def test_a_seed_that_an_import_gave_is_renewed_only_as_release_0_3(look, release, is_fixed):
+def test_a_seed_that_an_import_gave_stays(look):
     code = """
         import numpy
 
         numpy.random.seed(7)
         look = lambda: numpy.random.random() == numpy.random.RandomState(7).random()
     """
-    one, seen = look(code, env={"SUPERVISOR_AS_RELEASE": release})
-    assert (seen, len(one.events("compatibility.changed"))) == (is_fixed, release == "")
+    _, is_fixed = look(code)
+    assert is_fixed
 
 
-@pytest.mark.parametrize(
-    ("release", "settings", "lines", "warnings"),
-    [("0.3", {}, 1, 0), ("", {}, 0, 1), ("0.4", {"log_level": "debug"}, 0, 1)],
-)
-def test_levels_of_the_application_hide_lines_with_a_warning_or_not_at_all(look, release, settings, lines, warnings):
+@pytest.mark.parametrize(("settings", "warnings"), [({}, 0), ({"log_level": "debug"}, 1)])
+def test_levels_of_the_application_hide_lines_and_warn_if_they_contradict_the_setting(look, settings, warnings):
     code = """
         import logging
 
@@ -248,9 +240,9 @@ def test_levels_of_the_application_hide_lines_with_a_warning_or_not_at_all(look,
         logging.root.handlers[0].setLevel("ERROR")
         look = lambda: logging.getLogger("shop").info("imported")
     """
-    one, _ = look(code, env={"SUPERVISOR_AS_RELEASE": release}, **settings)
+    one, _ = look(code, **settings)
     assert one.stop() == exit_codes.OK
-    assert (len(one.events("imported")), len(one.events("log.level_overridden"))) == (lines, warnings)
+    assert (len(one.events("imported")), len(one.events("log.level_overridden"))) == (0, warnings)
 
 
 HIDING_SETUPS = {
@@ -277,15 +269,14 @@ HIDING_SETUPS = {
 
 
 @pytest.mark.parametrize("setup", HIDING_SETUPS)
-@pytest.mark.parametrize("release", ["0.3", ""])
-def test_other_settings_that_hide_lines_are_treated_like_levels(look, setup, release):
-    one, _ = look(HIDING_SETUPS[setup], env={"SUPERVISOR_AS_RELEASE": release})
+def test_other_settings_that_hide_lines_are_treated_like_levels(look, setup):
+    one, _ = look(HIDING_SETUPS[setup], log_level="info")
     assert one.stop() == exit_codes.OK
     warnings = [setup in event["reason"] for event in one.events("log.level_overridden")]
-    assert (len(one.events("imported")), warnings) == ((1, []) if release else (0, [True]))
+    assert (len(one.events("imported")), warnings) == (0, [True])
 
 
-def test_a_level_that_a_start_hook_sets_applies_to_programs_of_0_3(look):
+def test_a_level_that_a_start_hook_sets_applies(look):
     code = """
         import logging
         from supervisor import on_worker_start
@@ -296,7 +287,7 @@ def test_a_level_that_a_start_hook_sets_applies_to_programs_of_0_3(look):
 
         look = lambda: [logging.getLogger("shop").log(level, "line") for level in (logging.INFO, logging.ERROR)]
     """
-    one, _ = look(code, env={"SUPERVISOR_AS_RELEASE": "0.3"})
+    one, _ = look(code)
     assert one.stop() == exit_codes.OK
     assert [event["level"] for event in one.events("line")] == ["error"]
 

@@ -27,7 +27,6 @@ VALUES: Final[Mapping[str, tuple[object, object]]] = {
     "listen_databases": (None, None),
     "database_name": (None, "eu"),
     "schema_": (None, None),
-    "as_release": ("0.1", "0.11"),
     "keep_history_by": ("kind:t.effect=0", "queue:default=36500d"),
     "keep_dead_by": ("kind:t.effect=0", "queue:default=36500d"),
     "celery": (None, "tests.celery.shop:app"),

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from supervisor.compatibility import POINTS
 from tests.support.selection import TESTS
 from tests.support.service import ROOT
 
@@ -105,7 +104,3 @@ def test_the_design_notes_list_each_package_and_feature() -> None:
     packages = [*(ROOT / "supervisor").glob("*/__init__.py"), *(ROOT / "supervisor/features").glob("*/__init__.py")]
     layout = read(ROOT / "supervisor/README.md").split("## Layout")[1].split("\n## ")[0]
     assert [file.parent.name for file in packages if f"{file.parent.name}/`" not in layout] == []
-
-
-def test_the_list_of_compatibility_switches_is_closed() -> None:
-    assert len(POINTS) == 25, "see CONTRIBUTING.md: correct the result for everyone, or add an option"

@@ -2,8 +2,6 @@
 
 import re
 
-import pytest
-
 from supervisor.db.schema.migrate import migrate
 from tests.support.jobs import enqueue
 from tests.support.logins import OWNER
@@ -17,15 +15,14 @@ FORMS = (
 )  # fmt: skip
 
 
-@pytest.mark.parametrize(("task", "options"), [("in_task", {}), ("without_context", {"as_release": "0.3"})])
-def test_a_retry_on_this_release_uses_the_keys_of_the_attempt_on_the_previous_one(blank_db, task, options):
+def test_a_retry_on_this_release_uses_the_keys_of_the_attempt_on_the_previous_one(blank_db):
     db, old = blank_db, releases.previous()
     assert old.command(db, "migrate").returncode == 0
     jobs = {}
     for form in FORMS:
         [jobs["handler", form]] = enqueue(db, "keys.handler", {"form": form}, max_attempts=2)
-        [jobs["task", form]] = enqueue(db, f"{HANDLERS}.{task}", {"args": [form], "kwargs": {}}, max_attempts=2)
-    settings = {"handlers": f"{HANDLERS},supervisor.django.handlers", "roles": OWNER, "processes": 1, **options}
+        [jobs["task", form]] = enqueue(db, f"{HANDLERS}.in_task", {"args": [form], "kwargs": {}}, max_attempts=2)
+    settings = {"handlers": f"{HANDLERS},supervisor.django.handlers", "roles": OWNER, "processes": 1}
     settings |= {"retry_base_s": 600, "env": {"DJANGO_SETTINGS_MODULE": "tests.support.project.settings"}}
 
     def keys_of(attempt):

@@ -2,20 +2,18 @@
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
-from contextvars import ContextVar
 from functools import partial
 
 import django
 from asgiref.sync import SyncToAsync, sync_to_async
 
-from supervisor import Job, handler, middleware
+from supervisor import Job, handler
 
 django.setup()
 
 from supervisor.django import task  # noqa: E402
 
 own_pool = ThreadPoolExecutor(2)
-current_job = ContextVar("job")
 
 
 def key(job):
@@ -58,14 +56,3 @@ async def in_handler(job: Job, form: str) -> None:
 @task(takes_context=True)
 async def in_task(context, form):
     await charge(context.job, form)
-
-
-@middleware
-def remember_job(job: Job):
-    current_job.set(job)
-    yield
-
-
-@task
-async def without_context(form):
-    await charge(current_job.get(), form)

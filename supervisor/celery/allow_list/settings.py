@@ -175,7 +175,7 @@ _BROKER: Final = (
      supported("Set it to `supervisor.celery:Transport`, or `broker_url` to `supervisor://`.")),
     ("broker_url broker_read_url broker_write_url", different(
         "Jobs go to the database. The URL decides the order of priorities, and names the broker for queues that have "
-        "not moved yet. With `memory://`, tasks stay in the caller's memory, so use that URL only in tests.",
+        "not moved yet. With `memory://`, tasks stay in memory in tests, and sending one is an error elsewhere.",
         PROBLEM, when=checked_separately,
     )),
     ("broker_transport_options", different("See the table of transport options.", None)),

@@ -50,8 +50,7 @@ TASK_OPTIONS: Final = build_allow_list(
     ("pydantic pydantic_strict pydantic_context pydantic_dump_kwargs", supported()),
     ("max_retries default_retry_delay autoretry_for dont_autoretry_for retry_kwargs retry_backoff retry_backoff_max "
      "retry_jitter", supported("A retry is another attempt of the same job.")),
-    ("throws", supported("An expected error leaves no dead job, except in a database that keeps the "
-                         "behaviour of an earlier release.")),
+    ("throws", supported("An expected error leaves no dead job.")),
     *_SHARED_OPTIONS,
     ("rate_limit", different(
         "The limit applies to all workers together, not to each worker. To keep the same total rate, multiply it by "

@@ -195,12 +195,6 @@ begin
 end
 $fn$;
 
--- celery_expected_release: the release whose behaviour the database keeps (supervisor/compatibility.py).
-create or replace function {schema}.celery_expected_release() returns text
-language sql stable security definer set search_path = pg_catalog, pg_temp as $fn$
-    select max(m.as_release) from {schema}.migration m
-$fn$;
-
 -- celery_supervisors: the names of the running supervisors, if any of them runs the tasks of Celery.
 -- Callers of release 0.4.0 answer a ping with it.
 create or replace function {schema}.celery_supervisors() returns setof text

@@ -22,9 +22,8 @@ import psycopg
 from psycopg_pool import PoolTimeout
 
 from supervisor.db.connections import pool_limits
-from supervisor.db.connections.lasting import Borrower
 from supervisor.db.connections.lent_connection import AsyncLentConnection
-from supervisor.db.connections.pool_limits import PoolLimits, Waiter
+from supervisor.db.connections.pool_limits import Borrower, PoolLimits, Waiter
 from supervisor.errors import DatabaseUnavailable
 
 _Request: TypeAlias = asyncio.Future[AsyncLentConnection]

@@ -27,10 +27,9 @@ import psycopg
 from psycopg_pool import PoolTimeout
 
 from supervisor.db.connections.async_pool import AsyncPool
-from supervisor.db.connections.lasting import Borrower
 from supervisor.db.connections.lent_connection import AsyncLentConnection, LentConnection, is_rollback
 from supervisor.db.connections.link import await_or_close, service_conninfo
-from supervisor.db.connections.pool_limits import POOL_NAME, Waiter
+from supervisor.db.connections.pool_limits import POOL_NAME, Borrower, Waiter
 from supervisor.db.connections.pool_sizer import ConnectionLimit, PoolSizer
 from supervisor.db.connections.pooler_probe import free_connections
 from supervisor.db.connections.thread_pool import ThreadPool
@@ -77,7 +76,7 @@ class _Loan:
         while True:
             conn = self._conn = await self._pool.take(wait_until, self._run)
             try:
-                return await conn.begin_loan(self._response_timeout_s, self._run)
+                return await conn.begin_loan(self._response_timeout_s)
             except BaseException as error:
                 conn.pgconn.finish()
                 self._pool.give_back(conn)
@@ -209,7 +208,7 @@ class HandlerPools:
             conn = pool.take(wait_until, run)
             try:
                 on_connection(conn)
-                if (handler_conn := _try_begin_loan(conn, run)) is not None:
+                if (handler_conn := _try_begin_loan(conn)) is not None:
                     try:
                         yield handler_conn
                     except BaseException as error:
@@ -247,10 +246,10 @@ def _remaining_s(wait_until: float) -> float:
     return remaining_s
 
 
-def _try_begin_loan(conn: LentConnection, run: Borrower | None) -> LentConnection | None:
+def _try_begin_loan(conn: LentConnection) -> LentConnection | None:
     """Begin a loan. None if an outage has broken *conn*, as it may have broken others of the pool."""
     try:
-        return conn.begin_loan(run)
+        return conn.begin_loan()
     except (psycopg.Error, DatabaseUnavailable):
         conn.close()
         return None

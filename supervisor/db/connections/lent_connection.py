@@ -12,8 +12,7 @@ factories, and no temporary tables, cursors, advisory locks, LISTEN or PREPARE. 
 `rollback()` and their SQL statements are rejected. The handler's connection object sends nothing after its loan.
 With SUPERVISOR_POOLER_CLEANUP off, a pooler's session is neither read nor reset: the handlers must keep it clean.
 
-Elsewhere: the pools (handler_pools.py); the statements (session_state.py, worker/services/transactions.py); what is
-different for programs of release 0.2.0 (lasting.py).
+Elsewhere: the pools (handler_pools.py); the statements (session_state.py, worker/services/transactions.py).
 """
 
 import asyncio
@@ -28,10 +27,8 @@ import psycopg
 from psycopg import AsyncConnection, Connection, IsolationLevel, pq
 from psycopg.generators import execute, fetch_many
 
-from supervisor.adapters.exactly_once import may_end_transaction_early
 from supervisor.adapters.psycopg import raise_first_error, read_missing_settings
-from supervisor.db.connections import lasting, session_state
-from supervisor.db.connections.lasting import Borrower, RunSessionState
+from supervisor.db.connections import session_state
 from supervisor.db.connections.link import set_session_timeouts, set_session_timeouts_sync
 from supervisor.db.connections.server_choice import AsyncServerConnection, ServerConnection
 from supervisor.db.connections.service_connection import PreparedStatement, shut_down_socket, wait_or_close
@@ -79,7 +76,6 @@ class _LoanMixin:
     _is_dirty = False  # whether the session may still have state from a handler
     _is_reset = False  # whether the session has been reset since the last loan
     _keep_session_until = 0.0  # behind a pooler: until when a commit may begin the next loan
-    _last_run: Borrower | None = None
     waiters: Sized = ()
     """The handlers that wait for a connection of this one's pool."""
     begun_ahead = False
@@ -92,11 +88,7 @@ class _LoanMixin:
         self._factories = [getattr(self, name) for name in _FACTORIES]
         self._threshold = self.prepare_threshold
         self._twins = connection_twin.ConnectionCloner(self) if connection_twin.patch.on else None
-        self._run_states: dict[Borrower, RunSessionState] = {}
         self._reads_sql = statement_hook.patch.on
-        self._keeps_state = lasting.state_persists_in_run()
-        self._deallocates = not lasting.keeps_prepared_statements()
-        self._release_sql = session_state.release_locks(deallocate=self._deallocates)
         self._schema = schema
         self._before_commit: tuple[str, ...] = ()
         self._resets: dict[str, str] = {}  # by schema
@@ -105,7 +97,7 @@ class _LoanMixin:
         [sources] = yield from self._query_gen(session_state.setter_sources_query(always=self._is_pooled))
         self._custom = {name for source in self._column(sources, 0) for name in custom_settings(source)}
         if self._is_pooled:
-            self._before_commit = (session_state.before_commit(schema, deallocate=self._deallocates),)
+            self._before_commit = (session_state.before_commit(schema),)
             # Use a separate transaction, because the handler may need SET TRANSACTION as its first statement.
             self._begin_sql = "; ".join(
                 ["begin", session_state.pooled_settings(self._custom, schema), "commit", _BEGIN]
@@ -119,22 +111,11 @@ class _LoanMixin:
     def _settings(self, result: pq.abc.PGresult) -> dict[str, str]:
         return dict(zip(self._column(result, 0), self._column(result, 1), strict=True))
 
-    def _lend(self, run: Borrower | None) -> Self:
-        """Return the object for the handler of *run*."""
-        if self._last_run in self._run_states:
-            factories = zip(_FACTORIES, self._factories, strict=True)
-            changed = {name: current for name, initial in factories if (current := getattr(self, name)) is not initial}
-            self._run_states[self._last_run].attributes = changed | (
-                self._twins.changed_attributes(self) if self._twins else {}
-            )
+    def _lend(self) -> Self:
+        """Return the object for the handler."""
         handler_conn: Self = self if self._twins is None else self._twins.of(self)
         self.row_factory, self.cursor_factory, self.server_cursor_factory = self._factories
         self.prepare_threshold = self._threshold
-        if run is not None and self._keeps_state and self._run_states.setdefault(run, RunSessionState()).attributes:
-            for name, value in self._run_states[run].attributes.items():
-                setattr(self, name, value)
-            lasting.record_state_reuse(run)
-        self._last_run = run
         self.watchers = [self._check]
         self._on_loan = self._is_dirty = True
         self._is_reset = self.begun_ahead = False
@@ -144,21 +125,14 @@ class _LoanMixin:
     def _check(self, statement: Any, parameters: object) -> Generator[Any, Any, None] | None:
         if statement is None:
             return None
-        if ends_transaction(text := text_of(statement, self)) and not self._may_end_early():
+        if ends_transaction(text := text_of(statement, self)):
             raise psycopg.ProgrammingError(
                 "a statement with COMMIT or ROLLBACK was not sent. It is forbidden in the transaction of a job: "
                 f"{_HOW_IT_ENDS}. To continue after an error, wrap the statement that may fail in conn.transaction()"
             )
-        if self._skips_cleanup:
-            return None
-        if self._is_pooled:
+        if self._is_pooled and not self._skips_cleanup:
             return read_missing_settings(self, custom_settings(text, parameters), self._initial_settings)
-        if self._last_run in self._run_states:
-            self._run_states[self._last_run].custom_setting_names |= custom_settings(text, parameters)
         return None
-
-    def _may_end_early(self) -> bool:
-        return self._last_run is not None and may_end_transaction_early(self._last_run.job.kind)
 
     @property
     def _is_returned(self) -> bool:
@@ -177,7 +151,7 @@ class _LoanMixin:
                 "other jobs use it now. Move the statement into the block, or open a connection of your own"
             )
         if self._on_loan:
-            if self.pgconn.transaction_status == _IDLE and not self._may_end_early():
+            if self.pgconn.transaction_status == _IDLE:
                 raise psycopg.ProgrammingError(
                     f"COMMIT or ROLLBACK in SQL has ended the transaction of a job early. Remove it: {_HOW_IT_ENDS}"
                 )
@@ -201,15 +175,13 @@ class _LoanMixin:
     def _column(self, result: pq.abc.PGresult, column: int) -> list[str]:
         return [bytes(result.get_value(row, column) or b"").decode() for row in range(result.ntuples)]
 
-    def _begin_loan_gen(self, run: Borrower | None) -> Generator[Any, Any, None]:
+    def _begin_loan_gen(self) -> Generator[Any, Any, None]:
         if self._skips_cleanup:
             results = yield from self._query_gen(_BEGIN)
             self._keep_session_until = time.monotonic() + _KEEP_POOLED_SESSION_S
         elif self._is_pooled:
             results = yield from self._query_gen(self._begin_sql)
             self._initial_settings = self._settings(results[1])
-        elif self._run_states:
-            results = yield from self._resume_gen(run)
         else:
             results = yield from self._query_gen(_BEGIN if self._is_reset else self._begin_sql)
         if not _accepts_writes(results):
@@ -218,37 +190,13 @@ class _LoanMixin:
     def _undo_begin_gen(self) -> Generator[Any, Any, None]:
         yield from self._query_gen("rollback")
 
-    def _resume_gen(self, run: Borrower | None) -> Generator[Any, Any, _Results]:
-        """Begin a loan in a session that still has state from earlier blocks (lasting.py)."""
-        states = self._run_states = lasting.without_ended_runs(self._run_states)
-        if not states:
-            return (yield from self._query_gen(*self._release_sql, self._begin_sql))
-        previous = states[self._last_run] if self._last_run in states else RunSessionState()
-        target = states[run].settings if run in states else self._initial_settings
-        change = () if run is self._last_run and run in states else session_state.reset(target, self._custom)
-        queries = (
-            session_state.settings(self._custom | previous.custom_setting_names),
-            session_state.CLEANUPS_QUERY,
-            session_state.UNLOCKS_QUERY,
-        )
-        _, settings, objects, locks, *results = yield from self._query_gen("begin", *queries, *change, "commit", _BEGIN)
-        previous.settings = {
-            name: value
-            for name, value in self._settings(settings).items()
-            if value or name not in previous.custom_setting_names
-        }
-        if run in states and (states[run].settings != self._initial_settings or objects.ntuples or locks.ntuples):
-            lasting.record_state_reuse(run)
-        return results
-
     def _cleanup(self) -> list[str]:
         """Return the cleanup statements. They share the commit's round trip, as a pooler then reassigns the session."""
-        self._run_states = self._run_states and lasting.without_ended_runs(self._run_states)
         if self._skips_cleanup:
             return []
         if self._is_pooled:
-            return session_state.restore_pooled(self._initial_settings, self._schema, deallocate=self._deallocates)
-        return [session_state.HAD_TEMP_TABLES_QUERY] if self._run_states else [*self._release_sql]
+            return session_state.restore_pooled(self._initial_settings, self._schema)
+        return [*session_state.RELEASE_LOCKS]
 
     def _verify_cleanup(self, results: _Results) -> None:
         """Check the results of the `_cleanup` statements. If one failed, close the connection to clean up instead."""
@@ -266,17 +214,14 @@ class _LoanMixin:
         if session.pipeline_status or connection_twin.open_blocks(self):
             raise psycopg.ProgrammingError("the transaction cannot end: a savepoint or a pipeline in it is still open")
         self._borrower_id = 0  # a handler's task that is waiting for the lock must not send in the next loan
-        self._run_states = self._run_states and lasting.without_ended_runs(self._run_states)
         is_open = session.transaction_status == _IN_TRANSACTION
-        resets = is_open and not self._is_pooled and not self._run_states
+        resets = is_open and not self._is_pooled
         keeps_session = is_open and self._skips_cleanup and time.monotonic() < self._keep_session_until
         begins_next = (resets or keeps_session) and bool(self.waiters)
         following: tuple[str, ...]
         if resets:
             if schema not in self._resets:
-                self._resets[schema] = session_state.reset_function_call(
-                    self._initial_settings, self._custom, schema, deallocate=self._deallocates
-                )
+                self._resets[schema] = session_state.reset_function_call(self._initial_settings, self._custom, schema)
             # The reset follows the commit, at which deferred triggers may still read and change the session.
             following = ("commit and chain", self._resets[schema], "commit")
         else:
@@ -379,7 +324,7 @@ class AsyncLentConnection(_LoanMixin, AsyncServerConnection):
         async with self._io_lock:
             await wait_or_close(self, gen)
 
-    async def begin_loan(self, timeout_s: float, run: Borrower | None) -> Self:
+    async def begin_loan(self, timeout_s: float) -> Self:
         """Begin a handler's transaction, and return the handler's connection object.
 
         If this is cancelled, or takes longer than *timeout_s*, the connection is closed.
@@ -390,10 +335,10 @@ class AsyncLentConnection(_LoanMixin, AsyncServerConnection):
         if not self.begun_ahead:
             timer = asyncio.get_running_loop().call_later(timeout_s, shut_down_socket, self)
             try:
-                await self._run(self._begin_loan_gen(run))
+                await self._run(self._begin_loan_gen())
             finally:
                 timer.cancel()
-        return self._lend(run)
+        return self._lend()
 
     async def roll_back_unused(self, timeout_s: float) -> None:
         """Roll back the transaction that was begun ahead for a loan. Raises like `begin_loan`."""
@@ -449,13 +394,13 @@ class LentConnection(_LoanMixin, ServerConnection):
         with self._io_lock:
             self.wait(gen)
 
-    def begin_loan(self, run: Borrower | None) -> Self:
+    def begin_loan(self) -> Self:
         """Begin a handler's transaction, and return its connection. Another thread may call `shut_down_socket`."""
         if self.pgconn.transaction_status == _ACTIVE:
             self._run(self._await_rollback_gen())
         if not self.begun_ahead:
-            self._run(self._begin_loan_gen(run))
-        return self._lend(run)
+            self._run(self._begin_loan_gen())
+        return self._lend()
 
     def send_rollback(self) -> bool:
         """Roll back the transaction that was begun ahead, without waiting. Return whether that could be sent."""

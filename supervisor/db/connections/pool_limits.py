@@ -6,12 +6,12 @@ Elsewhere: the pools (async_pool.py, thread_pool.py); changing the size (pool_si
 import logging
 import time
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 from psycopg_pool import PoolTimeout
 
-from supervisor.db.connections.lasting import Borrower
 from supervisor.db.connections.link import describe_connect_error
+from supervisor.model.claims import ClaimedJob
 from supervisor.runtime.clock import jitter
 from supervisor.runtime.secrets import mask
 
@@ -37,6 +37,12 @@ class PoolExhausted(PoolTimeout):
 
 class PoolUnavailable(PoolExhausted):
     """A pool had no free connection, and could not open one for as long as a handler waited."""
+
+
+class Borrower(Protocol):
+    """A run that borrows connections."""
+
+    job: ClaimedJob
 
 
 class Waiter(NamedTuple):

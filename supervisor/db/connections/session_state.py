@@ -5,10 +5,10 @@
     the caller's session    each block ends like that too, but the caller's own cursors, tables and locks stay
 
 Advisory locks and LISTEN always end with the loan, because they would block others. So does PREPARE, which survives a
-rollback and would make the next job fail, unless the program was written for release 0.4.0 or earlier.
+rollback and would make the next job fail.
 
-Elsewhere: when these statements are sent (lent_connection.py, db/queries/commits.py); older programs (lasting.py);
-the SQL functions (db/schema/functions/057_reset_session.sql and 057_shared_session.sql).
+Elsewhere: when these statements are sent (lent_connection.py, db/queries/commits.py); the SQL functions
+(db/schema/functions/057_reset_session.sql and 057_shared_session.sql).
 """
 
 from collections.abc import Iterable, Mapping
@@ -28,6 +28,8 @@ DEALLOCATIONS_QUERY: Final = (
 _DEALLOCATE: Final = (
     f"do $$ declare cmd text; begin for cmd in {DEALLOCATIONS_QUERY} loop execute cmd; end loop; end $$"
 )
+RELEASE_LOCKS: Final = (f"{HAD_TEMP_TABLES_QUERY}, pg_advisory_unlock_all()", "unlisten *", _DEALLOCATE)
+"""The statements that end advisory locks, LISTEN and PREPARE. The first has the result of HAD_TEMP_TABLES_QUERY."""
 DISCARD: Final = ("close all", "discard temp")
 
 CLEANUPS_QUERY: Final = """
@@ -60,17 +62,9 @@ where source = 'session' and (context = 'user' or has_parameter_privilege(sessio
 """
 
 
-def release_locks(*, deallocate: bool) -> list[str]:
-    """Return the statements that end advisory locks, LISTEN and optionally PREPARE.
-
-    The first has the result of HAD_TEMP_TABLES_QUERY.
-    """
-    return [f"{HAD_TEMP_TABLES_QUERY}, pg_advisory_unlock_all()", "unlisten *", *([_DEALLOCATE] if deallocate else [])]
-
-
-def before_commit(schema: str, *, deallocate: bool) -> str:
+def before_commit(schema: str) -> str:
     """Return a statement that removes from a pooler's session what would survive a failed COMMIT."""
-    return f"select {render('{schema}.prepare_commit', schema)}({deallocate})"
+    return f"select {render('{schema}.prepare_commit', schema)}(true)"
 
 
 def pooled_settings(custom: Iterable[str], schema: str) -> str:
@@ -78,20 +72,20 @@ def pooled_settings(custom: Iterable[str], schema: str) -> str:
     return f"select * from {render('{schema}.session_settings', schema)}({_array(custom)})"
 
 
-def restore_pooled(initial: Mapping[str, str], schema: str, *, deallocate: bool) -> list[str]:
+def restore_pooled(initial: Mapping[str, str], schema: str) -> list[str]:
     """Return the statements that clean a pooler's session, and restore what `pooled_settings` has *initial*."""
-    return list(_restore_pooled(tuple(initial.items()), schema, deallocate))
+    return list(_restore_pooled(tuple(initial.items()), schema))
 
 
 @lru_cache(maxsize=32)
-def _restore_pooled(initial: tuple[tuple[str, str], ...], schema: str, deallocate: bool) -> tuple[str, ...]:
+def _restore_pooled(initial: tuple[tuple[str, str], ...], schema: str) -> tuple[str, ...]:
     remaining = dict(initial)
     user, role = remaining.pop(_USER), remaining.pop("role")
     function = render("{schema}.restore_session", schema)
     return (
         f"set session authorization {quote(user)}",
         f"set role {quote(role)}",  # the handler's role may not be allowed to call the function
-        f"select {function}({_array(remaining)}, {_array(remaining.values())}, {deallocate})",
+        f"select {function}({_array(remaining)}, {_array(remaining.values())}, true)",
     )
 
 
@@ -119,15 +113,15 @@ def reset(initial: Mapping[str, str], custom: Iterable[str]) -> list[str]:
     return ["reset session authorization", "reset role", "reset all", f"select {', '.join(calls)}"]
 
 
-def reset_function_call(initial: Mapping[str, str], custom: Iterable[str], schema: str, *, deallocate: bool) -> str:
-    """Return one statement that does the work of `release_locks`, `reset` and DISCARD.
+def reset_function_call(initial: Mapping[str, str], custom: Iterable[str], schema: str) -> str:
+    """Return one statement that does the work of RELEASE_LOCKS, `reset` and DISCARD.
 
     It has the result of HAD_TEMP_TABLES_QUERY.
 
     The current role must have the worker's privileges on *schema*.
     """
     arguments = [part for setting in _settings_to_apply(initial, custom) for part in setting]
-    return f"select {render('{schema}.reset_session', schema)}({quote(arguments)}, {deallocate})"
+    return f"select {render('{schema}.reset_session', schema)}({quote(arguments)}, true)"
 
 
 def _settings_to_apply(initial: Mapping[str, str], custom: Iterable[str]) -> list[tuple[str, str]]:

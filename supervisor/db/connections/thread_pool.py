@@ -22,9 +22,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from supervisor.db.connections import pool_limits
-from supervisor.db.connections.lasting import Borrower
 from supervisor.db.connections.lent_connection import LentConnection
-from supervisor.db.connections.pool_limits import PoolLimits, Waiter
+from supervisor.db.connections.pool_limits import Borrower, PoolLimits, Waiter
 
 
 @dataclass(slots=True, eq=False)

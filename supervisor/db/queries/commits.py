@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from supervisor.adapters.operation import RunAtomically, Statement
 from supervisor.db.connections import session_state
-from supervisor.db.connections.lasting import keeps_prepared_statements, state_persists_in_run
 from supervisor.db.connections.session_state import CLEANUPS_QUERY, DEALLOCATIONS_QUERY, UNLOCKS_QUERY
 
 if TYPE_CHECKING:
@@ -126,11 +125,8 @@ def unlock(before: SessionSnapshot) -> Operation[bool]:
     Returns:
         Whether a lock was released.
     """
-    if state_persists_in_run():
-        return False
-    if not keeps_prepared_statements():
-        for statement in (yield from _fetch_set(DEALLOCATIONS_QUERY)) - before.prepared:
-            yield Statement(statement)
+    for statement in (yield from _fetch_set(DEALLOCATIONS_QUERY)) - before.prepared:
+        yield Statement(statement)
     ignored = set(before.unlocks)
     released = False
     while remaining := (yield from _fetch_set(UNLOCKS_QUERY)) - ignored:  # a lock may be held several times
@@ -143,8 +139,6 @@ def unlock(before: SessionSnapshot) -> Operation[bool]:
 
 
 def _reset(before: SessionSnapshot, *, local: bool) -> Operation[None]:
-    if state_persists_in_run():
-        return
     # A cursor is closed before its table goes.
     cleanups = sorted((yield from _fetch_set(CLEANUPS_QUERY)) - before.leftovers)
     for text in (*cleanups, *session_state.restore(before.settings, local=local)):

@@ -29,7 +29,7 @@ from supervisor.db.queries import set_aside as set_aside_sql
 from supervisor.db.queries import stuck as stuck_sql
 from supervisor.db.queries.held import MAX_HELD, HeldCompensations, StrandedWorkflows
 from supervisor.db.queries.status import ParentRow
-from supervisor.db.schema import expected_release, naming
+from supervisor.db.schema import naming
 from supervisor.db.schema.migrate import InstalledSchema
 from supervisor.db.schema.rights import TABLES
 from supervisor.db.statements import channel, statement
@@ -207,10 +207,6 @@ class DoctorQueries:
         except (psycopg.errors.UndefinedTable, psycopg.errors.InvalidSchemaName, psycopg.errors.UndefinedColumn):
             return InstalledSchema(None)
         return InstalledSchema(*rows[0]) if rows else InstalledSchema(None)
-
-    async def expected_release(self) -> str:
-        """The release whose behaviour the database expects."""
-        return await expected_release.read_async(self._conn, self._schema)
 
     async def identity(self) -> naming.DatabaseIdentity:
         """Which database this is."""

@@ -26,12 +26,9 @@ _NO_STEP: Final = "22023"
 T = TypeVar("T")
 
 
-def count_retry_outcomes(schema: str, ids: Sequence[int], *, snoozes_count: bool = False) -> Operation[tuple[int, int]]:
-    """How many of the retried jobs *ids* have succeeded, and how many have failed again.
-
-    With *snoozes_count*, a job that snoozes has succeeded.
-    """
-    [row] = yield from ask(schema, "retried", ids=numbers(ids), snoozes_count=snoozes_count)
+def count_retry_outcomes(schema: str, ids: Sequence[int]) -> Operation[tuple[int, int]]:
+    """How many of the retried jobs *ids* have succeeded, and how many have failed again."""
+    [row] = yield from ask(schema, "retried", ids=numbers(ids))
     return row[0], row[1]
 
 

@@ -1,6 +1,6 @@
 -- retried: say what has become of retried jobs.
 --
--- Params   ids. snoozes_count: whether a snooze counts like a step that waits.
+-- Params   ids.
 -- Returns  one row: how many are done or have got as far as a step that waits, and how many have failed again or were
 --          cancelled. The others have not got through yet: they have not run, or have snoozed.
 -- Locks    none.
@@ -18,8 +18,7 @@ select count(*) filter (where x.queued is null and not x.buried or x.queued = 'w
                            when j.run_at > now() and j.claims > coalesce((
                                 select max((e.value ->> 'claims')::bigint) from jsonb_array_elements(j.errors) e
                                  where e.value ->> 'event' = 'retried'), 0)
-                                and (%(snoozes_count)s::boolean
-                                     or exists (select from {schema}.step s where s.job_id = j.id and s.state || '' = 'waiting'))
+                                and exists (select from {schema}.step s where s.job_id = j.id and s.state || '' = 'waiting')
                                 and not exists (select from {schema}.need_job w where w.job_id = j.id and coalesce(w.waits, false)) then 'went on'
                            else 'open' end
                  from {schema}.job j where j.id = i.id) as queued,

@@ -109,7 +109,7 @@ def _repeat(conn: Any, statements: Sequence[SentStatement], settings_query: str)
     to_restore = dict(conn.execute(settings_query))
     initial = dict(conn.execute(_ALL_SETTINGS)) | to_restore
     conn.execute("set local lock_timeout = '100ms'")  # the caller's transaction still has the block's locks
-    release = session_state.release_locks(deallocate=True)
+    release = session_state.RELEASE_LOCKS
     try:
         for statement in statements:
             conn.execute(*statement)

@@ -69,11 +69,3 @@ def was_served(schema: str) -> Operation[bool | None]:
     """Whether a supervisor has ever run this queue. None if there is no such queue of this release."""
     [(exists,)] = yield from send(schema, "select to_regprocedure({schema_literal} || '.was_served()') is not null")
     return bool((yield from send(schema, "select {schema}.was_served()"))[0][0]) if exists else None
-
-
-def may_be_of_0_3(schema: str) -> Operation[bool]:
-    """Whether release 0.3.0 has installed or upgraded this queue. Also true if the caller may not read that."""
-    [(may_see,)] = yield from send(schema, "select has_table_privilege('{schema}.migration', 'select')")
-    return not may_see or bool(
-        (yield from send(schema, "select 1 from {schema}.migration where functions_by ^@ '0.3.'"))
-    )

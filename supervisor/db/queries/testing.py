@@ -24,7 +24,6 @@ from supervisor.adapters.operation import Statement
 from supervisor.db.arrays import numbers
 from supervisor.db.queries.commits import forbid_commit
 from supervisor.db.queries.run_ends import finish_with_results_parameters
-from supervisor.db.schema import expected_release
 from supervisor.db.sending import array, ask, send
 from supervisor.durable.queries.steps import EndOfJob, store_steps_parameters, with_decrypted_value
 from supervisor.model.claims import EPOCH, ClaimedJob, Lane, SettledJob
@@ -209,11 +208,9 @@ select j.id, j.kind, j.queue, j.priority::int, j.payload::text, j.headers::text,
 """
 
 
-def open_session(schema: str, session: int) -> Operation[str]:
-    """Open a session for the claims. Returns the release whose behaviour the database expects."""
+def open_session(schema: str, session: int) -> Operation[None]:
+    """Open a session for the claims."""
     yield from ask(schema, "open_session", session=session, parent=None, name="test", lease_s=_LEASE_S)
-    [(release,)] = yield from send(schema, expected_release.QUERY)
-    return str(release)
 
 
 def close_session(schema: str, session: int) -> Operation[None]:

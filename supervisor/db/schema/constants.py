@@ -6,8 +6,6 @@ are imported from their own modules, so that SQL and Python cannot disagree abou
 
 from typing import Final, NamedTuple
 
-from supervisor import compatibility
-from supervisor.features.follow_ups.model import COMPAT_POINT as FOLLOW_UPS
 from supervisor.model import options
 from supervisor.model.backoff import JITTER
 from supervisor.model.claims import CLAIM_BYTES, SUSPECTS
@@ -43,7 +41,6 @@ from supervisor.model.transitions import RUN_ENDS, JobEvent
 from supervisor.runtime import id_ranges
 from supervisor.runtime.tracebacks import KEPT_START_CHARS
 
-EXACT_RELEASE: Final = "0.0"  # see expected_release.py
 PARKED_AT: Final = "9999-12-31 00:00:00.000000+00"
 """The latest possible run_at. Jobs that wait at a gate have it, so claims never reach them."""
 
@@ -174,13 +171,6 @@ PLACEHOLDERS: Final = {
     "read_jobs_values": ", ".join(READ_JOBS_VALUES),
     **{name: f"${position}" for position, name in enumerate(READ_JOBS_VALUES, 1)},
     "jitter": f"({1 - JITTER:g} + {2 * JITTER:g} * random())",
-    "keep_sql_limits": "array"
-    + str(
-        [release for release in compatibility.RELEASES if "sql_limits" in compatibility.legacy_behaviours_of(release)]
-    ),
-    "keep_follow_ups": "array"
-    + str([release for release in compatibility.RELEASES if FOLLOW_UPS in compatibility.legacy_behaviours_of(release)]),
-    "exact_release": f"'{EXACT_RELEASE}'",
     "default_queue": f"'{options.DEFAULT_QUEUE}'",
     "default_priority": str(options.DEFAULT_PRIORITY),
     "default_max_attempts": str(options.DEFAULT_MAX_ATTEMPTS),

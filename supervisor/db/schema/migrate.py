@@ -21,17 +21,16 @@ import random
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 import psycopg
 from psycopg import sql
 from psycopg.rows import tuple_row
 
-from supervisor.compatibility import VIA_0_4, changed_meaning, legacy_behaviours_of
 from supervisor.db import statements
 from supervisor.db.connections.link import connect_sync, first_line, service_conninfo
-from supervisor.db.schema import citus, door, expected_release, late_indexes, locking, naming, ownership, roles
+from supervisor.db.schema import citus, door, earlier_behaviour, late_indexes, locking, naming, ownership, roles
 from supervisor.db.schema.locking import LOCK_WAIT_S
 from supervisor.db.schema.rights import TABLES
 from supervisor.errors import CitusUnsupported, DatabaseUnavailable, SchemaMissing, SchemaTooNew, SettingsInvalid
@@ -86,7 +85,6 @@ class MigrationReport:
         roles: The roles that were granted their privileges.
         named: The name that this call gave the database, or None.
         earlier_ids: The last job id that was assigned before it got that name, or 0.
-        as_release: The expected release, if it was set explicitly, or is an earlier one after an upgrade.
     """
 
     schema: str
@@ -98,7 +96,6 @@ class MigrationReport:
     roles: tuple[str, ...] = ()
     named: str | None = None
     earlier_ids: int = 0
-    as_release: str | None = None
 
 
 class InstalledSchema(NamedTuple):
@@ -138,7 +135,6 @@ def migrate(
     lock_timeout_s: float = 60.0,
     role_prefix: str | None = None,
     database_name: str | None = None,
-    as_release: str | None = None,
     say: Callable[[str], object] = _log_wait,
 ) -> MigrationReport:
     """Create *schema*, or upgrade it to this version. This is one transaction, on the server that accepts writes.
@@ -150,8 +146,7 @@ def migrate(
             was installed, roles that were created earlier get their rights again.
         database_name: Give the database this name, and the range of job ids that belongs to it (naming.py). None
             leaves both as they are.
-        as_release: Store that the programs of this database expect the behaviour of this release.
-        say: Takes a line about each long transaction that the migration waits for, or an ambiguous *as_release*.
+        say: Takes a line about each long transaction that the migration waits for, and about behaviour that it ends.
 
     Raises:
         SchemaTooNew: The schema is newer than this code. Nothing was changed.
@@ -163,7 +158,6 @@ def migrate(
             unless the error says that only an index is missing.
     """
     statements.check_schema(schema)
-    store_release = "" if as_release is None else expected_release.store_sql(as_release)
     full_conninfo = service_conninfo(conninfo, "pg-supervisor migrate", _CONNECT_TIMEOUT_S)
     deadline = time.monotonic() + lock_timeout_s
     attempts = 0
@@ -179,10 +173,8 @@ def migrate(
             attempts += 1
             try:
                 with _behind_doors(conn, schema) as cur:
+                    ends_earlier_behaviour = earlier_behaviour.is_expected(conn, schema)
                     report = _migrate(cur, schema, deadline, role_prefix, database_name)
-                    previous_release = expected_release.read(conn, schema)
-                    _run_block(cur, schema, store_release)
-                    release = expected_release.read(conn, schema)
                     missing_indexes = late_indexes.missing(conn, schema)
                 break
             except (psycopg.errors.LockNotAvailable, psycopg.errors.DeadlockDetected) as error:
@@ -202,13 +194,10 @@ def migrate(
                 if error.sqlstate == citus.REFUSED_SQLSTATE:
                     raise CitusUnsupported(first_line(error)) from error
                 raise
-        if reason := changed_meaning(release, previous_release):
-            remedy = f"To keep the behaviour of 0.4.0, run `supervisor migrate --as-release {release}{VIA_0_4}`"
-            say(f"changing the behaviour of your handlers: {reason}. {remedy}")
+        if ends_earlier_behaviour and report.functions_installed:
+            say(earlier_behaviour.NOTICE)
         if missing_indexes:
             _build_indexes(conn, full_conninfo, schema, lock_timeout_s)
-    if as_release or (report.applied and legacy_behaviours_of(release)):
-        return replace(report, as_release=release if as_release else release.removesuffix(VIA_0_4))
     return report
 
 
@@ -308,9 +297,7 @@ def _migrate(
     newer_release = installed_by if functions not in (None, digest) and older(VERSION, installed_by) else None
     install = functions != digest and newer_release is None  # always true after a migration
     if install:
-        _run_block(
-            cur, schema, ownership.check_owner_sql() + carried_rights.record_rights() + expected_release.RECORD_RELEASE
-        )
+        _run_block(cur, schema, ownership.check_owner_sql() + carried_rights.record_rights())
     transfer_objects = ownership.transfer_objects()
     declaration = f"give_up_at timestamptz := clock_timestamp() + '{min(deadline - time.monotonic(), 1e9):f} s'"
     _run_block(cur, schema, f"declare {declaration}; begin {locking.acquire_locks()} end;")
@@ -323,7 +310,7 @@ def _migrate(
         cur.execute(sql.SQL("insert into {}.migration (version, name) values (%s, %s)").format(name), (version, script))
         applied.append(script)
     if install:
-        for text in (expected_release.MARK_EXACT, *installing.files(), carried_rights.copy_rights()):
+        for text in (*installing.files(), carried_rights.copy_rights()):
             _run_block(cur, schema, text)
         cur.execute(
             sql.SQL("update {}.migration set functions = %s, functions_by = %s where version = %s").format(name),

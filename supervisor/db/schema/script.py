@@ -26,7 +26,7 @@ from supervisor.db.schema import (
     carried_rights,
     citus,
     door,
-    expected_release,
+    earlier_behaviour,
     installing,
     late_indexes,
     locking,
@@ -172,14 +172,12 @@ def script(
     since: int = 0,
     role_prefix: str | None = None,
     database_name: str | None = None,
-    as_release: str | None = None,
 ) -> str:
     """The SQL that upgrades *schema* from version *since* to that of this release. 0 stands for no schema.
 
     Args:
         role_prefix: Also create the roles with this prefix. None: only roles that exist get their rights again.
         database_name: Also give the database this name, and its range of job ids.
-        as_release: Also store that its programs expect the behaviour of this release.
     """
     latest_version = migrate.known_version()
     versions = {"since": since, "known": latest_version, "release": VERSION}
@@ -195,7 +193,7 @@ def script(
         lock_wait_s=locking.LOCK_WAIT_S,
         **versions,
     )
-    parts = [begin, carried_rights.record_rights(), expected_release.RECORD_RELEASE]
+    parts = [begin, carried_rights.record_rights(), earlier_behaviour.WARN_SQL]
     if since:
         parts += [ownership.check_owner_sql(), locking.acquire_locks()]
     for name, text in statements.scripts("schema/migrations"):
@@ -212,7 +210,7 @@ def script(
             known=latest_version, digest=digest, is_newer=older_in_sql(VERSION, "m.functions_by"), if_newer=if_newer
         )
     )
-    parts.extend([expected_release.MARK_EXACT, *installing.files(), carried_rights.copy_rights()])
+    parts.extend([*installing.files(), carried_rights.copy_rights()])
     parts.append(_RECORD_FUNCTIONS.format(digest=digest, partitions=migrate.PARTITIONS_AHEAD, **versions))
     sql = statements.render("".join(parts), schema)
     if role_prefix is not None:
@@ -221,12 +219,7 @@ def script(
         sql += statements.render(f"    update {{schema}}.migration set roles = '{role_prefix}';\n", schema)
     name = "" if database_name is None else naming.set_name_sql(schema, database_name)
     sql += _rights(schema, roles.additive_grants if role_prefix is None else roles.grants)
-    final_steps = (
-        door.REMOVE_SQL
-        + ownership.transfer_objects()
-        + name
-        + (expected_release.store_sql(as_release) if as_release else "")
-    )
+    final_steps = door.REMOVE_SQL + ownership.transfer_objects() + name
     end = _END.format(
         final_steps=final_steps,
         two_phase=citus.two_phase_commit_sql(schema, TABLES),

@@ -3,7 +3,6 @@
 from collections.abc import Iterable
 from typing import Final
 
-from supervisor import compatibility
 from supervisor.db.queries.doctor import identifier
 from supervisor.db.schema.migrate import check_version, functions_match, known_version
 from supervisor.db.schema.naming import EARLIER_IDS_MESSAGE, EARLIER_IDS_REMEDY
@@ -53,22 +52,6 @@ async def schema(context: Context) -> Iterable[Verdict]:
             )
         ]
     return [ok(f"schema {context.schema} is at version {installed.version}")]
-
-
-async def release(context: Context) -> Iterable[Verdict]:
-    """Lists the behaviours that are kept from an earlier release."""
-    chosen_release = context.settings.as_release
-    stored_release = await context.db.expected_release()
-    remedies = [f"unset {compatibility.VARIABLE}"] if chosen_release else []
-    if compatibility.legacy_behaviours_of(stored_release):
-        remedies.append(f"run `supervisor migrate --as-release {compatibility.LATEST}`")
-    remedy = f"when your handlers are ready for all of these, {' and '.join(remedies)}, and restart the supervisors"
-    release_name = (chosen_release or stored_release).removesuffix(compatibility.VIA_0_4)
-    verdicts = [
-        note(f"{name} is as in release {release_name}: {compatibility.difference(name)}", remedy)
-        for name in compatibility.legacy_behaviours_of(chosen_release or stored_release)
-    ]
-    return verdicts or [ok("the database uses the standard behaviour")]
 
 
 async def rights(context: Context) -> Iterable[Verdict]:

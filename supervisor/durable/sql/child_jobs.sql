@@ -210,8 +210,7 @@ returns table (member bigint, ordering_key text)
 language plpgsql security definer
 set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
 declare
-    v_tags     constant text[] := (select j.tags from {schema}.job j
-                                    where j.id = p_id and j.tags is not null and not {schema}.keeps_follow_ups(j.kind));
+    v_tags     constant text[] := (select j.tags from {schema}.job j where j.id = p_id);
     v_joined   bigint[];
     v_may_wait bigint[] := p_found || array(
         select g.job_id from {schema}.gated g where g.job_id = any (p_members) and g.gate in ({parents_gate}, {order_gate}));

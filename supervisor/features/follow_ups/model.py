@@ -1,28 +1,11 @@
-"""Decides whether a job's failure handler (`when_dead`) and child jobs follow the current rules or those of 0.3.0.
-
-Under the current rules, a failure handler is treated as a compensation: it holds the keys of the failed job, and the
-child jobs are cancelled for it. In 0.3.0 it was an ordinary job. Workers declare which rules apply to each kind.
-
-Elsewhere: the same decision in SQL (`keeps_follow_ups` in sql/lookups.sql).
-"""
+"""What a worker declares to the database about the failure handlers of each kind (sql/when_dead.sql)."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
-
-from supervisor import compatibility
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from supervisor.model.declared_handler import Handler
-
-COMPAT_POINT: Final = "follow_ups"
-"""The name of this behaviour in compatibility.py."""
-
-
-def keeps_follow_ups(handler: Handler[...]) -> bool:
-    """Whether the jobs of *handler* have the rules of release 0.3.0."""
-    handlers = [handler] if handler.when_dead is None else [handler, handler.when_dead]
-    return compatibility.is_kept(COMPAT_POINT) and not any(map(uses_later_option, handlers))
 
 
 def declaration(handler: Handler[...]) -> dict[str, Any] | None:
@@ -49,9 +32,6 @@ def declaration(handler: Handler[...]) -> dict[str, Any] | None:
         and (handler.compensations or not handler.when_dead._has_priority)
     ):
         row["pass_on_priority"] = True
-    if compatibility.is_kept(COMPAT_POINT) or compatibility.release_from_environment():
-        # Otherwise the database's default is right.
-        row["as_0_3"] = keeps_follow_ups(handler)
     return row or None
 
 
@@ -61,9 +41,3 @@ def supervisor_declaration(handler: Handler[...]) -> dict[str, Any]:
     if handler.is_workflow or handler.version is not None:
         row["version"] = handler.version or 1
     return {"when_dead": row} if row else {}
-
-
-def uses_later_option(handler: Handler[...]) -> bool:
-    """Whether *handler* declares something that release 0.3.0 did not have."""
-    options = (handler.version, handler.steps, handler.progress_timeout, handler.task_rules)
-    return handler.main_thread or bool(handler.isolated) or any(option is not None for option in options)

@@ -18,7 +18,6 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
-from supervisor import compatibility
 from supervisor.db.queries.isolation import suspect_kinds
 from supervisor.db.queries.sessions import suspect_at_risk
 from supervisor.model.bottleneck import Bottleneck
@@ -63,8 +62,6 @@ class Workers:
     def __init__(self, common: Common) -> None:
         settings = common.settings
         self._common = common
-        self.as_release = compatibility.LATEST
-        """The release whose behaviour new workers have."""
         self._handlers: Ready | None = None  # as the last regular worker has described them
         self._background = BackgroundTasks()
         self.on_idle: Callbacks[[]] = Callbacks()
@@ -240,7 +237,6 @@ class Workers:
             common.settings,
             common.database_url,
             str(common.metrics_dir),
-            self.as_release,
         )
 
     async def _suspect_at_risk(self) -> bool:

@@ -26,13 +26,11 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import BrokenExecutor, Future
 from typing import Any, Final, Protocol, cast
 
-from supervisor import compatibility
 from supervisor.model.outlive import outlive_scope
 from supervisor.patches import programs as program_patch
 from supervisor.runtime import log
 from supervisor.runtime.platform.marks import LimitMarks
 from supervisor.wire import program_marks
-from supervisor.worker.leftovers import legacy_overrides
 
 GRACE_S: Final = 1.0
 """From SIGTERM to SIGKILL."""
@@ -126,15 +124,14 @@ class RunSubprocesses:
             )
             logger.info("programs.ended", **run.log_fields(), pids=pids[:20], reason=run.stop_reason)
 
-    def detach(self, kind: str, *, every: bool = False) -> None:
+    def detach(self, *, every: bool = False) -> None:
         """Unmark subprocesses that should outlive the worker: daemons in their own session, or all with *every*."""
         if _marks is None or not isinstance(_marks.backend, LimitMarks):  # elsewhere, each has its own session
             return
         pids = program_marks.find_marked_pids(range(self.marks[-1], self.marks[-1] + 1))
         for pid in pids:
             with contextlib.suppress(ProcessLookupError, PermissionError):
-                outlives_worker = every or (os.getsid(pid) in pids and legacy_overrides.detaches_sessions(kind))
-                if outlives_worker or compatibility.keeps("detached_program", kind):
+                if every or os.getsid(pid) in pids:
                     _marks.backend.set_mark(_marks.no_mark, pid)
 
     async def terminate_and_wait(self, run: StartingRun) -> None:

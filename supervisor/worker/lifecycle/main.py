@@ -25,7 +25,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from supervisor import compatibility, metrics
+from supervisor import metrics
 from supervisor.db.connections.handler_pools import HandlerPools
 from supervisor.db.connections.link import Link, first_line
 from supervisor.db.queries import worker as worker_sql
@@ -70,7 +70,7 @@ from supervisor.worker.isolation.fitness import ProcessReuseCheck
 from supervisor.worker.isolation.freezes import FreezeWatch
 from supervisor.worker.isolation.run_leftovers import RunLeftovers
 from supervisor.worker.isolation.taken_calls import QuarantineCapacityReporter, TakenCalls
-from supervisor.worker.leftovers import legacy_overrides, subprocesses
+from supervisor.worker.leftovers import subprocesses
 from supervisor.worker.leftovers.frameworks import django_connections
 from supervisor.worker.lifecycle import celery_companion, gevent_check
 from supervisor.worker.lifecycle.drain import WorkerDrain, close_quietly
@@ -82,7 +82,7 @@ from supervisor.worker.running.executor import Executor, Sink
 from supervisor.worker.running.main_thread import MainThread, needs_main_thread
 from supervisor.worker.running.start_recorder import StartRecorder, recorded_kinds
 from supervisor.worker.running.threads import in_handler_thread
-from supervisor.worker.services import workflow_engine
+from supervisor.worker.services import log_levels, workflow_engine
 from supervisor.worker.services.features import WorkerFeatures, declarations
 from supervisor.worker.services.progress import Progress
 from supervisor.worker.services.shared_services import SharedServices
@@ -215,8 +215,6 @@ class Worker:
         self._freezes = FreezeWatch(self._jobs.running, self._board, lambda: self._pacer.meter.ended_at)
         if config.role is not Role.ISOLATED:
             self._calls.freezes = self._freezes
-        if settings.processes == 1 and not self._is_extra and compatibility.comes_from_before_0_5():
-            self._limits.defers_task_limit = self._runs_handlers
         loop = asyncio.get_running_loop()
         loop.set_default_executor(SharedThreads())
         if self._is_extra:
@@ -231,7 +229,7 @@ class Worker:
         # `life` lists the start and stop hooks.
         if hooks().life:
             self._calls.adopt_context()
-            legacy_overrides.adopt_logging(settings, after_start_hooks=True)
+            log_levels.adopt_logging(settings)
         self._features.start(self._stack_socket, self._jobs.running)
         await probe_patches(quietly=self._is_extra)  # the regular workers report the same failures
         await celery_companion.wait_until_ready(config.metrics_dir, self._channel.send, self._draining.begun)
@@ -396,9 +394,6 @@ class Worker:
                 logger.info(
                     "extra_worker.recycling", kind=own_handler.kind, reason=reason, jobs=self._claim_loop.jobs_done
                 )
-
-    def _runs_handlers(self) -> bool:
-        return any(run.task_rules is None for run in self._jobs.running.values())
 
     def _ask_for_recycling(self, limit: str) -> None:
         self._vitals.publish_counts_and_rss()  # the parent logs these figures

@@ -141,7 +141,7 @@ class CallEnds:
             self._finish_after(run, programs.terminate_and_wait(run))
             return True
         rules = run.task_rules
-        programs.detach(run.job.kind, every=rules is not None and rules.recycles_workers)
+        programs.detach(every=rules is not None and rules.recycles_workers)
         return False
 
     def _finish_after(self, run: Run, work: Coroutine[None, None, None]) -> None:

@@ -32,7 +32,6 @@ from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
 from supervisor.adapters.psycopg import async_transaction
 from supervisor.db.connections.handler_pools import HandlerPools
-from supervisor.db.connections.lasting import warn_if_prepare_error
 from supervisor.db.connections.pool_limits import PoolExhausted
 from supervisor.db.queries.last_statement import LastStatement, send_last, send_last_commits, send_last_sync
 from supervisor.db.queries.run_ends import Cost, ack_statement, store_rate_costs, store_rate_costs_sync
@@ -162,7 +161,6 @@ class HandlerTransaction:
         self._on_block_exit(error is None)
         try:
             if error is not None:
-                warn_if_prepare_error(self._run, error)
                 return bool(await self._block.__aexit__(kind, error, trace))
             try:
                 transactions = self._transactions
@@ -210,7 +208,6 @@ class HandlerTransaction:
         try:
             with self._stack.pop_all() as stack:
                 if error is not None:
-                    warn_if_prepare_error(self._run, error)
                     return bool(stack.__exit__(kind, error, trace))
                 transactions = self._transactions
                 statement = self._checked_last_statement()

@@ -21,7 +21,7 @@ from typing import Final, NoReturn
 
 import uvloop
 
-from supervisor import compatibility, metrics
+from supervisor import metrics
 from supervisor.model.handler import Handler, registry
 from supervisor.patches import exit_functions, uncaught_errors
 from supervisor.runtime import exit_codes, log, this_worker
@@ -35,10 +35,11 @@ from supervisor.wire.messages import (
 )
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
 from supervisor.wire.worker_config import COMPANION, WorkerConfig
-from supervisor.worker.leftovers import forks, legacy_overrides, subprocesses
+from supervisor.worker.leftovers import forks, subprocesses
 from supervisor.worker.lifecycle import celery_companion
 from supervisor.worker.lifecycle.main import Worker
 from supervisor.worker.running.main_thread import MainThread, needs_main_thread
+from supervisor.worker.services import log_levels
 
 _MIN_EXIT_S: Final = 0.5
 
@@ -55,7 +56,6 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, sta
             log.bind_process(worker=f"{config.name}/{COMPANION}", **settings.log_fields)
         else:
             log.bind_process(worker=f"{config.name}/{config.number}", slot=config.number, **settings.log_fields)
-        compatibility.set_expected_release(config.as_release)
         this_worker.facts = this_worker.WorkerFacts(
             config.number, config.database_url, settings.schema_, config.metrics_dir
         )
@@ -76,7 +76,7 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, sta
             raise RuntimeError("the fork server did not preload the worker's code")
         companion = celery_companion.watch_parent(stack_socket, config.metrics_dir) if config.is_companion else None
         preload.adopt_handlers(board, is_companion=config.is_companion)
-        legacy_overrides.adopt_logging(settings)
+        log_levels.adopt_logging(settings)
         uncaught_errors.install()
         failure = preload.failure
         if failure is not None:

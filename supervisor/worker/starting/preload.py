@@ -36,7 +36,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import supervisor.worker.starting.own_code  # noqa: F401  (the point of preloading)
-from supervisor import compatibility, metrics
+from supervisor import metrics
 from supervisor.db import statements
 from supervisor.errors import HandlersFailed
 from supervisor.model.handler import registry
@@ -45,7 +45,6 @@ from supervisor.runtime import exit_codes, log, this_worker
 from supervisor.runtime.application_log import leave_root_logger
 from supervisor.runtime.platform.this_process import resident_bytes
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
-from supervisor.worker.leftovers import legacy_overrides
 from supervisor.worker.lifecycle import gevent_check
 from supervisor.worker.services import workflow_engine
 from supervisor.worker.starting import changed_code, go_ahead
@@ -192,17 +191,14 @@ def adopt_handlers(board: Scoreboard, *, is_companion: bool = False) -> None:
     if replaced:
         os._exit(exit_codes.OK)  # the parent has already replaced the fork server and this worker
     # Celery's children do not call the application's exit functions either.
-    skips_exit_functions = (
-        this_worker.integration is not None and not is_companion and not compatibility.is_kept("celery_atexit")
-    )
+    skips_exit_functions = this_worker.integration is not None and not is_companion
     exit_functions.keep_recorded_except(
         application_locations(exit_functions.registration_sites()) if skips_exit_functions else ()
     )
-    default_method = "forkserver" if compatibility.is_kept("start_method") else None
-    multiprocessing.set_start_method(_start_method or default_method, force=True)  # undo the method used to start us
+    multiprocessing.set_start_method(_start_method, force=True)  # undo the method used to start us
     if not _imports_after_fork:
         _restore_import_path()
-        legacy_overrides.renew_seeds()
+        seeds.reseed()
         return
 
     def exit_on_sigterm(*_: object) -> None:

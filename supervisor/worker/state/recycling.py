@@ -50,21 +50,17 @@ class WorkerLimits:
         self.reached: str | None = None
         """The name of the limit that the worker has reached."""
         self._recycling_requested = False
-        self.defers_task_limit: Callable[[], bool] = lambda: False
-        """Returns whether to go on beyond the limit of tasks for now. Release 0.4.0 ignored that limit, so its
-        applications may have long handlers in their only worker, which each recycling would restart."""
 
     @property
     def starts_left(self) -> int:
         """How many more jobs this worker may start, whatever their kinds are."""
-        is_deferred = self._tasks_left <= 0 and self.reached is None
-        return self._jobs_left if is_deferred else min(self._jobs_left, self._tasks_left)
+        return min(self._jobs_left, self._tasks_left)
 
     def started(self, handler: Handler[...]) -> None:
         """Count the start of a job."""
         self._jobs_left -= 1
         self._tasks_left -= handler.task_rules is not None
-        if self._tasks_left <= 0 and not self.defers_task_limit():
+        if self._tasks_left <= 0:
             self.mark_reached("max_tasks")
         elif self._jobs_left <= 0:
             self.mark_reached("max_jobs")
@@ -78,8 +74,6 @@ class WorkerLimits:
                 self.mark_reached("max_memory")
             elif self._max_growth and self._growth() > self._max_growth:
                 self.mark_reached("max_rss")
-        elif self._tasks_left <= 0 and not self.defers_task_limit():
-            self.mark_reached("max_tasks")
         if not running:
             self._request_recycling()
 

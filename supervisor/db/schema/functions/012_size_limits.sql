@@ -2,22 +2,7 @@
 -- it sends a statement (model/payload.py), and docs/reference/limits.md lists them.
 --
 -- What must hold   These checks never reject what Python accepted, because that would abort the caller's transaction.
-
--- unless_kept: return p_problem, the error text for an exceeded limit. If the database is in compatibility mode for
--- sql_limits (supervisor/compatibility.py), raise a warning and return null instead. Internal.
-create or replace function {schema}.unless_kept(p_problem text) returns text
-language plpgsql stable as $fn$
-begin
-    if p_problem is null then
-        return null;
-    end if;
-    if not exists (select from {schema}.migration m where m.as_release = any ({keep_sql_limits})) then
-        return p_problem;
-    end if;
-    raise warning '%', p_problem using hint = 'It is accepted only for compatibility with the earlier release that this database expects.';
-    return null;
-end
-$fn$;
+--                  They apply to new values only. A database from release 0.2.0 may hold larger ones.
 
 -- size_problem: an error text if a JSON text is larger than p_most bytes, otherwise null. Internal.
 --
@@ -53,8 +38,8 @@ create or replace function {schema}.json_problem(p_field text, p_value jsonb, p_
 language sql stable as $fn$
     select case
         when pg_column_size(p_value) < {small_json} then null
-        else {schema}.unless_kept(case when p_value @? {too_deep} then p_field || ' is nested deeper than {max_depth} levels'
-                                       else {schema}.size_problem(p_field, p_value::text, p_most) end)
+        when p_value @? {too_deep} then p_field || ' is nested deeper than {max_depth} levels'
+        else {schema}.size_problem(p_field, p_value::text, p_most)
     end
 $fn$;
 
@@ -67,14 +52,14 @@ begin
     if p_name collate "C" !~ '[^!-~]' then
         return null;
     end if;
-    return {schema}.unless_kept(case
+    return case
         when p_name collate "C" ~ case when getdatabaseencoding() = 'UTF8' then E'[\\u0001-\\u001f\\u007f-\\u009f\\u2028\\u2029]'
                                        else E'[\\u0001-\\u001f\\u007f]' end
             then p_field || ' must not hold control characters or line breaks'
         when (left(p_name, 1) || right(p_name, 1)) collate "C"
              ~ case when getdatabaseencoding() = 'UTF8' then E'[ \\u00a0\\u1680\\u2000-\\u200a\\u202f\\u205f\\u3000]' else ' ' end
             then p_field || ' must not begin or end with a space'
-    end);
+    end;
 end
 $fn$;
 
@@ -114,7 +99,7 @@ $fn$;
 -- delay_problem: an error text if a delay is too long, otherwise null. Internal; inlined.
 create or replace function {schema}.delay_problem(p_delay_s float8) returns text
 language sql stable as $fn$
-    select case when p_delay_s > {max_delay_s} then {schema}.unless_kept('delay must be at most 3660 days. For a later time, give run_at') end
+    select case when p_delay_s > {max_delay_s} then 'delay must be at most 3660 days. For a later time, give run_at' end
 $fn$;
 
 -- check_value: raise 22023 if the value of a signal or of a step is too large or too deep. Internal.
@@ -127,7 +112,7 @@ begin
     if v_problem is null and replace(p_value::text, E'\\u', E'\\n')::jsonb @? {too_deep} then
         v_problem := 'value is nested deeper than {max_depth} levels';
     end if;
-    if {schema}.unless_kept(v_problem) is not null then
+    if v_problem is not null then
         raise exception '%', v_problem using errcode = '22023';
     end if;
 end

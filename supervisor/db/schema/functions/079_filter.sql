@@ -78,10 +78,8 @@ language sql immutable as $fn$
                 {p_filter} -> 'status' ? 'scheduled' and statement_timestamp() < coalesce(
                     (select g.due_at from {schema}.gated g where x.gated and g.job_id = x.id and g.gate is not null), x.run_at)
                 -- A blocked job that is due later is both scheduled and waiting. A job that waits in a step is only
-                -- waiting, except for scripts of release 0.2.0 (control/as_0_2.py).
-                and (not {is_waiting} or {p_filter} ? 'as_0_2' or (
-                         select min(m.as_release) = {exact_release} and max(m.as_release) in ('0.1', '0.2') from {schema}.migration m) is true
-                     or exists (
+                -- waiting.
+                and (not {is_waiting} or exists (
                          select from {schema}.gated g where g.job_id = x.id and g.gate is not null and not {in_step} offset 0))
              or {p_filter} -> 'status' ? 'waiting' and {is_waiting}))
         and (not {p_filter} ? 'at' or {p_filter} -> 'status' ? 'queued' or x.status = 'queued'
@@ -201,8 +199,8 @@ $fn$;
 --          which an operator was asked to confirm; jobs that reached their status later do not match. The other keys
 --          are the conditions of control/selection.py, with durations in seconds. Commands also use is_gathered (a
 --          workflow waits for the job), holds_order (dead, and keeping its ordering_key), no_follow_ups (see
---          follows_up), no_rejected, no_replaced (see was_replaced), with_held (of the dead jobs, only those that
---          can be cancelled) and as_0_2 (jobs that wait in a step also count as scheduled).
+--          follows_up), no_rejected, no_replaced (see was_replaced) and with_held (of the dead jobs, only those that
+--          can be cancelled). Release 0.10.0 may send as_0_2, which has no effect.
 --          p_after: read ascending from above this id; null: descending. p_upto: the highest id, or null.
 --          p_among: read only these ids; null: all. p_most: the most ids to return; null: all that match.
 -- Returns  ids, in reading order. edge: the last id covered; null at the end. looked: how many rows were read.

@@ -567,3 +567,27 @@ begin
     end loop;
 end
 $fn$;
+
+-- keeps_follow_ups: no kind has other rules for follow-ups. Internal.
+--
+-- Callers  function bodies of release 0.10.0 that are under way during the migration.
+create or replace function {schema}.keeps_follow_ups(p_kind text) returns boolean
+language sql stable as $fn$
+    select false
+$fn$;
+
+-- unless_kept: return p_problem, the error text for an exceeded limit. Internal.
+--
+-- Callers  function bodies of release 0.10.0 that are under way during the migration.
+create or replace function {schema}.unless_kept(p_problem text) returns text
+language sql stable as $fn$
+    select p_problem
+$fn$;
+
+-- celery_expected_release: the release whose behaviour the database has kept, or else the last that changed any.
+--
+-- Callers  Celery producers of release 0.10.0. With 0.4 or earlier, they enqueue jobs although their URL is memory://.
+create or replace function {schema}.celery_expected_release() returns text
+language sql stable security definer set search_path = pg_catalog, pg_temp as $fn$
+    select coalesce(max(m.as_release), '0.5') from {schema}.migration m
+$fn$;

@@ -26,7 +26,6 @@
 --   go_back                     returns a requeued job to its gates
 --   tell_awaited                notifies the callers that wait for jobs to finish
 --   must_hold                   whether the compensation of a job waits for an operator
---   keeps_follow_ups            whether a kind keeps the failure handling of release 0.3.0
 
 
 -- kinds_declared(when_dead): the handlers' declarations were stored. when_dead: the failure handlers of each kind.
@@ -306,7 +305,7 @@ begin
           where b.status = 'cancelled'
              or p_reasons[array_position(p_ids, b.id)] = 'deadline' and not (v_has_follow_up and {schema}.must_hold(b.id))
              or v_has_follow_up and exists (select from {schema}.follow_up f where f.kind = v_buried_kinds[array_position(v_buried, b.id)]
-                                          and f.job ? 'job' and not {schema}.keeps_follow_ups(f.kind))
+                                          and f.job ? 'job')
                            and not {schema}.must_hold(b.id)
                            and not exists (select from {schema}.dead_letter d where d.id = b.id and {follow_ups.is_asking(d)});
         if v_dead is not null then

@@ -413,7 +413,7 @@ begin
     add_schedule.options := add_schedule.options - array(select x.key from jsonb_each(add_schedule.options) x where x.value = 'null');
     v_job := add_schedule.options || jsonb_build_object('kind', add_schedule.kind, 'payload', add_schedule.payload);
     v_job := {schema}.completed_one({schema}.as_declared(v_job, coalesce({schema}.keys_to_fill(v_job), '{}')), '');
-    v_problem := coalesce({schema}.problem(v_job), {schema}.unless_kept({schema}.size_problem('payload', add_schedule.payload::text, 16384)));
+    v_problem := coalesce({schema}.problem(v_job), {schema}.size_problem('payload', add_schedule.payload::text, 16384));
     if v_problem is not null then
         raise exception '%', v_problem using errcode = '22023';
     end if;

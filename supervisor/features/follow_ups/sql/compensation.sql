@@ -123,16 +123,15 @@ create or replace function {schema}.step_undone(p_id bigint, p_follow_up bigint,
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 declare
     v_headers jsonb;
-    v_kind    text;
     v_step    record;
     v_origin  jsonb;
     v_uses    jsonb;
     v_places  integer[];
 begin
     for attempt in 1..3 loop  -- a retry or a cancel may move the row meanwhile
-        select d.headers, d.kind into v_headers, v_kind from {schema}.dead_letter d where d.id = p_id for update;
+        select d.headers into v_headers from {schema}.dead_letter d where d.id = p_id for update;
         exit when found;
-        select j.headers, j.kind into v_headers, v_kind from {schema}.job j where j.id = p_id and j.lease is null for update;
+        select j.headers into v_headers from {schema}.job j where j.id = p_id and j.lease is null for update;
         exit when found;
     end loop;
     if v_headers -> {follow_up_header} -> 'id' is distinct from to_jsonb(p_follow_up) then
@@ -147,11 +146,7 @@ begin
                                       '$[*][*] ? (@.name == $name && @.number == $number).origin',
                                       jsonb_build_object('name', p_name, 'number', p_number))
           from {schema}.job f, jsonb_each(f.payload) e where f.id = p_follow_up and e.value -> 'id' = to_jsonb(p_id) limit 1) end;
-    if v_step.item is null and {schema}.keeps_follow_ups(v_kind) then  -- release 0.3.0 repeats all that began later
-        v_places := array(select s.place from {schema}.step s where s.job_id = p_id and s.place > v_step.seen and s.item is null);
-    else
-        v_places := {schema}.followers(p_id, p_name, {schema}.branch_of(v_step.origin), v_step.item, v_step.seen);
-    end if;
+    v_places := {schema}.followers(p_id, p_name, {schema}.branch_of(v_step.origin), v_step.item, v_step.seen);
     v_uses := coalesce(v_headers -> {undone_header} -> p_name, '{}');
     if v_step.item is null then
         v_uses := {schema}.undone_uses(v_uses, p_id, p_follow_up, p_name, p_number, v_origin, v_places);

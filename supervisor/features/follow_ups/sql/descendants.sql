@@ -31,7 +31,7 @@ begin
 end
 $fn$;
 
--- cleanups_of: the pending follow-ups of these jobs, except under the rules of release 0.3.0. Internal.
+-- cleanups_of: the pending follow-ups of these jobs. Internal.
 --
 -- Returns  ended: the job that it follows. state: `active` if it is queued or running, `held`, or else `dead`.
 create or replace function {schema}.cleanups_of(p_ids bigint[]) returns table (id bigint, ended bigint, state text)
@@ -40,10 +40,10 @@ begin
     return query
     select f.id, x.id, case when not exists (select from {schema}.job j where j.id = f.id offset 0) then 'dead'
                             when x.headers -> {follow_up_header} ? 'held' then 'held' else 'active' end
-      from (select j.id, j.kind, j.headers from {schema}.job j where j.id = any (p_ids)
-             union all select d.id, d.kind, d.headers from {schema}.dead_letter d where d.id = any (p_ids)) x
+      from (select j.id, j.headers from {schema}.job j where j.id = any (p_ids)
+             union all select d.id, d.headers from {schema}.dead_letter d where d.id = any (p_ids)) x
      cross join lateral {schema}.pending_follow_up(x.headers) as f (id)
-     where case when x.headers ? {follow_up_header} then not {schema}.keeps_follow_ups(x.kind) end and f.id is not null;
+     where x.headers ? {follow_up_header} and f.id is not null;
 end
 $fn$;
 
@@ -103,7 +103,7 @@ language plpgsql stable {pinned_joins} as $fn$
 declare
     v_descendants bigint[];
 begin
-    if not {follow_ups.has_gathered(p_id)} or {schema}.keeps_follow_ups({schema}.kind_of_ended(p_id)) then
+    if not {follow_ups.has_gathered(p_id)} then
         return '{}';
     end if;
     v_descendants := {schema}.descendants_of(array[p_id]);
@@ -232,6 +232,6 @@ begin
              where g.job_id = p_id and (g.gate = {parents_gate} or exists (select from {schema}.dead_letter d where d.id = p_id))
              union all
             select {schema}.key_of(d.id, d.unique_key), false from {schema}.dead_letter d where d.id = p_id) k (key, ordering)
-     where case when k.key is not null then not {schema}.keeps_follow_ups({schema}.kind_of_ended(p_id)) end;
+     where k.key is not null;
 end
 $fn$;

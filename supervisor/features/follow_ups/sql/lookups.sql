@@ -1,15 +1,5 @@
--- Questions about follow-ups that several files ask: which rules a kind has, and which follow-up belongs to which job.
+-- Questions about follow-ups that several files ask: which follow-up belongs to which job.
 -- when_dead.sql explains the terms.
-
--- keeps_follow_ups: whether a kind keeps the failure handling of release 0.3.0 (features/follow_ups/model.py). Internal.
---
--- The kind's declaration decides. Workers of earlier releases send none, and then the database's expected release does.
-create or replace function {schema}.keeps_follow_ups(p_kind text) returns boolean
-language sql stable as $fn$
-    select coalesce((select f.job -> 'as_0_3' = 'true' from {schema}.follow_up f where f.kind = p_kind),
-                    (select min(m.as_release) = {exact_release} and max(m.as_release) = any ({keep_follow_ups}) from {schema}.migration m),
-                    false)
-$fn$;
 
 -- kind_of_ended: the kind of a failed job, which may have been retried since; null if it is gone. Internal.
 create or replace function {schema}.kind_of_ended(p_id bigint) returns text
@@ -40,7 +30,7 @@ language sql stable security definer set search_path = pg_catalog, pg_temp as $f
 $fn$;
 
 -- follows_up: whether a job with these headers is a follow-up or a descendant of one. Cancelling by filter skips such
--- jobs, except under the rules of release 0.3.0.
+-- jobs.
 create or replace function {schema}.follows_up(p_headers jsonb) returns boolean
 language plpgsql stable {pinned_scans} as $fn$
 begin
@@ -48,9 +38,6 @@ begin
         exit when p_headers ? {follows_header} or (p_headers ->> {parent_header} ~ '^[0-9]{1,18}$') is not true;
         select j.headers into p_headers from {schema}.job j where j.id = (p_headers ->> {parent_header})::bigint;
     end loop;
-    if (p_headers ->> {follows_header} ~ '^[0-9]{1,18}$') is not true then
-        return false;
-    end if;
-    return not {schema}.keeps_follow_ups({schema}.kind_of_ended((p_headers ->> {follows_header})::bigint));
+    return (p_headers ->> {follows_header} ~ '^[0-9]{1,18}$') is true;
 end
 $fn$;

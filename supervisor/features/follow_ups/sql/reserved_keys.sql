@@ -61,7 +61,7 @@ $fn$;
 -- reserve_keys: pass the keys of newly dead or cancelled jobs to their cleanup jobs. Internal; called by bury_jobs.
 --
 -- A job that never ran has nothing to clean up. A dead job's child jobs continue independently, unless it has a
--- follow-up or missed its deadline. Kinds under the rules of release 0.3.0 hold no keys.
+-- follow-up or missed its deadline.
 -- A retried workflow may have left its unique_key to a job that waits for it (withdraw_held). That job now waits for
 -- the cleanup jobs.
 -- Rights   those of its owner: a worker may not add links.
@@ -76,8 +76,7 @@ begin
                                               (select min(h.key) from {schema}.key_hold h
                                                 where h.job_id = d.id and h.ended = d.id)), false)) as k (key, ordering)
          where d.id = any (p_ids) and d.claims > 0 and k.key is not null
-           and (d.status = 'cancelled' or d.reason = 'deadline' or d.headers ? {follow_up_header})
-           and not {schema}.keeps_follow_ups(d.kind)),
+           and (d.status = 'cancelled' or d.reason = 'deadline' or d.headers ? {follow_up_header})),
     linked as (
         insert into {schema}.job_after (parent, child, failed) select e.follow_up, e.id, 'run' from ended e where e.follow_up <> e.id
             on conflict do nothing)

@@ -5,14 +5,13 @@
 --
 -- What must hold   Nothing in the failed job's data can make this enqueue fail, or that job could never finish.
 --                  A job that has begun steps does not run again until its follow-up has succeeded or is deleted.
--- Old rules        keeps_follow_ups is true for a kind that keeps the failure handling of release 0.3.0.
 -- Headers          The failed job and its follow-up each have the other's id in a header (model/steps.py).
 
 -- declare_follow_ups: store the failure handlers of each kind. Internal; called by declare_kinds.
 --
 -- Params   p_kinds: a JSON object that maps each kind to its value for follow_up.job, or to null for no row. The value
 --          has `job` and `parameter` for a when_dead handler, the same two keys under `on_failure` for an on_failure
---          handler, optionally `as_0_3` (keeps_follow_ups), and `compensates`, the names of the steps in `compensate=`.
+--          handler, and `compensates`, the names of the steps in `compensate=`.
 --          `needs_result` has those whose compensation does not accept None. `asks` is set if a retry asks about
 --          dependent work (dependent_work.sql), and `version` is that of a workflow.
 --          With `pass_on_priority`, the follow-up gets the priority of the failed job.
@@ -51,14 +50,13 @@ begin
         return true;
     end if;
     perform {schema}.describe_children(p_id, v_failed_id);
-    if not {schema}.keeps_follow_ups({schema}.kind_of_ended(v_failed_id)) and {schema}.wait_behind(p_id, {schema}.unstopped(v_failed_id)) then
+    if {schema}.wait_behind(p_id, {schema}.unstopped(v_failed_id)) then
         return false;
     end if;
     v_children := {schema}.ended_jobs(v_failed_id);
     update {schema}.job j set payload = jsonb_set(j.payload, array[(select min(k) from jsonb_object_keys(j.payload) k), 'jobs'], v_children)
      where j.id = p_id and v_children <> '[]';
-    return {schema}.keeps_follow_ups({schema}.kind_of_ended(v_failed_id))
-           or not {schema}.wait_behind(p_id, {schema}.ahead_of_follow_up(p_id, v_failed_id));
+    return not {schema}.wait_behind(p_id, {schema}.ahead_of_follow_up(p_id, v_failed_id));
 end
 $fn$;
 
@@ -86,7 +84,7 @@ begin
            select jsonb_build_object('concurrency_key', g.concurrency_key, 'concurrency_limit', g.concurrency_limit) as permit
              from {schema}.gated g
             where g.job_id = d.id and g.concurrency_key is not null and d.claims > 0
-              and f.job -> 'job' ->> 'concurrency_key' is null and not {schema}.keeps_follow_ups(d.kind) offset 0) k on true
+              and f.job -> 'job' ->> 'concurrency_key' is null offset 0) k on true
      where d.id = any (p_ids) and (d.errors -> -1 ? 'purged') is not true
        and not {follow_ups.is_followed_up(d)} and not {follow_ups.is_asking(d)} and not {follow_ups.is_cleanup_skipped(d)};
     if v_failed_ids is null then
@@ -101,12 +99,11 @@ begin
                                       where w.concurrency_key = g.concurrency_key and w.gate = {concurrency_gate}))
       from unnest(v_failed_ids, v_follow_up_ids) as n (ended, added)
      where g.job_id = any (v_follow_up_ids) and g.job_id = n.added and g.due_at <= clock_timestamp()
-       and g.concurrency_key = (select e.concurrency_key from {schema}.gated e where e.job_id = n.ended)
-       and not {schema}.keeps_follow_ups({schema}.kind_of_ended(n.ended));
+       and g.concurrency_key = (select e.concurrency_key from {schema}.gated e where e.job_id = n.ended);
     with filled as (
         update {schema}.job j
            set payload = jsonb_build_object(v_jobs -> (n.ord::integer - 1) ->> 'parameter', s.ended),
-               tags = case when d.tags is null or {schema}.keeps_follow_ups(d.kind) then j.tags
+               tags = case when d.tags is null then j.tags
                            else tsvector_to_array(array_to_tsvector(j.tags || d.tags)) end,
                headers = jsonb_build_object({follows_header}, d.id) || {schema}.passed_on(d.headers)
           from unnest(v_failed_ids, v_follow_up_ids) with ordinality as n (ended, added, ord)
@@ -114,8 +111,7 @@ begin
          cross join lateral {schema}.as_ended(d) as s (ended)
          where j.id = n.added
         returning d.id as ended, j.id as added,
-                  s.ended -> 'steps' <> '[]'
-                  or (s.ended -> 'unfinished' <> '[]' or s.ended -> 'gathers' <> '[]') and not {schema}.keeps_follow_ups(d.kind) as has_steps)
+                  s.ended -> 'steps' <> '[]' or s.ended -> 'unfinished' <> '[]' or s.ended -> 'gathers' <> '[]' as has_steps)
     update {schema}.dead_letter d
        set headers = d.headers || jsonb_build_object({follow_up_header}, jsonb_build_object('id', f.added, 'claims', d.claims, 'steps', f.has_steps))
       from filled f where d.id = f.ended;
@@ -165,8 +161,7 @@ begin
     with waits as materialized (
         select d.id, {schema}.pending_follow_up(d.headers) as follow_up,
                d.headers -> {follow_up_header} -> 'steps' = 'true'
-               or exists (select from {schema}.step s where s.job_id = d.id and s.kind = 'step' offset 0)
-                  and not {schema}.keeps_follow_ups(d.kind) as holds
+               or exists (select from {schema}.step s where s.job_id = d.id and s.kind = 'step' offset 0) as holds
           from {schema}.dead_letter d where d.id = any (p_ids) and d.headers ? {follow_up_header}
          order by d.id for update),
     linked as (
@@ -184,9 +179,9 @@ end
 $fn$;
 
 -- bequeath_tags: copy the tags of jobs being deleted to their failure handlers and own child jobs, so that deleting by
--- tag still finds those. Under the rules of release 0.3.0 they do not inherit tags. Internal.
+-- tag still finds those. Those that were stored under the rules of release 0.3.0 have not inherited tags. Internal.
 --
--- With those rules, an unfinished failure handler is left out. Deleting it could lose a refund that 0.3.0 would make.
+-- An unfinished failure handler without the tags is left out. Deleting it could lose a refund that nobody has selected.
 create or replace function {schema}.bequeath_tags(p_ids bigint[]) returns void
 language plpgsql {pinned_joins} as $fn$
 declare
@@ -194,17 +189,17 @@ declare
     v_heirs bigint[];
 begin
     for r in
-        select x.id, x.kind, x.tags, f.id as follow_up,
+        select x.id, x.tags, f.id as follow_up,
                array(select unnest(s.jobs) from {schema}.step s where s.job_id = x.id
                       union select unnest(s.jobs) from {schema}.past_step s where s.job_id = x.id
                       union select unnest(e.jobs) from json_to_recordset(x.steps) as e (jobs bigint[])) as members
-          from (select j.id, j.kind, j.tags, j.headers, null::json as steps from {schema}.job j where j.id = any (p_ids)
-                 union all select d.id, d.kind, d.tags, d.headers, null from {schema}.dead_letter d where d.id = any (p_ids)
-                 union all select h.id, h.kind, h.tags, h.headers, h.steps from {schema}.done_jobs(p_ids) h) x
+          from (select j.id, j.tags, j.headers, null::json as steps from {schema}.job j where j.id = any (p_ids)
+                 union all select d.id, d.tags, d.headers, null from {schema}.dead_letter d where d.id = any (p_ids)
+                 union all select h.id, h.tags, h.headers, h.steps from {schema}.done_jobs(p_ids) h) x
          cross join lateral (select substring(x.headers -> {follow_up_header} ->> 'id' from '^[0-9]{1,18}$')::bigint) as f (id)
          where x.tags <> '{}'
     loop
-        if exists (select from {schema}.job j where j.id = r.follow_up) and {schema}.keeps_follow_ups(r.kind) then
+        if exists (select from {schema}.job j where j.id = r.follow_up) then
             r.follow_up := null;
         end if;
         continue when r.members = '{}' and r.follow_up is null;

@@ -1,15 +1,15 @@
-"""PREPARE ends with its block, except in a database from release 0.4.0, whose manual promised that it stays."""
+"""PREPARE ends with its transaction block."""
 
 import pytest
 
 from supervisor import enqueue
 from supervisor.testing import drain
+from tests.db import prepare_handlers
 from tests.support.pgbouncer import PgBouncer
-from tests.upgrade import prepare_handlers
 
 PREPARE, EXECUTE, FAIL = "prepare twice (int) as select 2 * $1", "execute twice (21)", "select 1 / 0"
 STATEMENTS = [PREPARE, EXECUTE, FAIL, EXECUTE, PREPARE]
-OUTCOMES = {"0.4": ["done", "done", "dead", "done", "dead"], "0.5": ["done", "dead", "dead", "dead", "done"]}
+OUTCOMES = ["done", "dead", "dead", "dead", "done"]
 
 
 def outcomes(db):
@@ -17,9 +17,7 @@ def outcomes(db):
 
 
 @pytest.mark.parametrize("kind", ["sql.sync", "sql.async"])
-@pytest.mark.parametrize(("release", "warning"), [("0.4", "compatibility.kept"), ("0.5", "compatibility.changed")])
-def test_in_a_worker(db, service, kind, release, warning):
-    db.execute("update supervisor.migration set as_release = %s", [release])
+def test_in_a_worker(db, service, kind):
     one = service(handlers=prepare_handlers.__name__, processes=1, pool_size=1)
     conn = db.connect()
 
@@ -27,15 +25,12 @@ def test_in_a_worker(db, service, kind, release, warning):
         enqueue(conn, kind, {"text": text})
         db.wait_for("select count(*) from supervisor.job", 0)
 
-    assert outcomes(db) == OUTCOMES[release]
+    assert outcomes(db) == OUTCOMES
     assert one.stop() == 0
-    assert [event["event"] for event in one.log if event.get("point") == "prepared_statement"] == [warning]
 
 
 @pytest.mark.parametrize("kind", ["sql.sync", "sql.async"])
-@pytest.mark.parametrize("release", OUTCOMES)
-def test_behind_a_pooler_with_one_session(db, service, kind, release):
-    db.execute("update supervisor.migration set as_release = %s", [release])
+def test_behind_a_pooler_with_one_session(db, service, kind):
     conn = db.connect()
 
     with PgBouncer(db.server, pool=1) as pooler:
@@ -46,16 +41,14 @@ def test_behind_a_pooler_with_one_session(db, service, kind, release):
             db.wait_for("select count(*) from supervisor.job", 0)
         assert one.stop() == 0
 
-    assert outcomes(db) == OUTCOMES[release]
+    assert outcomes(db) == OUTCOMES
 
 
-@pytest.mark.parametrize("release", OUTCOMES)
-def test_in_a_test(db, release):
-    db.execute("update supervisor.migration set as_release = %s", [release])
+def test_in_a_test(db):
     conn = db.connect()
 
     for text in STATEMENTS:
         prepare_handlers.send.enqueue(conn, text=text)
         drain(conn)
 
-    assert outcomes(db) == OUTCOMES[release]
+    assert outcomes(db) == OUTCOMES
