@@ -155,7 +155,7 @@ def test_a_killed_connection_leaves_the_tick_whole(db: Database) -> None:
     found = due_now(db)
     conn = db.connect(autocommit=False)
     conn.execute(
-        "select * from supervisor.fire_schedule('k', %s, %s, array[%s], 0, %s)",
+        "select * from supervisor.fire_ticks('k', %s, %s, array[%s], 0, %s)",
         [found.revision, found.next_at, found.next_at, found.now + SECOND],
     )
     db.execute("select pg_terminate_backend(%s)", [conn.info.backend_pid])

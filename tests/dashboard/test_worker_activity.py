@@ -49,7 +49,7 @@ def test_worker_activity_is_written_each_second_while_it_is_viewed(
     service(processes=2)
     wait_until(lambda: len(doing(db)) == 2, 20, "both workers are written down")
     began = db.value(SEEN)
-    db.rows(LOOK, [json.dumps({"look": 3, "cancel": 0, "session": 0, "claims": 0})])
+    db.rows(LOOK, [json.dumps({"look": 3})])
     times = {began}
     until = time.monotonic() + 3.5
     while time.monotonic() < until:
@@ -83,12 +83,8 @@ def test_the_dashboard_throttles_its_viewer_notifications(
     assert page.json("/jobs?status=running")["jobs"][0]["id"] == job_id
 
 
-def test_old_style_and_malformed_viewer_notifications_are_harmless(
-    db: Database, service: Callable[..., Service]
-) -> None:
-    """An older release reads a look as a cancel of job 0, which does nothing. This release ignores malformed looks."""
+def test_malformed_viewer_notifications_are_harmless(db: Database, service: Callable[..., Service]) -> None:
     one = service(processes=1)
-    db.rows(LOOK, [json.dumps({"cancel": 0, "session": 0, "claims": 0})])
     for odd in ({"look": "x"}, {"look": None}, {"look": 1e308}, {"look": -5}):
         db.rows(LOOK, [json.dumps(odd)])
     [job_id] = enqueue(db, "t.effect")

@@ -14,7 +14,7 @@ from supervisor import Enqueued, NewJob, enqueue, enqueue_batch, enqueue_many
 from supervisor.errors import UniqueConflict
 from tests.db.shared import own_db, shares_db
 from tests.support.database import Database
-from tests.support.queue import Conn, Holder, stored
+from tests.support.queue import Conn, Holder, pruning, stored
 from tests.support.sizes import FULL
 
 pytestmark = shares_db
@@ -397,8 +397,8 @@ def test_only_keys_that_are_no_longer_held_are_pruned(db: Database, conn: Conn) 
     queued = enqueue(conn, "a", unique_key="queued only", unique_for=3600, unique_states=["queued", "done"])
     hour_passes(db)
     young = enqueue(conn, "a", unique_key="young", unique_for=3600)
-    db.execute("select supervisor.prune('7 days', '30 days', 2)")
-    db.execute("select supervisor.prune('7 days', '30 days', 2)")
+    db.execute(pruning(done_days=7, dead_days=30, limit=2))
+    db.execute(pruning(done_days=7, dead_days=30, limit=2))
     assert db.rows(HOLDS) == [
         ("queued only", queued.id, ["queued"]),
         ("young", young.id, ["queued", "running", "done"]),
@@ -407,7 +407,7 @@ def test_only_keys_that_are_no_longer_held_are_pruned(db: Database, conn: Conn) 
     assert enqueue(conn, "b", unique_key="queued only") == (queued.id, False)
     db.execute("delete from supervisor.job")
     db.execute("update supervisor.unique_hold set until = now() - interval '1 s'")
-    db.execute("select supervisor.prune('7 days', '30 days', 10)")
+    db.execute(pruning(done_days=7, dead_days=30, limit=10))
     assert db.rows(HOLDS) == []
 
 

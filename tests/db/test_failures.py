@@ -10,7 +10,7 @@ from supervisor.errors import InvalidJob
 from supervisor.parent.reporting.database_metrics import failure_gauges
 from tests.support.database import Database
 from tests.support.jobs import enqueue
-from tests.support.queue import Holder
+from tests.support.queue import Holder, pruning
 
 OURS = '  File "/srv/app/handlers/shop.py", line {}, in charge\n    client.post(url)'
 LIBRARY = '  File "/venv/lib/python3.12/site-packages/httpx/_api.py", line {}, in post\n    raise error'
@@ -88,7 +88,7 @@ def test_each_job_counts_for_its_last_error_until_it_is_gone(db: Database) -> No
 
     # They leave with the dead letter, or a week after the last failure.
     db.execute("update supervisor.failed_job set at = at - interval '8 days' where not dead")
-    db.execute("select supervisor.prune('1 day', '0 s', 1000)")
+    db.execute(pruning(dead_days=0, limit=1000))
     assert read(db) == {}
     assert db.value("select count(*)::int from supervisor.failed_job") == 0
 

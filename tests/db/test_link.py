@@ -12,6 +12,7 @@ from supervisor.db.queries import sessions as sessions_sql
 from supervisor.db.queries import worker as worker_sql
 from supervisor.errors import DatabaseUnavailable
 from tests.support.database import Database
+from tests.support.queue import reap
 from tests.support.waiting import wait_until_async
 
 NOBODY = "host=127.0.0.1 port=1"
@@ -35,7 +36,8 @@ async def test_a_recovery_that_is_cut_off_in_the_middle_does_not_keep_its_sessio
 
     stopped = asyncio.ensure_future(one.call(lambda conn: link.in_transaction(conn, stops)))
     await silent.wait()
-    await wait_until_async(lambda: db.value("select count(*)::int from supervisor.reap()") == 1, 10, "it is reaped")
+    reaper = db.connect()
+    await wait_until_async(lambda: len(reap(reaper)) == 1, 10, "it is reaped")
     stopped.cancel()
     with pytest.raises((asyncio.CancelledError, DatabaseUnavailable)):
         await stopped

@@ -11,7 +11,7 @@ import pytest
 from supervisor.db.statements import statement
 from tests.db.shared import shares_db
 from tests.support.database import Database
-from tests.support.queue import Conn, Holder, close_session, enqueue, expire, reap, stored
+from tests.support.queue import Conn, Holder, close_session, enqueue, expire, pruning, reap, stored
 
 pytestmark = shares_db
 
@@ -45,20 +45,8 @@ def prune(
     keep_dead_days: float = 30,
     limit: int = 1000,
     keep_cancelled_days: float | None = None,
-    reach_s: float | None = None,
 ) -> int:
-    kept_days = keep_dead_days if keep_cancelled_days is None else keep_cancelled_days
-    row = conn.execute(
-        "select supervisor.prune(make_interval(secs => %(keep_history_s)s), make_interval(secs => %(keep_dead_s)s),"
-        " make_interval(secs => %(keep_cancelled_s)s), make_interval(secs => %(reach_s)s), %(limit)s)",
-        {
-            "keep_history_s": keep_history_days * DAY_S,
-            "keep_dead_s": keep_dead_days * DAY_S,
-            "limit": limit,
-            "keep_cancelled_s": kept_days * DAY_S,
-            "reach_s": reach_s,
-        },
-    ).fetchone()
+    row = conn.execute(pruning(keep_history_days, keep_dead_days, limit, keep_cancelled_days)).fetchone()
     assert row is not None
     return int(row[0])
 
@@ -223,7 +211,7 @@ def test_pruning_goes_in_batches_until_nothing_is_left(db: Database) -> None:
 def test_dead_and_cancelled_jobs_may_be_kept_for_different_times(
     db: Database, dead_days: int, cancelled_days: int
 ) -> None:
-    """The state with the shorter time leaves by it, also when only the latest of its jobs are looked for."""
+    """The state with the shorter time leaves by it."""
     holder = Holder(db)
     enqueue(holder.conn, 9)
     jobs = holder.claim(6).jobs
@@ -234,14 +222,11 @@ def test_dead_and_cancelled_jobs_may_be_kept_for_different_times(
         " set finished_at = now() - (array[interval '1 day', '3 days', '31 days'])[id % 3 + 1]"
     )
 
-    def prune_now(reach_s: float | None) -> int:
-        return prune(holder.conn, keep_dead_days=dead_days, keep_cancelled_days=cancelled_days, reach_s=reach_s)
+    def prune_now() -> int:
+        return prune(holder.conn, keep_dead_days=dead_days, keep_cancelled_days=cancelled_days)
 
     short = "dead" if dead_days < cancelled_days else "cancelled"
-    assert prune_now(600) == 3, "those that both times have passed for"
-    assert prune_now(600) == 0, "the others ended too long before"
-    assert prune_now(2 * DAY_S) == (2 if short == "dead" else 1)
-    assert prune_now(None) == 0
+    assert [prune_now(), prune_now()] == [5 if short == "dead" else 4, 0]
     left = db.rows("select status, count(*)::int from supervisor.dead_letter group by 1 order by 1")
     assert left == [("cancelled", 1 if short == "cancelled" else 2), ("dead", 2 if short == "dead" else 4)]
 

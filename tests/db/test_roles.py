@@ -425,7 +425,7 @@ async def test_a_producers_job_notifies_waiting_supervisors(db: Database, roles:
         ("operator", "select what from supervisor.cancel_job('{1}')"),
         ("worker", "select supervisor.make_partitions(40)"),
         ("worker", "select supervisor.drop_partitions('1 day')"),
-        ("worker", "select supervisor.prune('1 day', '1 day', 10)"),
+        ("worker", "select supervisor.prune_piece('sessions', '{}', 10)"),
     ],
 )
 def test_objects_that_shadow_names_do_not_run_with_the_owners_rights(

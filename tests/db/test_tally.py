@@ -16,6 +16,7 @@ from supervisor.runtime.clock import DbClock
 from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.proxy import Proxy
+from tests.support.queue import pruning
 
 pytestmark = shares_db
 
@@ -187,5 +188,5 @@ def test_144_rows_of_each_period_stay(db: Database) -> None:
         " '{}' from unnest(%s::int[]) p, generate_series(0, 147) n",
         [list(run_stats.PERIODS_S)],
     )
-    assert [db.value("select supervisor.prune('1 day', '1 day', 5)") for _ in range(4)] == [5, 5, 2, 0]
+    assert [db.value(pruning(limit=5)) for _ in range(4)] == [5, 5, 2, 0]
     assert db.rows("select count(*) from supervisor.run_stats group by period_s") == [(144,)] * 3

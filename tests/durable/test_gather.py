@@ -12,6 +12,7 @@ from supervisor.testing import drain
 from tests.db.shared import db, shared_dbs, shares_db
 from tests.durable import gather_handlers
 from tests.support.jobs import job
+from tests.support.queue import pruning
 from tests.support.upkeep import remove_dead_jobs
 
 __all__ = ["db", "gather_handlers", "shared_dbs"]
@@ -57,7 +58,7 @@ def years_pass(db):
     """Let every result expire, and remove the history."""
     db.execute("update supervisor.result set expires_at = now() - interval '1 day'")
     db.execute("delete from supervisor.history")
-    db.execute("select supervisor.prune('7 days', '30 days', '30 days', null, 1000)")
+    db.execute(pruning(done_days=7, dead_days=30, limit=1000))
 
 
 # -- results ---------------------------------------------------------------------------------------

@@ -114,19 +114,6 @@ def test_a_chain_of_thousands_is_cancelled(db):
     assert db.statuses() == {"cancelled": 3000}
 
 
-def test_the_previous_release_takes_over_a_gather_whose_jobs_are_not_enqueued_yet(db):
-    parent = Parent(db)
-    db.execute(
-        "insert into supervisor.step (job_id, name, number, place, kind, state)"
-        " values (%s, 'parts', 1, 1, 'jobs', 'begun')",
-        [parent.id],
-    )
-    assert db.rows("select name from supervisor.steps_of(%s)", [parent.id]) == []
-    children = enqueue(parent.worker.conn, 2)
-    waits = "select state, jobs from supervisor.wait_step(%s, %s, 1, 'parts', 1, 1, 'jobs', null, null, null, %s)"
-    assert db.rows(waits, [parent.worker.session, parent.id, children]) == [("waiting", children)]
-
-
 def test_the_migration_wakes_a_job_whose_links_the_previous_release_has_lost(db):
     parent = Parent(db, "parts")
     parent.worker.settle(parent.held, "waiting")

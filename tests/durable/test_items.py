@@ -172,16 +172,6 @@ def test_a_gather_gives_its_results_in_the_order_that_its_jobs_have_now(stage, s
     assert sorted(stage.play(total).done()) == list("12234")
 
 
-def test_a_worker_of_0_3_leaves_a_job_with_items_to_a_later_one(stage):
-    async def order(job: Job, item: int | None):
-        await job.step("charge", int, item=item)
-        await job.wait_for("go")
-
-    for item, names in ((None, [("charge",), ("go",)]), (7, [(None,)])):
-        stage.start(order, {"item": item})
-        assert stage.conn.execute("select name from supervisor.journal_of(%s)", [stage.id]).fetchall() == names
-
-
 @pytest.mark.parametrize("changes", ["arguments", "jobs"])
 @pytest.mark.parametrize(("release", "status"), [("0.2", "done"), ("0.3", "dead")])
 def test_as_release_0_2_the_arguments_that_identify_calls_may_change(stage, monkeypatch, changes, release, status):

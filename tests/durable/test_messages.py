@@ -16,6 +16,7 @@ from supervisor.model.steps import MAX_MESSAGES
 from supervisor.runtime import encryption
 from supervisor.testing import drain, survives
 from tests.durable.stage import DAY, db, key, shared_dbs, stage
+from tests.support.queue import pruning
 
 __all__ = ["db", "key", "shared_dbs", "stage"]
 
@@ -347,7 +348,7 @@ def test_messages_stay_as_long_as_their_job(stage):
         stage.conn.execute("update supervisor.message set check_at = now() - interval '1 s'")
         if not history:
             stage.conn.execute("delete from supervisor.history")
-        stage.conn.execute("select supervisor.prune('1 day', '1 day', 100)")
+        stage.conn.execute(pruning())
         return stored(stage)
 
     delete_jobs(stage.conn, [post(stage.start(run), "t deleted").id])

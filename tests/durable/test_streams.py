@@ -40,7 +40,7 @@ from supervisor.runtime import encryption
 from supervisor.testing import survives
 from tests.durable.stage import DAY, db, key, shared_dbs, stage
 from tests.support.pages import examples
-from tests.support.queue import Holder
+from tests.support.queue import Holder, pruning
 
 __all__ = ["db", "key", "shared_dbs", "stage"]
 
@@ -393,7 +393,7 @@ def test_a_stream_that_is_removed_is_not_taken_for_an_empty_one(stage, how):
             raise Cancel("no")
 
     def prune():
-        while stage.conn.execute("select supervisor.prune('9 days', '1 day', 1)").fetchone()[0]:
+        while stage.conn.execute(pruning(done_days=9, limit=1)).fetchone()[0]:
             pass
         rows = "select (select count(*) from supervisor.stream_event) + (select count(*) from supervisor.stream_part)"
         return stage.conn.execute(rows).fetchone()[0]
@@ -420,7 +420,7 @@ def test_a_stream_stays_while_its_job_waits_and_after_a_last_round_without_steps
 
     def a_day_later():
         stage.conn.execute("update supervisor.stream_part set expires_at = now() - interval '1 s'")
-        stage.conn.execute("select supervisor.prune('9 days', '1 day', 100)")
+        stage.conn.execute(pruning(done_days=9))
         return text(stage)
 
     stage.start(run)

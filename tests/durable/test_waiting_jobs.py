@@ -10,7 +10,7 @@ from supervisor.needs import close_need, open_need
 from tests.db.shared import db, shared_dbs, shares_db  # noqa: F401
 from tests.e2e.test_cli import Cli
 from tests.needs.test_sql import look
-from tests.support.queue import Holder, enqueue, stored
+from tests.support.queue import Holder, enqueue, pruning, stored
 
 # ruff: noqa: F811 - the fixtures
 
@@ -42,10 +42,23 @@ def running(db, holder, **options):
 
 
 def wait(holder, held, name="go", kind="signal", for_s=None, jobs=None):
-    """Begin a wait or look at it, as a worker of the previous release does; its state and value."""
-    asked = "select state, value from supervisor.wait_step(%s, %s, %s, %s, 1, 1, %s, null, %s, %s, %s)"
-    given = [holder.session, held.id, held.token, name, kind, for_s, name if kind == "signal" else None, jobs]
-    return holder.conn.execute(asked, given).fetchone()
+    """Begin a wait or check it, as a worker does. Returns how it ends and its value."""
+    [outcome] = waits(holder, held, [(name, kind, for_s)])
+    if jobs is not None:
+        holder.conn.execute("select supervisor.begin_gather(%s, %s, 1, %s, '{}')", [held.id, name, jobs])
+    return outcome
+
+
+def waits(holder, held, steps):
+    asked = """
+    select ends, value from supervisor.await_steps(
+        %s, array[%s::bigint], array[%s::bigint], %s, %s, %s, %s, %s, '{}', %s, '{}', %s::float8[], '{}', '{}')
+     where nth > 0
+    """
+    names, kinds, fors_s = map(list, zip(*steps, strict=True))
+    signals = [name if kind == "signal" else None for name, kind, _ in steps]
+    each = [[held.id] * len(steps), names, [1] * len(steps), [*range(1, len(steps) + 1)], kinds, signals, fors_s]
+    return holder.conn.execute(asked, [holder.session, held.id, held.token, *each]).fetchall()
 
 
 def waiting(db, holder, kind="signal", for_s=None, **options):
@@ -122,11 +135,11 @@ def pass_time(db, seconds):
 
 
 def prune(db, limit=100):
-    return db.value("select supervisor.prune('1 day', '1 day', %s)", [limit])
+    return db.value(pruning(limit=limit))
 
 
 def ends(db, job_id):
-    return db.rows("select ends, value from supervisor.journal_of(%s)", [job_id])
+    return db.rows("select ends, value from supervisor.read_journals(%s)", [[job_id]])
 
 
 @pytest.mark.parametrize("then", ["kept", "pruned", "overwritten"])
@@ -265,8 +278,7 @@ def test_a_sleep_ends_when_its_job_is_made_due(db, holder, keys):
 
 def test_only_the_first_sleep_or_pause_ends_and_no_timeout(db, holder):
     held = running(db, holder)
-    for name, kind, for_s in (("asyncio.timeout", "sleep", 100), ("go", "signal", 200), ("long", "sleep", 400)):
-        wait(holder, held, name, kind, for_s)
+    waits(holder, held, [("asyncio.timeout", "sleep", 100), ("go", "signal", 200), ("long", "sleep", 400)])
     db.execute(
         "insert into supervisor.step (job_id, name, number, place, kind, state, until)"
         " values (%s, 'pauses', 1, 2, 'step', 'begun', now() + interval '300 seconds')",

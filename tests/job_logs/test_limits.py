@@ -14,6 +14,7 @@ from supervisor.worker.state.run import Run
 from tests.support.database import Database
 from tests.support.jobs import enqueue
 from tests.support.logs import store_log
+from tests.support.queue import pruning
 
 
 @pytest.mark.parametrize("most_bytes", [MIN_LOG_BYTES, MAX_LOG_BYTES])
@@ -42,7 +43,7 @@ def test_old_runs_and_expired_logs_are_removed(db: Database) -> None:
     store_log(db, 1, ["expired"], for_s=-1)
     for attempt in range(1, 26):
         store_log(db, 2, ["again"], attempt=attempt)
-    db.execute("select supervisor.prune('1 day', '1 day', 100)")
+    db.execute(pruning())
     assert db.rows("select job_id, min(attempt), count(*) from supervisor.run_log group by 1") == [(2, 6, 20)]
 
 

@@ -24,6 +24,7 @@ from tests.support.queue import (
     close_session,
     enqueue,
     expire,
+    pruning,
     reap,
     settle,
     stored,
@@ -343,7 +344,7 @@ def test_starts_are_kept_no_longer_than_they_matter(db: Database, worker: Holder
         rest(db)
     look(worker.conn)
     db.execute("update supervisor.rate set until = until - interval '1 hour'")
-    db.rows("select supervisor.prune('1 day', '1 day', 100)")
+    db.rows(pruning())
     assert db.value("select count(*)::int from supervisor.rate") == 0
 
 
@@ -479,10 +480,10 @@ def test_a_child_of_a_forgotten_dead_parent_is_cancelled_and_says_why(db: Databa
     db.execute("update supervisor.dead_letter set finished_at = now() - interval '40 d'")
     busy = db.connect(autocommit=False)
     busy.execute("select from supervisor.job where id = %s for update", [child])
-    db.rows("select supervisor.prune('30 d', '30 d', 100)")
+    db.rows(pruning(done_days=30, dead_days=30))
     assert stored(db, parent)["status"] == "dead", "not before its child could be told"
     busy.rollback()
-    db.rows("select supervisor.prune('30 d', '30 d', 100)")
+    db.rows(pruning(done_days=30, dead_days=30))
     assert stored(db, parent) == {}
     assert (stored(db, child)["reason"], db.value("select count(*)::int from supervisor.job_after")) == ("parent", 0)
     assert "at the end of its retention period" in stored(db, child)["last_error"]
@@ -494,7 +495,7 @@ def test_pruning_a_dead_job_frees_the_key_it_held_and_its_rows(db: Database, wor
     worker.settle(started(worker, first), "dead", error="E")
     look(worker.conn)
     db.execute("update supervisor.dead_letter set finished_at = now() - interval '40 d'")
-    db.rows("select supervisor.prune('30 d', '30 d', 100)")
+    db.rows(pruning(done_days=30, dead_days=30))
     look(worker.conn)
     started(worker, second)
     assert db.value("select count(*)::int from supervisor.gated where job_id = %s", [first]) == 0
@@ -579,7 +580,7 @@ def test_a_gated_job_does_not_count_as_the_next_due_job(db: Database, worker: Ho
     claim = worker.claim(5)
     assert (claim.jobs, claim.next_s) == ([], None)
     [(due, next_s)] = db.rows(
-        "select due, next_s from supervisor.low_water('{default}', '{0}', '{1970-01-01}', '{0}', '1 s')"
+        "select due, next_s from supervisor.low_water('{default}', '{0}', '{1970-01-01}', '{0}', '1 s', '{}')"
     )
     assert (due, next_s) == (False, None)
 

@@ -13,7 +13,7 @@ from supervisor.db.statements import statement
 from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.gates import MINUTE, at_gate, bring_notes, gated, look
-from tests.support.queue import Held, Holder
+from tests.support.queue import Held, Holder, pruning
 
 pytestmark = shares_db
 
@@ -116,11 +116,11 @@ def test_a_debt_is_forgotten_when_it_is_over(db: Database, worker: Holder) -> No
     spend(worker, held, 90_000)
     worker.ack(held)
     db.execute("update supervisor.rate set until = until - interval '1 hour'")
-    db.rows("select supervisor.prune('1 day', '1 day', 100)")
+    db.rows(pruning())
     assert db.value("select count(*)::int from supervisor.rate") == 1, "the debt counts from this start"
     db.execute("update supervisor.rate_owed set until = until - interval '1 hour'")
     for _ in range(2):
-        db.rows("select supervisor.prune('1 day', '1 day', 100)")
+        db.rows(pruning())
     assert db.rows("select key from supervisor.rate union all select key from supervisor.rate_owed") == []
 
 

@@ -4,6 +4,7 @@ import time
 from typing import Final
 
 from tests.support.database import Database
+from tests.support.queue import pruning
 
 EMPTY: Final = ("job", "gate_note", "need", "need_job", "awaited", "key_hold", "set_aside", "kind_parking")
 """The service empties these by itself."""
@@ -47,7 +48,7 @@ def leftovers(db: Database, deadline_s: float) -> list[str]:
     for table, column in FOR_A_TIME.items():
         db.execute(f"update supervisor.{table} set {column} = {column} - interval '100 days'")
     for _ in range(2):  # a row may have to wait for another one, which the same call removes later
-        while db.value("select supervisor.prune('1 day', '1 day', 100000)"):
+        while db.value(pruning(limit=100000)):
             pass
     return found + [row for table in (*EMPTY, *WITH_DEAD_JOBS, *FOR_A_TIME, *WITH_PARTS) for row in _rows(db, table)]
 

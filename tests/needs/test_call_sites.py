@@ -9,7 +9,7 @@ from supervisor.features.needs.call_sites import BETWEEN_STEPS, StepCalls
 from tests.durable.outage_handlers import REFUSED
 from tests.needs.test_sql import later, look, state
 from tests.support.jobs import enqueue_all
-from tests.support.queue import Holder, enqueue
+from tests.support.queue import Holder, enqueue, pruning
 from tests.support.waiting import wait_until
 
 STATE = "select min(state) from supervisor.need"
@@ -127,7 +127,7 @@ def test_call_sites_are_kept_while_their_dependency_is_unavailable(db):
     closed(db, Holder(db))
     db.execute("insert into supervisor.need_site values ('gone', 'order', 'charge')")
     db.execute("update supervisor.need_site set at = at - interval '2 hours'")
-    db.execute("select supervisor.prune('1 day', '1 day', 100)")
+    db.execute(pruning())
     assert db.rows("select need from supervisor.need_site") == [("mail",)]
 
 

@@ -11,7 +11,7 @@ from tests.observe.test_rules import RULES
 from tests.support.database import Database
 from tests.support.jobs import enqueue, wait_done
 from tests.support.prometheus import Prometheus
-from tests.support.queue import Holder, expire, reap
+from tests.support.queue import Holder, expire, pruning, reap
 from tests.support.service import Service
 from tests.support.waiting import wait_slowly
 
@@ -70,5 +70,5 @@ async def test_counts_add_up_in_few_series_and_expire(db: Database) -> None:
         assert await after(0) == {**interruptions, "recent_log_lines_dropped": (51, 60), "recent_leases_lost": (1, 60)}
         assert await after(12) == interruptions
         assert await after(120) == {}
-    db.rows("select supervisor.prune('1 day', '1 day', 1000)")
+    db.rows(pruning(limit=1000))
     assert db.value("select count(*) from supervisor.rare_event") == 0

@@ -224,7 +224,7 @@ async def test_writers_at_once_do_not_wait_for_each_other(db: Database) -> None:
 
 
 def test_published_events_are_partitioned_by_day_and_expire(db: Database) -> None:
-    tidy = "select supervisor.tidy_outbox(interval '1 day', interval '2 days', interval '3 days', 100)"
+    tidy = "select supervisor.tidy_outbox(interval '1 day', interval '2 days', interval '3 days', 100, true)"
     assert db.value(tidy) == 0
     today = datetime.now(UTC).strftime("%Y%m%d")
     made = "select count(*)::int from pg_class where relname ~ '^outbox_sent_[0-9]+$'"

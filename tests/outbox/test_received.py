@@ -64,7 +64,7 @@ def test_a_large_inbox_is_never_read_through(db: Database) -> None:
 
 
 def test_parked_events_of_two_sources_are_both_kept(db: Database) -> None:
-    park = "select supervisor.park_received('c', 't', '1', 'why', '', %s)"
+    park = "select supervisor.park_received('c', 't', '1', 'why', '', %s, null, null)"
     for source in ("/a", "/b", "/a"):
         db.execute(park, [json.dumps({"source": source})])
     kept = db.rows("select headers ->> 'source' from supervisor.inbox_parked order by id")
@@ -75,5 +75,5 @@ def test_received_events_are_forgotten_with_the_others(db: Database) -> None:
     assert receive(db, ("/a", "1"), ("/a", "2")) == 2
     db.execute("insert into supervisor.inbox (consumer, event_id) values ('c', '3'), ('c', '4')")
     db.execute("update supervisor.inbox set seen_at = now() - interval '8 days' where event_id in ('1', '3')")
-    assert db.value("select supervisor.tidy_outbox('7 days', '7 days', '7 days', 1000)") == 2
+    assert db.value("select supervisor.tidy_outbox('7 days', '7 days', '7 days', 1000, true)") == 2
     assert db.rows("select event_id from supervisor.inbox order by 1") == [("2",), ("4",)]

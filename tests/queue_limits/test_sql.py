@@ -124,7 +124,6 @@ def test_each_command_reports_whether_it_changed_something_and_leaves_no_row(db:
 
 
 def test_a_command_notifies_when_its_transaction_commits(db: Database) -> None:
-    """Older releases take it for a wake-up: queue, priorities and at are what they read."""
     listening = db.connect()
     listening.execute("listen supervisor")
     with db.connect(autocommit=False) as conn:
@@ -133,7 +132,7 @@ def test_a_command_notifies_when_its_transaction_commits(db: Database) -> None:
         conn.commit()
     [told] = listening.notifies(timeout=5, stop_after=1)
     said = json.loads(told.payload)
-    assert (said["queue"], said["priorities"], said["at"] > 0) == ("q", [], True)
+    assert (said["queue"], said["at"] > 0) == ("q", True)
     assert said["settings"] == {
         "paused": True, "max_running": None, "counted": False, "rate_limit": None, "rate_period": None,
         "max_per_worker": None,
@@ -368,22 +367,6 @@ def test_an_operators_open_transaction_stops_its_queue_and_nothing_else(db: Data
     assert (claim.acked, {job.queue for job in claim.jobs}, claim.blocked) == (1, {"other"}, True)
     operator.rollback()
     assert len(worker.claim(5, lanes=Q).jobs) == 3
-
-
-def test_claims_of_the_previous_release_obey_the_settings_too(db: Database) -> None:
-    """A worker of the published release must not exceed a limit or run what is paused."""
-    worker = Holder(db)
-    enqueue(worker.conn, 5, queue="q")
-    enqueue(worker.conn, 5, queue="other")
-    limit(db, 2)
-    db.rows("select supervisor.pause_queue('other')")
-    old = (
-        b"select lane, id from supervisor.work"
-        b"(%s, '{}', '{}', '{}', 1, '{q,other}', '{0,0}', %s, '{0,0}', 50, '1 s', 50, '{}'::tid[])"
-    )
-    rows = worker.conn.execute(old, [worker.session, quoted([Mark().at] * 2)]).fetchall()
-    assert [row[0] for row in rows] == [1, 1, None]
-    assert (running(db), running(db, "other")) == (2, 0)
 
 
 # -- marks --------------------------------------------------------------------------------------

@@ -17,7 +17,7 @@ from supervisor.db.statements import statement
 from supervisor.errors import InvalidJob, JobCancelled, JobUnknown
 from tests.db.shared import own_db, shares_db
 from tests.support.database import Database
-from tests.support.queue import Held, Holder, enqueue, expire, reap, stored, sweep
+from tests.support.queue import Held, Holder, enqueue, expire, pruning, reap, stored, sweep
 from tests.support.roles import Roles
 from tests.support.waiting import wait_until, wait_until_async
 
@@ -115,7 +115,7 @@ def test_expired_results_and_waiters_are_pruned(db: Database) -> None:
     finish(one, long)
     db.rows("select * from supervisor.await_results('w', %s, 60)", [[other.id]])
     db.rows("select * from supervisor.await_results('gone', %s, 0)", [[other.id]])
-    db.rows("select supervisor.prune('7 days', '30 days', 1000)")
+    db.rows(pruning(done_days=7, dead_days=30, limit=1000))
     assert db.rows("select job_id from supervisor.result") == [(long.id,)]
     assert db.rows("select waiter from supervisor.awaited") == [("w",)]
 

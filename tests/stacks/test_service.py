@@ -16,6 +16,7 @@ from supervisor.errors import CannotWait
 from tests.e2e.test_cli import Cli
 from tests.support.database import Database
 from tests.support.jobs import job
+from tests.support.queue import pruning
 from tests.support.service import Service
 from tests.support.waiting import wait_until
 
@@ -214,5 +215,5 @@ def test_the_answer_says_why_there_is_no_stack(db: Database, service: Start, han
 
     assert db.value("select count(*) from supervisor.stack") > 0
     db.execute("update supervisor.stack set at = at - interval '2 minutes'")
-    db.execute("select supervisor.prune('1 day', '1 day', 100)")
+    db.execute(pruning())
     assert db.value("select count(*) from supervisor.stack") == 0

@@ -17,6 +17,7 @@ import psycopg
 
 from supervisor import adapters
 from supervisor.db.arrays import numbers, quoted, row_places, texts
+from supervisor.db.schema.constants import PRUNED
 from supervisor.db.statements import statement
 from supervisor.durable.queries import gathering
 from supervisor.durable.queries.steps import StepNote, StoredStep, Wait, await_steps, store_steps_sync
@@ -239,6 +240,14 @@ def reap(conn: Conn, living: Sequence[int] = ()) -> set[int]:
     at = conn.execute(statement("look_at_leases", "supervisor")).fetchall()[0][0]
     rows = conn.execute(statement("reap", "supervisor"), {"at": at, "gone": "{}", "living": numbers(living)}).fetchall()
     return {row[0] for row in rows}
+
+
+def pruning(done_days: float = 1, dead_days: float = 1, limit: int = 100, cancelled_days: float | None = None) -> str:
+    """A query that runs one batch of each retention task, and returns how many rows they removed."""
+    cancelled_days = dead_days if cancelled_days is None else cancelled_days
+    days = {"done": done_days, "dead": dead_days, "cancelled": cancelled_days}
+    keep = json.dumps({status: {"*": count * 86400} for status, count in days.items()})
+    return f"select sum(greatest(0, supervisor.prune_piece(c, '{keep}', {limit})))::int from unnest(array{[*PRUNED]}) c"
 
 
 def sweep(

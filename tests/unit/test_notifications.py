@@ -84,7 +84,7 @@ def test_jobs_of_a_kind_that_others_run_are_theirs_and_new_kinds_are_asked_about
     heard = Heard()
     assert heard.of(queue="q", priorities=[0], kind="theirs", at=NOW) == []
     assert heard.of(queue="q", priorities=[0], kind=None, at=NOW)[-1][0] == "job"
-    assert heard.of(kinds=True, cancel=0, session=0, claims=0) == [("kinds",)]
+    assert heard.of(kinds=True) == [("kinds",)]
 
 
 def test_operator_commands_are_routed_to_their_receivers() -> None:
@@ -99,7 +99,7 @@ def test_operator_commands_are_routed_to_their_receivers() -> None:
 def test_gate_and_viewer_notifications_are_forwarded() -> None:
     heard = Heard()
     assert heard.of(queue="", priorities=[], at=NOW, gate=True) == [("gates", NOW)]
-    assert heard.of(look=5, cancel=0, session=0, claims=0) == [("look", 5.0)]
+    assert heard.of(look=5) == [("look", 5.0)]
 
 
 def test_malformed_notifications_are_counted_and_ignored() -> None:

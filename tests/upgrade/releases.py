@@ -53,7 +53,7 @@ SCHEMAS = {
     "0.9.0": 58,
     "0.10.0": 58,
 }
-*_, PUBLISHED = COMMITS.values()
+*_, (LAST, PUBLISHED) = COMMITS.items()
 MIGRATIONS = "supervisor/db/schema/migrations"
 MIGRATIONS_OF_0_1 = "supervisor/db/migrations"
 _MIGRATION = """\

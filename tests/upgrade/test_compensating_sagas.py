@@ -1,4 +1,4 @@
-"""A compensation job passes between this release and earlier ones, in an upgrade and in a rollback."""
+"""A compensation job passes between this release and the last one, in an upgrade and in a rollback."""
 
 import pytest
 
@@ -12,9 +12,9 @@ POSTPONED = "select count(*) from supervisor.job where kind like '%.compensate' 
 
 
 @pytest.mark.timeout(300)
-def test_each_effect_is_reversed_once_and_before_the_retry(blank_db):
-    db, old = blank_db, releases.of("0.8.0")
-    assert old.command(db, "migrate").returncode == 0
+def test_each_effect_is_reversed_once_and_before_the_retry(blank_db, old):
+    db, first = blank_db, releases.of("0.8.0")
+    assert first.command(db, "migrate").returncode == 0
     conn = db.connect()
     db.execute("create table effect (id serial, what text); create table outage (what text)")
     db.execute("insert into outage values ('verify'), ('undo database'), ('undo a'), ('undo b')")
@@ -27,7 +27,7 @@ def test_each_effect_is_reversed_once_and_before_the_retry(blank_db):
         db.execute("delete from outage where what like %s", [pattern])
         assert reschedule_jobs(conn, kind=kind).rescheduled == 1
 
-    with supervisor_of(old.root) as service:
+    with supervisor_of(first.root) as service:
         db.wait_for(POSTPONED, 2, 90)
         service.stop()
     migrate(db.conninfo)
@@ -48,8 +48,8 @@ def test_each_effect_is_reversed_once_and_before_the_retry(blank_db):
 
 
 @pytest.mark.timeout(300)
-def test_release_0_9_keeps_and_finishes_the_waits_of_compensate_after(blank_db):
-    db, old = blank_db, releases.of("0.9.0")
+def test_the_last_release_keeps_and_finishes_the_waits_of_compensate_after(blank_db, old):
+    db = blank_db
     assert old.command(db, "migrate").returncode == 0
     migrate(db.conninfo)
     conn = db.connect()

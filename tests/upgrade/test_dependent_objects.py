@@ -2,12 +2,13 @@
 
 import json
 
+import psycopg
 import pytest
 
 from supervisor.db.schema.dependents import blocking_objects
 from supervisor.db.schema.migrate import migrate
 from tests.support.service import ROOT
-from tests.upgrade.releases import Release, restore
+from tests.upgrade.releases import LAST, SCHEMAS, Release, restore
 
 pytestmark = pytest.mark.pg("18")  # the server that wrote the dumps
 
@@ -18,7 +19,7 @@ select p.oid, p.proname, format('select 1 from supervisor.%I(%s)', p.proname,
 """
 
 
-@pytest.mark.parametrize("release", ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0"])
+@pytest.mark.parametrize("release", list(SCHEMAS)[1:])
 def test_the_prediction_is_right_for_every_documented_function(blank_db, release):
     restore(blank_db, release)
     manual = (ROOT / "docs/reference/sql.md").read_text()
@@ -49,9 +50,24 @@ def test_the_check_names_a_function_and_its_remedy_works(blank_db):
 
 
 def test_a_function_that_depends_on_enqueue_does_not_stop_the_upgrade_from_the_last_release(blank_db):
-    restore(blank_db, "0.7.0")
+    restore(blank_db, LAST)
     blank_db.execute("create function greet() returns bigint begin atomic select id from supervisor.enqueue('k'); end")
 
     migrate(blank_db.conninfo)
 
     assert blank_db.value("select greet()")
+
+
+def test_a_view_on_a_removed_function_is_named_by_the_check_and_by_the_migration(blank_db):
+    restore(blank_db, LAST)
+    blank_db.execute("create view public.stuck as select supervisor.beyond_previous(1)")
+    blank_db.execute("create function supervisor.mine() returns int return 1")
+    blank_db.execute("create view public.unaffected as select supervisor.mine()")
+
+    assert blocking_objects(blank_db.connect(), "supervisor") == [("view public.stuck", "beyond_previous")]
+    with pytest.raises(psycopg.errors.DependentObjectsStillExist, match=r"view stuck depends .* Nothing was changed"):
+        migrate(blank_db.conninfo)
+
+    blank_db.execute("drop view public.stuck")
+    migrate(blank_db.conninfo)
+    assert blank_db.value("select * from public.unaffected") == 1

@@ -1,9 +1,7 @@
 """For events: relays and consumers of two releases share the outbox and the inbox, before and after a migration."""
 
-import sys
 from collections import Counter
 from collections.abc import Iterator
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -11,11 +9,9 @@ import pytest
 
 from supervisor.db.schema.migrate import known_version
 from supervisor.runtime import exit_codes
-from tests.support import once
 from tests.support.arrivals import NatsGround
 from tests.support.brokers import Nats
 from tests.support.database import Database
-from tests.support.packages import TOOLS, run
 from tests.support.relay import Role
 from tests.support.sizes import FULL
 from tests.upgrade import releases
@@ -34,14 +30,6 @@ def nats(tmp_path: Path) -> Iterator[Nats]:
     made.start()
     yield made
     made.stop()
-
-
-def with_old_client() -> dict[str, str]:
-    """The environment for a release up to 0.8.0, which cannot connect without TLS under nats-py 2.17."""
-    install = partial(run, TOOLS / "uv", "pip", "install", "--python", sys.executable, "nats-py==2.16.0", "--target")
-    place = once.made("nats-py-2.16", install)
-    (place / "sitecustomize.py").touch()  # so that support/warm/ does not fork a process with the newer client
-    return {"PYTHONPATH": str(place)}
 
 
 def trouble(role: Role) -> list[object]:
@@ -69,7 +57,7 @@ async def test_relays_and_consumers_of_both_releases_share_the_work_during_a_mig
             if command == "relay"
             else {"consume_url": nats.url, "consume": f"{TOPIC}=k", "consumer": "c", "outbox_batch": 5}
         )
-        role = Role(db, command, root=release.root, env=with_old_client() if release is old else None, **settings)
+        role = Role(db, command, root=release.root, **settings)
         started.append(role)
         role.start()
         return role

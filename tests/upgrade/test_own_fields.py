@@ -29,9 +29,9 @@ print(json.dumps({name: value._fields for name, value in classes.items() if hasa
     ("release", "state"),
     [
         ("0.7.0", "begun before the migration"),
-        ("0.7.0", "begun after the migration"),
-        ("0.8.0", "begun after the migration"),
-        ("0.8.0", "taken over from this tree"),
+        ("0.8.0", "begun before the migration"),
+        (releases.LAST, "begun after the migration"),
+        (releases.LAST, "taken over from this tree"),
     ],
 )
 def test_a_failure_handler_continues_in_the_other_release(blank_db, release, state):

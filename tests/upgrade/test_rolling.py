@@ -46,18 +46,11 @@ def kill_in_a_call(db, service):
 
 @pytest.mark.slow
 @pytest.mark.timeout(1800 if FULL else 400)
-@pytest.mark.parametrize(
-    "way",
-    [
-        ("0.2.0", "this"),
-        *((one, "this", one) for one in ("0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0")),
-    ],
-    ids="-".join,
-)
-def test_each_effect_happens_once_whichever_release_makes_an_attempt(blank_db, tmp_path, way):
+def test_each_effect_happens_once_whichever_release_makes_an_attempt(blank_db, tmp_path):
     db, chance, numbers = blank_db, random.Random(1), itertools.count()
     db.execute(f"{EFFECTS}; create table booked (id bigint)")
-    first, *later = (releases.Release(ROOT, one) if one == "this" else releases.of(one) for one in way)
+    first = releases.previous()
+    later = [releases.Release(ROOT, "this"), first]
     assert first.command(db, "migrate").returncode == 0
 
     with ExitStack() as stack:

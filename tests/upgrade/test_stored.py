@@ -107,12 +107,6 @@ def test_every_row_of_every_table_and_view_is_as_it_was(stored, release):
     assert content(stored, columns) == before
 
 
-def test_the_functions_are_those_of_a_new_database(stored, db):
-    migrate(stored.conninfo)
-
-    assert stored.rows(FUNCTIONS) == db.rows(FUNCTIONS)
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize("function", ["enqueue", "set_queue"])
 def test_a_function_that_gains_parameters_keeps_the_rights_that_were_set_by_hand(stored, function):

@@ -1,9 +1,9 @@
-"""A migration gets through beside an application and the workers of the old release, and fails none of their calls."""
+"""A migration gets through beside an application and the last release's workers, and fails none of their calls."""
 
 import os
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import nullcontext
+from contextlib import ExitStack, nullcontext
 
 import psycopg
 import pytest
@@ -30,8 +30,8 @@ ROUNDS = int(os.environ.get("TEST_ROUNDS") or (20 if FULL else 1))
 WAYS = [
     *((release, "command") for release in releases.SCHEMAS),
     ("0.2.0", "script"),
-    ("0.2.0", "transaction"),
-    ("0.3.0", "transaction"),
+    (releases.LAST, "script"),
+    (releases.LAST, "transaction"),
 ]
 
 
@@ -53,11 +53,14 @@ def upgrade(db, release, way):
 @pytest.mark.parametrize("seed", range(ROUNDS))
 @pytest.mark.parametrize(("release", "way"), WAYS)
 def test_a_migration_gets_through_beside_transactions_that_overlap(blank_db, release, way, seed):
-    """A script in a transaction has no doors, so its clients only enqueue."""
+    """A script in a transaction has no doors, so its clients only enqueue. Older supervisors must have stopped."""
     db, old = blank_db, releases.of(release)
     assert old.command(db, "migrate").returncode == 0
-    with Service(db, root=old.root, handlers="tests.upgrade.plain_handlers", processes=1) as service:
-        service.wait_ready(60)
+    settings = {"handlers": "tests.upgrade.plain_handlers", "processes": 1}
+    with ExitStack() as stack:
+        if release == releases.LAST:
+            service = stack.enter_context(Service(db, root=old.root, **settings))
+            service.wait_ready(60)
         with Traffic(db, ENQUEUES if way == "transaction" else ANYTHING, seed) as traffic:
             wait_until(lambda: len(traffic.added) > 30, 30, "the clients are at work")
             began = time.monotonic()
@@ -66,6 +69,8 @@ def test_a_migration_gets_through_beside_transactions_that_overlap(blank_db, rel
         print(f"{release} by {way}: took {took_s:.1f} s; the longest call {max(traffic.waits_s):.2f} s")
         assert traffic.errors == []
         assert any("autocommit_block" in text for text in warnings) == (way == "transaction")
+        if release != releases.LAST:
+            service = stack.enter_context(Service(db, **settings))
         db.wait_for("select array_agg(id order by id) from supervisor.history", sorted(traffic.added), 60)
         assert service.stop() == 0
     assert db.value("select max(version) from supervisor.migration") == known_version()

@@ -207,35 +207,6 @@ def test_jobs_that_one_release_began_go_on_in_the_other_and_repeat_no_step(
 
 
 @pytest.mark.slow
-def test_jobs_whose_steps_the_published_release_cannot_follow_wait_for_this_one(db: Database, start: Start) -> None:
-    """It would swap the values of two branches, charge again after a caught error, and wait past a time limit."""
-    old, new = releases.of("0.2.0"), releases.Release(ROOT, "this tree")
-    jobs = {
-        way: enqueue(db, "up.careful", {"way": way}, max_attempts=1)[0] for way in ("branches", "caught", "timeout")
-    }
-    [plain] = enqueue(db, "up.careful", {"way": "plain"})
-    first = start(db, new)
-    db.wait_for("select count(*) from supervisor.step join supervisor.job j on j.id = job_id"
-                " where signal = 'go' and j.lease is null", 4, 30)  # fmt: skip
-    assert first.stop() == exit_codes.OK
-    before = {job: steps_run(db, job) for job in jobs.values()}
-    assert db.value("select count(supervisor.beyond_previous(id)) from supervisor.job") == 3
-
-    db.execute("select supervisor.signal('go')")
-    back = start(db, old)
-    db.wait_for("select status from supervisor.jobs where id = %s", "done", 30, [plain])
-    db.wait_for("select count(*) from supervisor.job where last_error like 'release 0.2.0 cannot go on%%'", 3, 30)
-    assert back.stop() == exit_codes.OK
-    assert {job: steps_run(db, job) for job in jobs.values()} == before
-    assert db.rows("select attempts, crashes, lease from supervisor.job") == [(0, 0, None)] * 3
-
-    start(db, new)
-    db.wait_for("select count(*) from supervisor.history", 4, 30)
-    assert {job: steps_run(db, job) for job in jobs.values()} == {job: [*ran, "last"] for job, ran in before.items()}
-    assert db.value("select value from supervisor.result where job_id = %s", [jobs["branches"]]) == ["ann", "bob"]
-
-
-@pytest.mark.slow
 def test_the_published_release_has_its_own_version(blank_db: Database, old: releases.Release) -> None:
     """If two releases have the same schema version, their own versions decide whose functions stay."""
     assert old.command(blank_db, "migrate").returncode == 0

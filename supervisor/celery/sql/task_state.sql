@@ -194,11 +194,3 @@ begin
     end if;
 end
 $fn$;
-
--- celery_supervisors: the names of the running supervisors, if any of them runs the tasks of Celery.
--- Callers of release 0.4.0 answer a ping with it.
-create or replace function {schema}.celery_supervisors() returns setof text
-language sql security definer set search_path = pg_catalog, pg_temp as $fn$
-    select distinct p.name from {schema}.parent p
-     where p.expires_at > clock_timestamp() and 'celery.accumulate' = any ({schema}.running_kinds())
-$fn$;

@@ -86,6 +86,5 @@ select case when %(queues)s::text[] is null then '' else t.queue end as queue, t
 
 -- look: tell all supervisors that a page is being watched, so that they report at once what their workers run.
 --
--- Sends    a notification that says for how many seconds. Older releases do not know it. For them it cancels job 0,
---          which does not exist, so it changes nothing.
-select pg_notify({channel}, json_build_object('look', %(seconds)s::float8, 'cancel', 0, 'session', 0, 'claims', 0)::text)
+-- Sends    a notification that says for how many seconds.
+select pg_notify({channel}, json_build_object('look', %(seconds)s::float8)::text)

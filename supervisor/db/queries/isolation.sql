@@ -19,7 +19,7 @@ stored as (
         on conflict (kind) do update
        set cause = excluded.cause, period_s = excluded.period_s, has_run = false,
            expires_at = greatest(excluded.expires_at, q.expires_at + interval '1 microsecond'))
-select pg_notify({channel}, '{"quarantine": true, "cancel": 0, "session": 0, "claims": 0}')
+select pg_notify({channel}, '{"quarantine": true}')
 
 
 -- quarantine_ran: record that a run of a quarantined kind has ended normally, and tell all supervisors.
@@ -29,7 +29,7 @@ with changed as (
     update {schema}.quarantine q set has_run = true
      where q.kind = %(kind)s and q.expires_at = %(expires_at)s::timestamptz and not q.has_run
     returning q.kind)
-select pg_notify({channel}, '{"quarantine": true, "cancel": 0, "session": 0, "claims": 0}') from changed
+select pg_notify({channel}, '{"quarantine": true}') from changed
 
 
 -- waiting_line: which of some kinds have due jobs near the front of a lane. Paused queues are left out.

@@ -38,7 +38,6 @@ _CLIENT_CALLS: Final = {
     "refuse_commit": ("prepare_commit",),
     "celery_put": ("celery_swap", "celery_expire"),
     "claim_one": ("is_taken",),
-    "look_past": ("look_ahead", "read_ahead"),
     "retry_job": ("repeated_steps", "orphans", "workflow_fate"),
     "retry_job_from": ("repeated_steps", "retry_workflows"),
     "repeated_steps": ("command_effects",),

@@ -195,7 +195,6 @@ PLACEHOLDERS: Final = {
     "small_json": str(7 * MAX_DEPTH),  # each level takes 8 bytes of jsonb or more
     "too_deep": f"""'strict $.**{{{MAX_DEPTH}}} ? (@.type() == "array" || @.type() == "object")'""",
     "run_ends": ", ".join(f"'{event}'" for event in RUN_ENDS if event != JobEvent.DONE),
-    "pruned": ", ".join(f"'{chore}'" for chore in PRUNED),
     "claim_bytes": str(CLAIM_BYTES),
     # The constraint name of the error for a key template that cannot be filled in from an encrypted payload.
     "encrypted_code": "'encrypted_payload'",

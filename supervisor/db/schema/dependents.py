@@ -1,18 +1,20 @@
 """Finds an application's database objects that would stop the migration to this release.
 
 PostgreSQL records which functions a view, a column default or a function with a standard SQL body calls. It then
-refuses to drop these functions, which a migration must do when their parameters or result columns change.
+refuses to drop these functions, which a migration must do when they go, or their parameters or result columns change.
 
 Always true: this reads only catalogs, so it works on every earlier schema and with every role.
 
-Elsewhere: the dropping (functions/999_replaced.sql); the command that asks (preflight/caller.py).
+Elsewhere: the dropping (functions/000_dropped.sql, 999_replaced.sql); the command that asks (preflight/caller.py).
 """
 
+import re
 from typing import Final
 
 from psycopg import Connection
 
 from supervisor.db import signatures
+from supervisor.db.schema import function_files
 from supervisor.db.statements import raw_signatures_by_function, render
 
 _DEPENDENTS: Final = """
@@ -36,8 +38,10 @@ def blocking_objects(conn: Connection, schema: str) -> list[tuple[str, str]]:
 
 
 def _is_outdated(schema: str, function: str, names: list[str]) -> bool:
-    """Whether this release replaces the form of *function* with these *names* of parameters and result columns."""
+    """Whether this release drops the form of *function* with these *names* of parameters and result columns."""
     heads = [render(head.replace("{schema}.", ""), schema) for head in raw_signatures_by_function().get(function, ())]
+    if not heads:  # it is gone, unless it is the application's own or that of a later release
+        return function in re.findall(r"\{schema\}\.(\w+)\(", function_files.read(function_files.CORE)["000_dropped"])
     overloads = [
         sorted([*signature.parameters, *signature.columns])
         for signature in (signatures.parse(function, head) for head in heads)

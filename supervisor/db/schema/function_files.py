@@ -2,7 +2,7 @@
 
     db/schema/functions/NNN_name.sql   the core, by number
     FEATURES                           each folder in the order of the list, and its files by name
-    db/schema/functions/99N_name.sql   wrappers for earlier releases, and the removal of replaced functions
+    db/schema/functions/99N_name.sql   what only the last release needs, and the removal of replaced functions
 
 Two kinds of file are not installed. They define blocks that are pasted into the functions (inline_blocks.py):
 

@@ -10,9 +10,9 @@ Meanwhile, calls of the installed functions wait on an advisory lock (door.py), 
 load (locking.py). New objects belong to the schema's owner (ownership.py). Indexes on large tables are built after the
 transaction (late_indexes.py). With Citus, the migration stays on its server (citus.py).
 
-Always true: a schema or functions newer than this code are never changed. Supervisors of older releases keep working
-after a migration: migrations only add things, and functions keep their names and parameters until no released version
-calls them (CONTRIBUTING.md).
+Always true: a schema or functions newer than this code are never changed. Supervisors of the last release keep working
+after a migration, because the tables and functions that they use stay (CONTRIBUTING.md). While an older supervisor is
+alive, the migration is refused (old_supervisors.py).
 """
 
 import hashlib
@@ -30,7 +30,17 @@ from psycopg.rows import tuple_row
 
 from supervisor.db import statements
 from supervisor.db.connections.link import connect_sync, first_line, service_conninfo
-from supervisor.db.schema import citus, door, earlier_behaviour, late_indexes, locking, naming, ownership, roles
+from supervisor.db.schema import (
+    citus,
+    door,
+    earlier_behaviour,
+    late_indexes,
+    locking,
+    naming,
+    old_supervisors,
+    ownership,
+    roles,
+)
 from supervisor.db.schema.locking import LOCK_WAIT_S
 from supervisor.db.schema.rights import TABLES
 from supervisor.errors import CitusUnsupported, DatabaseUnavailable, SchemaMissing, SchemaTooNew, SettingsInvalid
@@ -151,7 +161,7 @@ def migrate(
     Raises:
         SchemaTooNew: The schema is newer than this code. Nothing was changed.
         SettingsInvalid: The database has another name, or ids above those of this one, or functions of the queue
-            belong to another role. Nothing was changed.
+            belong to another role, or a supervisor is running that is too old for this schema. Nothing was changed.
         RolesRefused: The roles cannot be created. Nothing was changed.
         CitusUnsupported: The queue cannot work in this set-up of Citus. Nothing was changed.
         DatabaseUnavailable: The server could not be reached, or a lock was not available in time. Nothing was changed,
@@ -189,7 +199,11 @@ def migrate(
             except psycopg.OperationalError as error:
                 raise DatabaseUnavailable(f"migration rolled back: {first_line(error)}", 0.0) from error
             except psycopg.Error as error:
-                if error.sqlstate in (naming.REFUSED_SQLSTATE, ownership.REFUSED_SQLSTATE):
+                if error.sqlstate in (
+                    naming.REFUSED_SQLSTATE,
+                    ownership.REFUSED_SQLSTATE,
+                    old_supervisors.REFUSED_SQLSTATE,
+                ):
                     raise SettingsInvalid([first_line(error)]) from error
                 if error.sqlstate == citus.REFUSED_SQLSTATE:
                     raise CitusUnsupported(first_line(error)) from error
@@ -297,7 +311,9 @@ def _migrate(
     newer_release = installed_by if functions not in (None, digest) and older(VERSION, installed_by) else None
     install = functions != digest and newer_release is None  # always true after a migration
     if install:
-        _run_block(cur, schema, ownership.check_owner_sql() + carried_rights.record_rights())
+        _run_block(
+            cur, schema, old_supervisors.refusal_sql() + ownership.check_owner_sql() + carried_rights.record_rights()
+        )
     transfer_objects = ownership.transfer_objects()
     declaration = f"give_up_at timestamptz := clock_timestamp() + '{min(deadline - time.monotonic(), 1e9):f} s'"
     _run_block(cur, schema, f"declare {declaration}; begin {locking.acquire_locks()} end;")

@@ -32,6 +32,7 @@ from supervisor.db.schema import (
     locking,
     migrate,
     naming,
+    old_supervisors,
     ownership,
     roles,
 )
@@ -195,7 +196,7 @@ def script(
     )
     parts = [begin, carried_rights.record_rights(), earlier_behaviour.WARN_SQL]
     if since:
-        parts += [ownership.check_owner_sql(), locking.acquire_locks()]
+        parts += [old_supervisors.refusal_sql(), ownership.check_owner_sql(), locking.acquire_locks()]
     for name, text in statements.scripts("schema/migrations"):
         if (version := migrate.version_of(name)) > since:
             parts.append(_MIGRATION.format(name=name, text=late_indexes.in_transaction(text).strip(), version=version))

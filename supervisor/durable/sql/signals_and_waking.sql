@@ -21,8 +21,7 @@ $fn$;
 create or replace function {schema}.announce_wait_timer() returns void
 language plpgsql as $fn$
 begin
-    perform pg_notify({channel}, json_build_object(
-                'queue', '', 'priorities', '[]'::json, 'at', extract(epoch from now()), 'gate', true, 'wait', true)::text)
+    perform pg_notify({channel}, json_build_object('at', extract(epoch from now()), 'gate', true, 'wait', true)::text)
       where exists (select from {schema}.waiting) and current_setting('pg_supervisor.notify', true) is distinct from 'off';
 end
 $fn$;

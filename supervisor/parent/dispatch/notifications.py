@@ -108,9 +108,7 @@ class Notifications:
         metrics().notices.inc()  # last, since a job may be waiting
 
     def _route(self, message: dict[str, Any]) -> None:
-        # Older releases receive these notifications too. They treat "look", "stack", "kinds", "schedules" and "slots"
-        # as the cancellation of a nonexistent job, and "gate" as a job in an unnamed queue. New types of notification
-        # must be just as harmless to them.
+        # The last release receives the same notifications, so a new type must be harmless to it.
         if "look" in message:
             self.on_dashboard_viewer(float(message["look"]))
         elif "stack" in message:

@@ -68,7 +68,7 @@ def measured(servers):
             db = Database.create(servers.get(VERSION))
             stack.callback(db.drop)
             without_autovacuum(db)
-            db.execute("select supervisor.tidy_outbox('1 day', '1 day', '1 day', 1)")  # makes the days of events
+            db.execute("select supervisor.tidy_outbox('1 day', '1 day', '1 day', 1, true)")  # makes its partitions
             ids = cast(db)
             if statistics == "young":
                 db.execute("vacuum analyze")

@@ -1,27 +1,107 @@
--- Drops obsolete internal functions of the published release, before this release installs its own.
+-- Drops the functions of earlier releases that neither this release nor the last one calls.
 --
--- List a function here only while a database of a published release can still contain it. tests/upgrade/test_stored.py
--- checks that an upgraded database has the same functions as a new one.
+-- A signature stays in this list, because a database of any release can be migrated. tests/upgrade/test_catalog.py checks
+-- that an upgraded database has the same functions as a new one. Users may have functions of their own in the schema.
 --
--- Elsewhere: functions that gained parameters or changed their result type (999_replaced.sql); functions kept for calls
--- that are in progress during the migration (998_previous.sql).
-
--- The published release does not call these.
-drop function if exists
-    {schema}.work(bigint, bigint[], bigint[], float8[], integer, text[], smallint[], timestamptz[], bigint[], integer, interval),
-    {schema}.work(bigint, bigint[], bigint[], float8[], integer, text[], smallint[], timestamptz[], bigint[], integer, interval,
-                  integer);
-
--- Only other functions called these, and they now call an overload with different parameters.
-drop function if exists
-    {schema}.add_gated(bigint, timestamptz, text, boolean, text, integer, text, integer, interval, bigint[], text),
-    {schema}.cancel_waiting(timestamptz, integer),
-    {schema}.lacks_alone({schema}.job, text),
-    {schema}.limit_start(bigint[], interval[]),
-    {schema}.named_step(bigint, text, text),
-    {schema}.note_failure(bigint, text, text, boolean),
-    {schema}.options_problem(text, text, text, text, integer, text, integer, float8, bigint[], text, float8, text[]),
-    {schema}.rate_step(integer, interval),
-    {schema}.schedule_job({schema}.schedule),
-    {schema}.wait_for_need({schema}.job, text, boolean, float8),
-    {schema}.wake(text, smallint[], timestamptz);
+-- Elsewhere: functions that gained parameters or changed their result type (999_replaced.sql); functions that only the
+-- last release needs (998_previous.sql).
+do $do$
+declare
+    detail text;
+begin
+    drop function if exists
+        {schema}.add_gated(bigint, timestamptz, text, boolean, text, integer, text, integer, interval, bigint[], text),
+        {schema}.add_keyed(bigint, text, jsonb, text, integer, timestamptz, timestamptz, integer, integer, interval, text, text,
+            jsonb, interval, text[], boolean, {schema}.gated, bigint[], text),
+        {schema}.advance(bigint[], integer),
+        {schema}.await_steps(bigint, bigint, bigint, text[], integer[], integer[], text[], text[], text[], timestamptz[],
+            float8[]),
+        {schema}.beyond_0_3(bigint),
+        {schema}.beyond_previous(bigint),
+        {schema}.cancel_waiting(text, timestamptz, timestamptz, integer),
+        {schema}.cancel_waiting(timestamptz, integer),
+        {schema}.celery_supervisors(),
+        {schema}.fair_name(text, jsonb),
+        {schema}.fire_schedule(text, bigint, timestamptz, timestamptz[], bigint, timestamptz),
+        {schema}.forget_from(bigint, integer, integer),
+        {schema}.forget_steps(bigint, text),
+        {schema}.give_turn(bigint, text, integer),
+        {schema}.held_runs(bigint, bigint[], bigint[], boolean[]),
+        {schema}.hold_jobs(bigint, bigint[], bigint[], text[], text[]),
+        {schema}.hold_key(text, bigint, timestamptz, interval, text[]),
+        {schema}.hold_keys(bigint[]),
+        {schema}.hold_places(text),
+        {schema}.hold_row(bigint, integer, text),
+        {schema}.journal_of(bigint),
+        {schema}.lacks_alone({schema}.job, text),
+        {schema}.lane_cuts(text[], smallint[], timestamptz[], bigint[], integer),
+        {schema}.leave_to_later(bigint, text, text),
+        {schema}.limit_start(bigint[], interval[]),
+        {schema}.look_ahead(text[], smallint[], timestamptz[], bigint[], timestamptz[], bigint[], text[], integer, text[],
+            interval, integer, integer, integer, interval),
+        {schema}.look_past(text[], smallint[], timestamptz[], bigint[], text[], integer, text[], interval, integer, integer),
+        {schema}.low_water(text[], smallint[], timestamptz[], bigint[], interval),
+        {schema}.named_step(bigint, text, text),
+        {schema}.next_kinds(text[], smallint[], timestamptz[], bigint[], text[], interval, integer),
+        {schema}.note_arrivals(bigint[]),
+        {schema}.note_failure(bigint, text, text, boolean),
+        {schema}.note_front(text, bigint),
+        {schema}.note_steps(bigint, bigint[], bigint[], text[], integer[], integer[], text[], text[], text[], integer[], text[],
+            float8[]),
+        {schema}.note_unreceived(bigint[]),
+        {schema}.note_waits(bigint[]),
+        {schema}.noted(jsonb, jsonb),
+        {schema}.offer_messages(bigint, text[], integer[]),
+        {schema}.options_problem(text, text, text, text, integer, text, integer, float8, bigint[], text, float8, text[]),
+        {schema}.options_problem(text, text, text, text, integer, text, integer, float8, bigint[], text, float8, text[], float8,
+            integer, text, integer),
+        {schema}.options_problem(text, text, text, text, integer, text, integer, float8, bigint[], text, float8, text[], float8,
+            integer, text, integer, text[], float8),
+        {schema}.options_problem(text, text, text, text, integer, text, integer, float8, bigint[], text, float8, text[], float8,
+            integer, text, integer, text[], float8, float8),
+        {schema}.options_problem(text, text, text, text, integer, text, integer, float8, bigint[], text, float8, text[], float8,
+            integer, text, integer, text[], float8, float8, float8),
+        {schema}.park_received(text, text, text, text, bytea, jsonb),
+        {schema}.pass_concurrency(text),
+        {schema}.pass_order(text),
+        {schema}.pass_parents(bigint, bigint[]),
+        {schema}.pass_rate(text),
+        {schema}.pass_steps(text[]),
+        {schema}.prune(interval, interval, integer),
+        {schema}.prune(interval, interval, interval, interval, integer),
+        {schema}.prune_dead(text, timestamptz, timestamptz, integer),
+        {schema}.prune_sites(integer),
+        {schema}.rate_step(integer, interval),
+        {schema}.reap(),
+        {schema}.repeated_steps(bigint, text, boolean, boolean),
+        {schema}.run_ended(bigint[], timestamptz[], boolean),
+        {schema}.schedule_job({schema}.schedule),
+        {schema}.settle_offers(bigint),
+        {schema}.steps_of(bigint),
+        {schema}.store_steps(bigint, bigint[], bigint[], text[], integer[], integer[], text[], text[], text[], integer[], text[],
+            float8[], text[], integer[], text[], float8[]),
+        {schema}.take_places(text, bigint, bigint[], bigint[]),
+        {schema}.tell_gates(timestamptz),
+        {schema}.tell_let_in(bigint[]),
+        {schema}.tidy_outbox(interval, interval, interval, integer),
+        {schema}.unparked(bigint[]),
+        {schema}.wait_for_need({schema}.job, text, boolean, float8),
+        {schema}.wait_step(bigint, bigint, bigint, text, integer, integer, text, timestamptz, float8, text, bigint[]),
+        {schema}.waiting_kinds(text[], smallint[], timestamptz[], bigint[], text[], integer),
+        {schema}.waits_until(bigint),
+        {schema}.wake(text, smallint[], timestamptz),
+        {schema}.work(bigint, bigint[], bigint[], float8[], integer, text[], smallint[], timestamptz[], bigint[], integer,
+            interval),
+        {schema}.work(bigint, bigint[], bigint[], float8[], integer, text[], smallint[], timestamptz[], bigint[], integer,
+            interval, integer),
+        {schema}.work(bigint, bigint[], bigint[], float8[], integer, text[], smallint[], timestamptz[], bigint[], integer,
+            interval, integer, tid[]),
+        {schema}.work(bigint, bigint[], bigint[], float8[], integer, text[], smallint[], timestamptz[], bigint[], integer,
+            interval, integer, tid[], integer, text[], integer[], integer, timestamptz);
+exception when dependent_objects_still_exist then
+    get stacked diagnostics detail = pg_exception_detail;
+    raise exception using errcode = sqlstate, message = concat(
+        'the migration must drop functions that this release no longer has, but ', replace(detail, chr(10), '; '),
+        '. Nothing was changed. Drop or rewrite what depends on them, and migrate again');
+end
+$do$;

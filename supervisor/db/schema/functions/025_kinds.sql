@@ -12,8 +12,7 @@
 --          set that was absent for 15 minutes counts as new. The old release therefore cannot override the new one
 --          during a deploy, but applies again after a rollback.
 -- Returns  the kinds that only other supervisors have, and whether no running supervisor had this exact set before.
--- Sends    one notification if the set is new, which makes every supervisor call this again. Older releases read the
---          notification as a cancellation of job 0, which does not exist.
+-- Sends    one notification if the set is new, which makes every supervisor call this again.
 -- Locks    one row of handler_version, and the rows that change. If another session is updating `handler`, this call
 --          leaves the update to that session or to the next call. Only a call with a new set waits.
 create or replace function {schema}.declare_kinds(p_kinds jsonb, p_ttl_s float8, out others text[], out is_new boolean)
@@ -25,7 +24,7 @@ declare
 begin
     is_new := not exists (select from {schema}.handler_version v where v.digest = md5(p_kinds::text) and v.expires_at > v_now);
     if is_new then
-        perform pg_notify({channel}, '{"kinds": true, "cancel": 0, "session": 0, "claims": 0}');
+        perform pg_notify({channel}, '{"kinds": true}');
     end if;
     insert into {schema}.handler_version as v (digest, kinds, first_seen, expires_at)
     values (md5(p_kinds::text), p_kinds, v_now, v_now + make_interval(secs => p_ttl_s))

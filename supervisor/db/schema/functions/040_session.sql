@@ -15,14 +15,6 @@ language sql as $fn$
      where s.closed_at is null
 $fn$;
 
--- journal_release: the release whose format of recorded steps a supervisor's workers understand. Internal.
---
--- A supervisor that runs from a checkout has no version, so p_detail comes first. 0.3.0 was the first to report `keys`.
-create or replace function {schema}.journal_release(p_version text, p_detail jsonb) returns text
-language sql immutable as $fn$
-    select coalesce(p_detail ->> 'journal', case when p_detail ? 'keys' then '0.3' when p_detail <> '{}' then '0.2' end, substring(p_version from '^[0-9]+[.][0-9]+'), p_version)
-$fn$;
-
 -- note_release: record until when supervisors of 0.2.0 may be running, because their own rows get deleted. Internal.
 --
 -- Rights   those of its owner.

@@ -9,7 +9,7 @@
 --          supervisors.
 -- Returns  the names of the affected supervisors.
 -- When     on commit, until the supervisor stops. Lowering the value does not interrupt running jobs.
--- Sends    one notification, which older releases read as a cancellation of job 0. The next heartbeat is the fallback.
+-- Sends    one notification. The next heartbeat is the fallback.
 -- Rights   those of its owner, as retry_job.
 create or replace function {schema}.set_slots(slots integer, service text default null) returns setof text
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
@@ -23,6 +23,6 @@ begin
         update {schema}.parent p set slots = set_slots.slots
          where p.expires_at > clock_timestamp() and (set_slots.service is null or p.name = set_slots.service)
         returning p.name;
-    perform pg_notify({channel}, '{"slots": true, "cancel": 0, "session": 0, "claims": 0}');
+    perform pg_notify({channel}, '{"slots": true}');
 end
 $fn$;

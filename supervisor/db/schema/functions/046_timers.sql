@@ -1,13 +1,12 @@
 -- Timers. A timer is a row of gate_note that asks a supervisor to check something at a given time. Its column `gate`
 -- is its type, and `key` says what to check. Features add timers (inline.sql), and handle them in the seam timer_due.
 
--- announce_timer: tell idle supervisors that a timer is due at p_at. Older releases see a wake-up for an unknown queue.
+-- announce_timer: tell idle supervisors that a timer is due at p_at.
 create or replace function {schema}.announce_timer(p_at timestamptz) returns void
 language plpgsql as $fn$
 begin
     if exists (select from {schema}.waiting) and current_setting('pg_supervisor.notify', true) is distinct from 'off' then
-        perform pg_notify({channel}, json_build_object(
-            'queue', '', 'priorities', '[]'::json, 'at', extract(epoch from p_at), 'gate', true)::text);
+        perform pg_notify({channel}, json_build_object('at', extract(epoch from p_at), 'gate', true)::text);
     end if;
 end
 $fn$;

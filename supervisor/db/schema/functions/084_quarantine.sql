@@ -13,7 +13,7 @@ begin
     if not found then
         return false;
     end if;
-    perform pg_notify({channel}, '{"quarantine": true, "cancel": 0, "session": 0, "claims": 0}');
+    perform pg_notify({channel}, '{"quarantine": true}');
     return true;
 end
 $fn$;

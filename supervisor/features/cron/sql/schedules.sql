@@ -437,7 +437,7 @@ begin
             hint = 'choose another name, or change that schedule with set_schedule';
     end if;
     if exists (select from {schema}.waiting) and current_setting('pg_supervisor.notify', true) is distinct from 'off' then
-        perform pg_notify({channel}, '{"schedules": true, "cancel": 0, "session": 0, "claims": 0}');
+        perform pg_notify({channel}, '{"schedules": true}');
     end if;
     return v_is_new;
 end

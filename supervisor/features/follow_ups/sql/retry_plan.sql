@@ -169,11 +169,3 @@ returns table (
       from {schema}.retry_plan(p_id, p_step, p_from_start, p_new_keys, p_dependent) p
      cross join lateral {schema}.steps_to_repeat(p_id, p.from_place, p.new_keys, p.pending) s
 $fn$;
-
--- repeated_steps for release 0.6.0.
-create or replace function {schema}.repeated_steps(p_id bigint, p_step text, p_from_start boolean, p_new_keys boolean)
-returns table (
-    name text, number integer, place integer, kind text, item text, new_key boolean, finished boolean, pending boolean
-) language sql stable security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
-    select * from {schema}.repeated_steps(p_id, p_step, p_from_start, p_new_keys, null)
-$fn$;

@@ -33,8 +33,7 @@ begin
     insert into {schema}.kind_parking (kind) values (pause_kind.kind)
         on conflict (kind) do update set last_id = default, checked_at = default, behind = default;
     -- Unlike announce_timer, this also reaches busy supervisors, whose workers have prefetched jobs.
-    perform pg_notify({channel}, json_build_object(
-        'queue', '', 'priorities', '[]'::json, 'at', extract(epoch from clock_timestamp()), 'gate', true)::text);
+    perform pg_notify({channel}, json_build_object('at', extract(epoch from clock_timestamp()), 'gate', true)::text);
     return true;
 end
 $fn$;

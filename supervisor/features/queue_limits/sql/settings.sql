@@ -16,8 +16,7 @@ $fn$;
 
 -- tell_queue: announce a queue's current settings. Internal.
 --
--- Sends    one notification, even if no supervisor is idle, because busy ones need it too. Older releases ignore
---          "settings" and treat it as a wake-up.
+-- Sends    one notification, even if no supervisor is idle, because busy ones need it too.
 create or replace function {schema}.tell_queue(p_queue text) returns void
 language plpgsql as $fn$
 declare
@@ -26,7 +25,6 @@ begin
     select q.* into v_queue from {schema}.queue q where q.name = p_queue;
     perform pg_notify({channel}, json_build_object(
         'queue', p_queue,
-        'priorities', '[]'::json,
         'at', extract(epoch from clock_timestamp()),
         'settings', json_build_object('paused', v_queue.paused_at is not null, 'max_running', v_queue.max_running,
                                       'counted', coalesce(v_queue.counted, true), 'rate_limit', v_queue.rate_limit,

@@ -7,7 +7,7 @@
 
 -- ask_stack: ask a running job's supervisor for its stack trace. Nothing happens if the job is not running.
 --
--- Sends    a notification. Older releases read it as a cancellation of job 0, which does not exist.
+-- Sends    a notification.
 -- Writes   no row in a read-only transaction. Then only a supervisor that gets notifications answers.
 -- Rights   those of its owner, so that a reader can ask.
 create or replace function {schema}.ask_stack(p_id bigint) returns void
@@ -23,6 +23,6 @@ begin
     if not current_setting('transaction_read_only')::boolean then
         insert into {schema}.stack (job_id, claims) values (p_id, v_claims);
     end if;
-    perform pg_notify({channel}, json_build_object('stack', p_id, 'cancel', 0, 'session', 0, 'claims', 0)::text);
+    perform pg_notify({channel}, json_build_object('stack', p_id)::text);
 end
 $fn$;
