@@ -19,7 +19,7 @@ from tests.durable.programs.source import source
 
 _AT_ONCE = 4
 _LOOK_S = 0.25
-_SEES_ANY_ERROR = ("finally", "return_exceptions", "asyncio.wait(", "as_completed", "background", "threading.Thread")
+_SEES_ANY_ERROR = ("finally", "return_exceptions", "wait_first", "background")
 
 # The parent settles the jobs of a dead worker before it closes the session.
 _CUT_OFF = """

@@ -1,6 +1,6 @@
 """Run random handlers durably and in memory.
 
-Exits with 1 if one is wrong, if one is refused that is strict or names its items, or if over 1 % are refused.
+Exits with 1 if one is wrong or refused.
 """
 
 import argparse
@@ -44,7 +44,6 @@ def _asked():
     words.add_argument("--everywhere", type=int, default=101, help="one of so many is cut at every point; 0: none")
     words.add_argument("--service", action="store_true", help="on a service, with kills, stops and cancels")
     words.add_argument("--previous", action="store_true", help="against the published release")
-    words.add_argument("--unvaried", action="store_true", help="only plain asyncio and threads, none strict")
     words.add_argument("--sagas", action="store_true", help="only workflows with compensations")
     words.add_argument("--show", type=int, default=3, help="how many wrong and how many refused programs are printed")
     words.add_argument("--shrink-s", type=float, default=30, help="how long each of these is made smaller")
@@ -66,12 +65,11 @@ def main() -> int:
     threading.excepthook = lambda _: None  # a thread that fails leaves no value, so its program is wrong
     proc.adopt_orphans()
     numbers = asked.only or range(asked.first, asked.first + asked.programs)
-    if not (asked.unvaried or asked.previous):
-        wrap_threads()
+    wrap_threads()
     servers, began = Servers(), time.monotonic()
     try:
         server = servers.get(asked.pg)
-        drained = Drained(Database.create(server), asked.hangs_s, previous=asked.previous)
+        drained = Drained(Database.create(server), asked.hangs_s)
         figures = _served(asked, numbers, server) if asked.service else _drained(asked, numbers, drained)
         print(f"{figures.text()}\ntook      {time.monotonic() - began:.0f} s", flush=True)
         for verdicts in (figures.wrong, figures.refused):
@@ -85,8 +83,7 @@ def main() -> int:
 
 
 def _program(asked, number):
-    program = generate(asked.seed, number, previous=asked.previous)
-    return program if asked.unvaried or asked.previous else varied(program, asked.seed, number, saga=asked.sagas)
+    return varied(generate(asked.seed, number), asked.seed, number, saga=asked.sagas)
 
 
 def _drained(asked, numbers, drained):
@@ -107,7 +104,7 @@ def _drained(asked, numbers, drained):
 
 def _served(asked, numbers, server):
     sources = {number: source(_program(asked, number)) for number in numbers}
-    jobs, faults = serve(Database.create(server), sources, random.Random(asked.seed), previous=asked.previous)
+    jobs, faults = serve(Database.create(server), sources, random.Random(asked.seed))
     figures = Figures(faults=faults)
     for number, job in jobs.items():
         figures.add(number, [judge(job)])

@@ -4,8 +4,8 @@ import os
 import signal
 import time
 
-from supervisor import Job, handler
-from supervisor.pydantic_ai import steps_of
+from supervisor import AsyncJob, workflow
+from supervisor.pydantic_ai import run_agent
 from tests.durable import agent_shop
 from tests.support.handlers import record
 
@@ -27,8 +27,12 @@ class MortalShop(agent_shop.Shop):
         record(self.job, f"token {who} {token}")
 
 
-@handler("agents.shop", result_for=600)
-async def serve(job: Job, customers: list[str], together: str, way: str) -> list[str]:
+@workflow("agents.shop", result_for=600)
+async def serve(job: AsyncJob, customers: list[str], together: str, way: str) -> list[str]:
     agent = MortalShop(job, customers[0]).agent()
-    with steps_of(job):
-        return await getattr(agent_shop, together)(lambda who: getattr(agent_shop, way)(agent, who), customers)
+
+    async def one(who: str) -> str:
+        async with job.timeout(7 * 86_400):
+            return await run_agent(job, getattr(agent_shop, way)(agent, who))
+
+    return await getattr(agent_shop, together)(job, one, customers)

@@ -148,35 +148,19 @@ async def with_handler(agent, who):
     return (await agent.run(who, event_stream_handler=listen)).output
 
 
-async def within_a_week(agent, who):
-    async with asyncio.timeout(7 * 86_400):
-        return await by_run(agent, who)
-
-
 # ---- ways to serve several customers
 
 
-async def in_turn(serve, customers):
+async def in_turn(job, serve, customers):
     return [await serve(who) for who in customers]
 
 
-async def gathered(serve, customers):
-    return await asyncio.gather(*map(serve, customers))
+async def in_branches(job, serve, customers):
+    return await job.wait_all([job.spawn("serve", serve, who) for who in customers])
 
 
-async def in_a_group(serve, customers):
-    async with asyncio.TaskGroup() as group:
-        tasks = [group.create_task(serve(who)) for who in customers]
-    return [task.result() for task in tasks]
-
-
-async def in_a_pool(serve, customers):
-    left, answers = iter(customers), {}
-
-    async def work():
-        await asyncio.sleep(random.random() / 100)
-        for who in left:
-            answers[who] = await serve(who)
-
-    await asyncio.gather(work(), work())
-    return [answers[who] for who in customers]
+async def in_a_pool(job, serve, customers):
+    """Each run of the job has its own order."""
+    shuffled = random.sample(customers, len(customers))
+    branches = {who: job.spawn("serve", serve, who, item=who, limit=2) for who in shuffled}
+    return await job.wait_all(branches[who] for who in customers)

@@ -3,7 +3,6 @@
 import asyncio
 import os
 
-import psycopg
 from sqlalchemy import text
 
 from supervisor import Job, handler
@@ -75,19 +74,3 @@ async def order(job: Job, way: str) -> int:
     if called:
         os._exit(1)
     return number
-
-
-async def _look(job: Job, way: str, url: str) -> bool:
-    """Whether another connection sees the write before the function of its step has returned."""
-    seen = []
-
-    def read():
-        with psycopg.connect(url) as other:
-            seen.extend(other.execute("select id from booking where what = %s", [str(job.id)]))
-
-    await WAYS[way](job, str(job.id), read)
-    return await job.step("later", bool, seen)
-
-
-look = handler("booking.look", result_for=3600)(_look)
-look_strictly = handler("booking.look_strictly", result_for=3600, replay="strict")(_look)

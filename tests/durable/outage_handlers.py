@@ -26,15 +26,14 @@ async def order(job: Job, number: int, signal: str) -> None:
 
 
 @handler("outage.group", max_attempts=1)
-async def in_a_group(job: Job, number: int, signal: str) -> None:
+async def in_a_branch(job: Job, number: int, signal: str) -> None:
     async def pay() -> None:
         try:
             await job.step("charge", charge, number)
         except ConnectionError as error:
             raise Unavailable("bank") from error
 
-    async with asyncio.TaskGroup() as group:
-        group.create_task(pay())
+    await job.wait_all([job.spawn("pay", pay)])
     await job.wait_for(signal)
 
 

@@ -1,4 +1,4 @@
-"""Handlers that need no patch of the engine. Each returns what is replaced in its worker."""
+"""Handlers with and without steps. Each returns what is replaced in its worker."""
 
 import asyncio
 import sys
@@ -37,12 +37,12 @@ async def without_steps(job: Job) -> list[str]:
 
 
 def _note(frame, event, called):
-    if "/inferred/" in frame.f_code.co_filename or called in (sys._getframe, sys._current_frames):
+    if called in (sys._getframe, sys._current_frames):
         entered.update([frame.f_code.co_qualname] * ("/durable/" in frame.f_code.co_filename))
 
 
-@handler("stock.strict", result_for=60)
-async def strict(job: Job) -> list[str]:
+@handler("stock.steps", result_for=60)
+async def with_steps(job: Job) -> list[str]:
     sys.setprofile(lambda frame, event, called: _note(frame, event, called if event == "c_call" else None))
     async with job.timeout(60):
         both = [job.spawn("sleep", job.sleep, "short", 0.5), job.spawn("fail", job.step, "fail", int, "x")]

@@ -24,7 +24,7 @@ async def campaign(job: Job, go: str) -> None:
         for number in range(3):
             await job.step("send", send, name, number)
 
-    await asyncio.gather(branch("a"), branch("b"))
+    await job.wait_all([job.spawn("branch", branch, name) for name in "ab"])
 
 
 @handler("stop.saga")
@@ -67,9 +67,8 @@ def logged(function):
 @handler("stop.decorated", result_for=60)
 @logged
 async def decorated(job: Job) -> list[str]:
-    async with job.step_transaction("book") as conn:
-        await conn.execute("select")
-    return await asyncio.gather(job.step("charge", str, "paid"), job.wait_for("go"))
+    await job.step_transaction("book", lambda conn: conn.execute("select").rowcount)
+    return await job.wait_all([job.spawn("pay", job.step, "charge", str, "paid"), job.spawn("go", job.wait_for, "go")])
 
 
 @handler("stop.refused")
@@ -80,7 +79,7 @@ async def refused(job: Job) -> None:
 @handler("stop.beside", result_for=60)
 async def beside(job: Job, go: str) -> str:
     """Its waits end while a step keeps it in the worker."""
-    slow = asyncio.create_task(job.step("slow", until, go))
+    slow = job.spawn("slow", job.step, "slow", until, go)
     await job.sleep("nap", 0.05)
     await job.step("woke", record, job, "woke")
     answer = await job.wait_for("answer")
@@ -100,4 +99,4 @@ async def audited(job: Job):
 
 @handler("stop.audited")
 async def inside_middleware(job: Job) -> None:
-    await asyncio.gather(job.sleep("a", 0.05), job.sleep("b", 0.1))
+    await job.wait_all([job.spawn("a", job.sleep, "a", 0.05), job.spawn("b", job.sleep, "b", 0.1)])

@@ -7,11 +7,14 @@ import time
 from pydantic_ai import Agent
 from pydantic_ai.models.function import FunctionModel
 
-from supervisor import Job, handler
-from supervisor.pydantic_ai import JobDurability, steps_of
+from supervisor import AsyncJob, Job, handler, workflow
+from supervisor.pydantic_ai import JobDurability, run_agent
 
 _ROUND = 40
-_NOTE = "insert into received (job, sender, number) values (%s, %s, %s)"
+
+
+def _note(conn, job_id: int, message: list[int]) -> None:
+    conn.execute("insert into received (job, sender, number) values (%s, %s, %s)", [job_id, *message])
 
 
 @handler("talk.race", max_crashes=1000)
@@ -22,13 +25,12 @@ async def race(job: Job, left: int) -> None:
         return await job.receive(topic)
 
     for _ in range(_ROUND):
-        tasks = [asyncio.create_task(get(topic)) for topic in "ab"]
-        done, pending = await asyncio.wait(tasks, timeout=0.05, return_when=asyncio.FIRST_COMPLETED)
-        for task in pending:
-            task.cancel()
-        for task in [one for one in tasks if one in done]:
-            async with job.step_transaction("note") as conn:
-                await conn.execute(_NOTE, [job.id, *task.result()])
+        branches = [*(job.spawn("get", get, topic) for topic in "ab"), job.spawn("idle", job.sleep, "idle", 0.05)]
+        first = await job.wait_first(branches)
+        for branch in branches:
+            branch.cancel()
+        if message := await first:
+            await job.step_transaction("note", _note, job.id, message)
             left -= 1
         if not left:
             return
@@ -38,9 +40,7 @@ async def race(job: Job, left: int) -> None:
 @handler("talk.plain", max_crashes=1000)
 def plain(job: Job, left: int) -> None:
     for _ in range(min(_ROUND, left)):
-        message = job.receive("a")
-        with job.step_transaction("note") as conn:
-            conn.execute(_NOTE, [job.id, *message])
+        job.step_transaction("note", _note, job.id, job.receive("a"))
     if left > _ROUND:
         job.restart(left=left - _ROUND)
 
@@ -55,10 +55,9 @@ async def _babble(messages, info):
 _babbler = Agent(FunctionModel(stream_function=_babble), name="babbler", capabilities=[JobDurability()])
 
 
-@handler("talk.model", max_crashes=100_000, result_for=3600)
-async def model(job: Job) -> str:
-    with steps_of(job, stream="main"):
-        return "".join([(await _babbler.run("Say something.")).output for _ in range(2)])
+@workflow("talk.model", max_crashes=100_000, result_for=3600)
+async def model(job: AsyncJob) -> str:
+    return "".join([(await run_agent(job, _babbler.run("Say something."), stream="main")).output for _ in range(2)])
 
 
 @handler("talk.lines", max_crashes=100_000, result_for=3600)

@@ -1,7 +1,6 @@
 """Agents of Pydantic AI follow the law: side by side, after errors, and with any value. The jobs run in a drain.
 
-Elsewhere: one agent on a worker that dies (testing/test_pydantic_ai.py); jobs that 0.2.0 has begun
-(upgrade/test_agents.py).
+Elsewhere: deploys and misuse (test_run_agent.py); one agent on a worker that dies (testing/test_pydantic_ai.py).
 """
 
 import asyncio
@@ -21,13 +20,12 @@ from pydantic_ai.messages import ModelResponse, TextPart, ToolCallPart, ToolRetu
 from pydantic_ai.models.fallback import FallbackModel
 from pydantic_ai.models.function import FunctionModel
 
-from supervisor import Job, handler, result_of, retry_jobs, signal
-from supervisor.durable.inferred.busy_branches import InferredRest
-from supervisor.pydantic_ai import JobDurability, steps_of
+from supervisor import AsyncJob, Job, result_of, retry_jobs, signal, workflow
+from supervisor.durable.branches.rest import Rest
+from supervisor.pydantic_ai import JobDurability, run_agent
 from supervisor.testing import drain, survives
 from tests.db.shared import db, shared_dbs, shares_db
 from tests.durable import agent_shop as shops
-from tests.durable.agent_desk import Desk
 from tests.durable.agent_shop import Shop, answer_for, calls_for, parts
 
 __all__ = ["db", "shared_dbs"]
@@ -37,7 +35,6 @@ APPROVED = {"approvals": {"call": True}}
 CUSTOMERS = ["ann!", "bob", "cy!", "dee"]
 WAYS = [
     shops.by_run, shops.by_deps, shops.with_own_id, shops.by_stream, shops.by_events, shops.by_iter, shops.with_handler,
-    shops.within_a_week,
 ]  # fmt: skip
 _kinds = itertools.count()
 
@@ -49,20 +46,19 @@ def conn(db):
 
 @pytest.fixture(autouse=True)
 def no_branch_is_taken_for_busy(monkeypatch):
-    """A job that waits leaves its worker because all its branches rest, and not because patience has run out."""
+    """A job that waits leaves its worker because all its branches rest, and none is reported as busy."""
     busy = []
-    monkeypatch.setattr(InferredRest, "_warn", lambda _, where: busy.append(where))
+    monkeypatch.setattr(Rest, "_warn", lambda _, where: busy.append(where))
     yield
     assert busy == []
 
 
-def as_handler(work, **options):
-    @handler(f"agents.case{next(_kinds)}", result_for=600, **options)
-    async def run(job: Job):
-        with steps_of(job):
-            return await work(job)
+def as_workflow(work, kind=None, **options):
+    @workflow(kind or f"agents.case{next(_kinds)}", result_for=600, **options)
+    async def flow(job: AsyncJob):
+        return await work(job)
 
-    return run
+    return flow
 
 
 def runs(conn, ahead=timedelta(hours=2)):
@@ -83,11 +79,14 @@ def says(text):
 def serving(shop, together, way, agents=("clerk",), customers=CUSTOMERS):
     made = [shop.agent(name) for name in agents]
 
-    async def serve(who):
-        await asyncio.sleep(shop.jitter())
-        return await way(made[customers.index(who) % len(made)], who)
+    async def work(job):
+        async def serve(who):
+            await asyncio.sleep(shop.jitter())
+            return await run_agent(job, way(made[customers.index(who) % len(made)], who))
 
-    return as_handler(lambda job: together(serve, customers))
+        return await together(job, serve, customers)
+
+    return as_workflow(work)
 
 
 # ---- side by side
@@ -97,10 +96,9 @@ def serving(shop, together, way, agents=("clerk",), customers=CUSTOMERS):
 @pytest.mark.parametrize(
     ("together", "way", "agents"),
     [
-        *((together, way, ["clerk"]) for together in (shops.gathered, shops.in_a_pool) for way in WAYS),
+        *((together, way, ["clerk"]) for together in (shops.in_branches, shops.in_a_pool) for way in WAYS),
         (shops.in_turn, shops.by_run, ["clerk"]),
-        (shops.in_a_group, shops.by_run, ["clerk"]),
-        (shops.in_a_group, shops.by_stream, ["clerk", "boss", "aide"]),
+        (shops.in_branches, shops.by_stream, ["clerk", "boss", "aide"]),
         (shops.in_a_pool, shops.by_run, ["clerk", "boss", "aide"]),
     ],
 )
@@ -139,12 +137,17 @@ def test_a_plain_tool_whose_run_is_cancelled_while_it_works_is_not_called_again(
             raise ConnectionError
 
     async def work(job):
-        async with asyncio.TaskGroup() as group:
-            group.create_task(agent.run("bob"))
-            group.create_task(job.step("other", fail_once))
+        serving = job.spawn("serve", lambda: run_agent(job, agent.run("bob")))
+        try:
+            await job.step("other", fail_once)
+        except ConnectionError:
+            serving.cancel()
+            await job.wait_all([serving], return_exceptions=True)
+            raise
+        await serving
 
     shop.did = slowly
-    as_handler(work).enqueue(conn)
+    as_workflow(work).enqueue(conn)
     assert [ran.event for ran in to_the_end(conn)] == ["failed", "done"]
     assert shop.calls == calls_for(["bob"])
 
@@ -152,7 +155,7 @@ def test_a_plain_tool_whose_run_is_cancelled_while_it_works_is_not_called_again(
 @pytest.mark.slow
 def test_an_approval_lets_only_its_own_run_go_on(conn):
     shop = Shop()
-    serving(shop, shops.gathered, shops.by_run).enqueue(conn)
+    serving(shop, shops.in_branches, shops.by_run).enqueue(conn)
     assert [ran.event for ran in runs(conn)] == ["waiting"]
     assert shop.calls["bob", "thought 1"] == shop.calls["dee", "thought 1"] == 1, "the others have not waited"
     signal(conn, shop.tokens["cy!"][0], APPROVED)
@@ -180,32 +183,14 @@ def test_differences_between_replays_do_not_harm_sequential_agents(conn):
     agent = shop.agent()
 
     async def work(job):
-        first = await agent.run(f"It is {time.time()}", deps="ann", run_id=str(uuid4()))
-        second = await agent.run(f"Now it is {time.time()}", deps="bob")
+        first = await run_agent(job, agent.run(f"It is {time.time()}", deps="ann", run_id=str(uuid4())))
+        second = await run_agent(job, agent.run(f"Now it is {time.time()}", deps="bob"))
         await job.sleep("rest", 60)
         return [first.output, second.output]
 
-    job = as_handler(work).enqueue(conn)
+    job = as_workflow(work).enqueue(conn)
     assert [ran.event for ran in to_the_end(conn)] == ["waiting", "done"]
     assert (result_of(conn, job.id), shop.calls) == (["file of ann", "file of bob"], calls_for(["ann", "bob"]))
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(("prompt", "ends"), [("Help {who}", "done"), ("Help me", "dead")])
-def test_deps_may_differ_between_runs_of_the_job_unless_nothing_else_tells_the_runs_apart(conn, prompt, ends):
-    agent = Agent(FunctionModel(lambda _, info: says(info.instructions)), name="a", capabilities=[JobDurability()])
-    agent.instructions(lambda ctx: ctx.deps["who"])
-
-    async def serve(who):
-        return (await agent.run(prompt.format(who=who), deps={"who": who, "now": time.time()})).output
-
-    async def work(job):
-        answers = await shops.in_a_pool(serve, ["ann", "bob", "cy"])
-        await job.sleep("rest", 60)
-        assert answers == ["ann", "bob", "cy"]
-
-    as_handler(work).enqueue(conn)
-    assert [ran.event for ran in to_the_end(conn)] == ["waiting", ends]
 
 
 def test_runs_side_by_side_go_on_with_their_conversations(conn):
@@ -217,15 +202,15 @@ def test_runs_side_by_side_go_on_with_their_conversations(conn):
 
     async def work(job):
         async def talk(who):
-            first = await agent.run(who)
+            first = await run_agent(job, agent.run(who))
             await job.sleep("think", 60)
-            second = await agent.run("Go on", message_history=first.all_messages())
+            second = await run_agent(job, agent.run("Go on", message_history=first.all_messages()))
             await job.sleep("think", 60)
             return second.output
 
-        return await shops.in_a_pool(talk, ["ann", "bob", "cy"])
+        return await shops.in_a_pool(job, talk, ["ann", "bob", "cy"])
 
-    job = as_handler(work).enqueue(conn)
+    job = as_workflow(work).enqueue(conn)
     assert to_the_end(conn)[-1].event == "done"
     assert result_of(conn, job.id) == ["ann 3", "bob 3", "cy 3"]
 
@@ -238,14 +223,15 @@ def test_a_timeout_ends_a_run_that_waits_for_its_approval(conn):
     async def work(job):
         async def serve(who):
             try:
-                return await shops.within_a_week(agent, who)
+                async with job.timeout(timedelta(days=7)):
+                    return await run_agent(job, shops.by_run(agent, who))
             except TimeoutError:
                 await job.sleep("apologize", 3600)
                 return "too late"
 
-        return await shops.gathered(serve, ["ann!", "cy!"])
+        return await shops.in_branches(job, serve, ["ann!", "cy!"])
 
-    job = as_handler(work).enqueue(conn)
+    job = as_workflow(work).enqueue(conn)
     drain(conn)
     signal(conn, shop.tokens["cy!"][0], APPROVED)
     drain(conn)
@@ -268,15 +254,11 @@ def test_a_call_that_a_timeout_has_cut_is_not_made_again(conn):
 
     async def work(job):
         with pytest.raises(TimeoutError):
-            async with asyncio.timeout(None) as limit, asyncio.TaskGroup() as group:
-                group.create_task(agent.run("Think"))
-                await job.sleep("until it thinks", 0)
-                while not calls:
-                    await asyncio.sleep(0.001)
-                limit.reschedule(asyncio.get_running_loop().time() + 0.01)
+            async with job.timeout(2):
+                await run_agent(job, agent.run("Think"))
         await job.sleep("rest", 60)
 
-    as_handler(work).enqueue(conn)
+    as_workflow(work).enqueue(conn)
     assert ([ran.event for ran in to_the_end(conn)], calls) == (["waiting", "done"], ["model"])
 
 
@@ -297,9 +279,9 @@ def test_each_call_of_a_tool_has_a_key_that_a_retry_keeps(conn):
             raise ConnectionError
 
     async def work(job):
-        await shops.in_a_pool(lambda who: agent.run(who, deps=job), list(keys))
+        await shops.in_a_pool(job, lambda who: run_agent(job, agent.run(who, deps=job)), list(keys))
 
-    as_handler(work).enqueue(conn)
+    as_workflow(work).enqueue(conn)
     assert to_the_end(conn)[-1].event == "done"
     assert all(second == again for _, second, again in keys.values())
     assert len({*keys["ann"], *keys["bob"]}) == 4
@@ -311,11 +293,11 @@ def test_a_run_after_a_restart_has_another_id(conn):
     agent = shop.agent()
 
     async def work(job):
-        await agent.run("bob")
+        await run_agent(job, agent.run("bob"))
         if len(shop.ids["bob"]) == 1 and shop.calls["bob", "looked up"] == 1:
             job.restart()
 
-    as_handler(work).enqueue(conn)
+    as_workflow(work).enqueue(conn)
     assert to_the_end(conn)[-1].event == "done"
     assert len(shop.ids["bob"]) == 2
 
@@ -324,7 +306,7 @@ def test_a_run_after_a_restart_has_another_id(conn):
 def test_pydantic_ai_knows_that_tasks_do_not_outlive_a_wait(conn):
     agent = Agent(FunctionModel(lambda _, info: says(info.instructions)), name="a", capabilities=[JobDurability()])
     agent.instructions(lambda ctx: str(ctx.durability.keeps_tasks_across_waits))
-    job = as_handler(lambda job: shops.by_run(agent, "Do they?")).enqueue(conn)
+    job = as_workflow(lambda job: run_agent(job, shops.by_run(agent, "Do they?"))).enqueue(conn)
     runs(conn)
     assert result_of(conn, job.id) == "False"
 
@@ -357,11 +339,13 @@ def stubborn(calls, wrong):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("together", [shops.in_turn, shops.gathered, shops.in_a_group])
+@pytest.mark.parametrize("together", [shops.in_turn, shops.in_branches])
 def test_wrong_answers_end_the_job_at_once_and_the_command_that_it_names_cures_it(conn, together):
     calls = Counter()
     agent = stubborn(calls, wrong=2)
-    job = as_handler(lambda job: together(lambda who: shops.by_run(agent, who), ["ann"])).enqueue(conn)
+    job = as_workflow(lambda job: together(job, lambda who: run_agent(job, shops.by_run(agent, who)), ["ann"])).enqueue(
+        conn
+    )
     [ran] = to_the_end(conn)
     assert (ran.status, ran.reason) == ("dead", "cancel")
     assert "OutputRetriesExceeded" in ran.error
@@ -378,14 +362,14 @@ def test_a_handler_can_catch_wrong_answers_and_is_retried_for_its_own_error(conn
 
     async def work(job):
         try:
-            return await shops.by_run(agent, "ann")
+            return await run_agent(job, shops.by_run(agent, "ann"))
         except UnexpectedModelBehavior:
             calls["caught"] += 1
             if calls["caught"] == 1:
                 raise ConnectionError  # noqa: B904 - as a call that fails in this block
             return "gave up"
 
-    job = as_handler(work).enqueue(conn)
+    job = as_workflow(work).enqueue(conn)
     assert [ran.event for ran in to_the_end(conn)] == ["failed", "done"]
     assert (result_of(conn, job.id), calls["answered"]) == ("gave up", 2)
 
@@ -405,7 +389,7 @@ def test_an_answer_that_the_call_itself_refuses_is_asked_for_again(conn):
     async def consult() -> str:
         return await shops.by_run(inner, "ann")
 
-    job = as_handler(lambda job: shops.by_run(agent, "ann")).enqueue(conn)
+    job = as_workflow(lambda job: run_agent(job, shops.by_run(agent, "ann"))).enqueue(conn)
     assert [ran.event for ran in to_the_end(conn)] == ["failed", "done"]
     assert result_of(conn, job.id) == "right"
 
@@ -441,11 +425,11 @@ class Models:
 
 def then_a_sleep(agent, way=shops.by_run, together=shops.in_turn):
     async def work(job):
-        [answer] = await together(lambda who: way(agent, who), ["Who is there?"])
+        [answer] = await together(job, lambda who: run_agent(job, way(agent, who)), ["Who is there?"])
         await job.sleep("rest", 60)
         return answer
 
-    return as_handler(work)
+    return as_workflow(work)
 
 
 @pytest.mark.slow
@@ -461,7 +445,7 @@ def test_replays_take_the_fallback_again_and_call_nothing(conn, how, way):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("together", [shops.in_turn, shops.gathered])
+@pytest.mark.parametrize("together", [shops.in_turn, shops.in_branches])
 @pytest.mark.parametrize("way", [shops.by_run, shops.by_stream])
 @pytest.mark.parametrize(
     ("how", "tries"),
@@ -489,7 +473,7 @@ def test_a_model_that_stays_down_through_long_waits_uses_up_the_attempts(conn):
     models = Models("first")
     patient = RetryOnModelErrors(retry_on=ModelHTTPError, initial_delay=100, max_delay=100)
     agent = Agent(models["first"], name="asker", capabilities=[patient, JobDurability()])
-    as_handler(lambda job: shops.by_run(agent, "Hello"), max_attempts=3).enqueue(conn)
+    as_workflow(lambda job: run_agent(job, shops.by_run(agent, "Hello")), max_attempts=3).enqueue(conn)
     ran = to_the_end(conn)
     assert [one.event for one in ran] == ["waiting", "waiting", "failed", "failed", "failed"]
     assert (ran[-1].reason, len(models.calls)) == ("attempts", 5)
@@ -500,7 +484,10 @@ def test_a_long_wait_of_one_run_does_not_hold_up_another(conn):
     models, shop = Models("first"), Shop()
     patient = RetryOnModelErrors(retry_on=ModelHTTPError, initial_delay=100, max_delay=100)
     asker, clerk = Agent(models["first"], name="asker", capabilities=[patient, JobDurability()]), shop.agent()
-    job = as_handler(lambda job: asyncio.gather(shops.by_run(asker, "Hi"), shops.by_run(clerk, "bob"))).enqueue(conn)
+    agents = {"Hi": asker, "bob": clerk}
+    job = as_workflow(
+        lambda job: shops.in_branches(job, lambda who: run_agent(job, shops.by_run(agents[who], who)), agents)
+    ).enqueue(conn)
     assert ([ran.event for ran in drain(conn)], shop.calls) == (["waiting"], calls_for(["bob"]))
     models.down.clear()
     assert [ran.event for ran in to_the_end(conn)] == ["done"]
@@ -530,12 +517,12 @@ def test_a_handler_that_has_acted_on_the_error_of_a_model_is_not_retried(conn):
 
     async def work(job):
         try:
-            await agent.run("Hello")
+            await run_agent(job, agent.run("Hello"))
         except ModelHTTPError:
             await job.step("apologize", models.calls.append, "apology")
             raise
 
-    as_handler(work).enqueue(conn)
+    as_workflow(work).enqueue(conn)
     assert [(ran.status, ran.reason) for ran in to_the_end(conn)] == [("dead", "handled")]
     assert models.calls == ["first"] * 3 + ["apology"]
 
@@ -582,7 +569,7 @@ def fetching(value, seen):
         seen.append("fetched")
         return value
 
-    return as_handler(lambda job: shops.by_run(agent, "Look"))
+    return as_workflow(lambda job: run_agent(job, shops.by_run(agent, "Look")))
 
 
 @pytest.mark.slow
@@ -606,42 +593,3 @@ def test_a_value_beyond_the_limit_stops_the_job_and_its_tool_does_not_run_again(
     assert "the limit is 16777216" in ran.error
     retry_jobs(conn, job.id)
     assert ([ran.status for ran in to_the_end(conn)], seen) == (["dead"], ["fetched"])
-
-
-# ---- deploys
-
-
-@pytest.mark.parametrize("version", [1, 2])
-@pytest.mark.parametrize(
-    "plan",
-    [
-        [["refund 7"], ["close 7"], ["refund 8"]],
-        [["refund 7", "refund 8"], ["close 7"]],
-        [["refund 7"], ["refund 8"], ["close 7"]],
-    ],
-)
-def test_a_finished_call_that_a_changed_tool_rejects_stops_the_job_until_the_rollback(conn, plan, version):
-    desk = Desk(plan)
-    kind = f"agents.case{next(_kinds)}"
-
-    def deploy(agent, version):
-        @handler(kind, result_for=600, version=version)
-        async def answer(job: Job):
-            with steps_of(job):
-                return (await agent.run("Help", deps=job)).output
-
-        return answer
-
-    job = deploy(desk.agent(), 1).enqueue(conn)
-    assert [ran.event for ran in drain(conn)] == ["waiting"]
-    before = desk.calls.copy()
-    desk.approve(conn)
-    deploy(desk.agent(least_order=8), version)
-    [ran] = drain(conn)
-    assert (ran.status, desk.calls) == ("dead", before)
-    assert "Restore the agent's tools" in ran.error
-
-    deploy(desk.agent(), version)
-    retry_jobs(conn, job.id)
-    assert [ran.event for ran in drain(conn)] == ["done"]
-    assert (result_of(conn, job.id), desk.calls) == (desk.answer, desk.each_once)

@@ -19,7 +19,7 @@ select count(*)::int from supervisor.step s join supervisor.job j on j.id = s.jo
 def test_two_approvals_take_no_worker_and_a_death_mixes_nothing_up(db, service):
     running = service(handlers="tests.durable.agent_handlers", processes=1, retry_base_s=0.01, restart_backoff_s=0)
     conn = db.connect()
-    for together, way in (("gathered", "by_run"), ("in_a_pool", "by_stream"), ("in_a_group", "within_a_week")):
+    for together, way in (("in_branches", "by_run"), ("in_a_pool", "by_stream"), ("in_branches", "by_events")):
         job = enqueue(conn, "agents.shop", {"customers": CUSTOMERS, "together": together, "way": way})
         for waits, who in ((2, "cy!"), (1, "ann!")):
             db.wait_for(WAITING, waits, 30, [job.id])

@@ -1,42 +1,33 @@
-"""Each task and thread has its own steps and keys, and a later run sees what the first one saw, in the same order."""
+"""Each branch has its own steps and keys, and a later run sees what the first one saw, in the same order."""
 
 import asyncio
-import queue
 import threading
 import time
-from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
-from datetime import UTC, datetime
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
-import anyio
 import pytest
 
-from supervisor import Backoff, Cancel, Job, handler
-from supervisor.durable.branches import tree
-from supervisor.durable.inferred.branch_states import BranchStates
+from supervisor import Backoff, Cancel, Ended, Job, handler, send
+from supervisor.errors import BranchCancelled
+from supervisor.model.steps import Waiting
 from supervisor.testing import run_async
 from tests.db.shared import shares_db
 from tests.durable.stage import DAY, db, shared_dbs, stage, turned  # noqa: F401
-from tests.support.waiting import wait_until
 
 pytestmark = shares_db
 # ruff: noqa: F811 - the fixtures
 
 
-@pytest.mark.parametrize("how", ["gather", "group"])
-def test_branches_that_arrive_in_another_order_keep_their_values(stage, how):
+def test_branches_that_arrive_in_another_order_keep_their_values(stage):
     async def bill(job: Job):
         async def one(who, seconds):
             await asyncio.sleep(seconds)
             token = await job.step("token", lambda: stage.do("token", len(stage.effects)))
             return await job.step("charge", stage.do, "charge", who, token)
 
-        both = [one("ann", turned(job, 0.03, 0)), one("bob", turned(job, 0, 0.03))]
-        if how == "gather":
-            receipts = await asyncio.gather(*both)
-        else:
-            async with asyncio.TaskGroup() as group:
-                tasks = [group.create_task(each) for each in both]
-            receipts = [task.result() for task in tasks]
+        both = [job.spawn("one", one, "ann", turned(job, 0.03, 0)), job.spawn("one", one, "bob", turned(job, 0, 0.03))]
+        receipts = await job.wait_all(both)
         seen.append(receipts)
         await job.sleep("rest", DAY)
         return receipts
@@ -46,39 +37,11 @@ def test_branches_that_arrive_in_another_order_keep_their_values(stage, how):
     assert len(stage.effects) == 4
 
 
-@pytest.mark.parametrize("key_is_argument", [False, True])
-def test_a_pool_whose_workers_get_other_items_does_each_once_with_its_own_key(stage, key_is_argument):
-    keys = {}
-
-    async def pool(job: Job):
-        items, results = iter(range(6)), {}
-
-        def charge(item, key=None):
-            keys.setdefault(item, set()).add(key or job.step_key())
-            return stage.do("charge", item)
-
-        async def worker(slow):
-            await asyncio.sleep(0.02 * slow)
-            for item in items:
-                key = [job.step_key("charge")] if key_is_argument else []
-                charged = await job.step("charge", charge, item, *key)
-                await job.sleep("pause", 60)
-                results[item] = [charged, await job.step("number", lambda: stage.do(len(stage.effects)))]
-                assert first.setdefault(item, results[item]) == results[item]
-                await asyncio.sleep(0.01 * ((slow + job.token) % 3))
-
-        await asyncio.gather(*(worker((number + job.token) % 3) for number in range(3)))
-        return [results[item][0] for item in range(6)]
-
-    first = {}
-    assert stage.play(pool).result == [f"charge {item}" for item in range(6)]
-    assert len(stage.effects) == 12
-    assert len(set().union(*keys.values())) == 6
-
-
 def test_steps_that_the_handler_starts_side_by_side_have_different_keys(stage):
     async def bill(job: Job):
-        return await asyncio.gather(*(job.step("charge", lambda: job.step_key("charge")) for _ in range(3)))
+        return await job.wait_all(
+            job.spawn("one", job.step, "charge", lambda: job.step_key("charge")) for _ in range(3)
+        )
 
     assert len(set(stage.play(bill).result)) == 3
 
@@ -92,8 +55,7 @@ def test_threads_keep_their_values_and_keys_and_wait_side_by_side(stage):
             job.sleep("rest", DAY * (who + 1))
             return job.step("charge", stage.do, "charge", who)
 
-        with ThreadPoolExecutor(2) as pool:
-            return list(pool.map(one, range(4)))
+        return job.wait_all([job.spawn("one", one, who, limit=2) for who in range(4)])
 
     first = {}
     assert stage.play(bill).result == [f"charge {who}" for who in range(4)]
@@ -106,26 +68,73 @@ def test_a_thread_beside_a_wait_goes_on(stage):
             job.sleep("patience", DAY)
             job.step("remind", stage.do, "remind")
 
-        thread = threading.Thread(target=remind)
-        thread.start()
+        branch = job.spawn("remind", remind)
         answer = job.wait_for("approval")
-        thread.join()
+        branch.result()
         return answer
 
     assert stage.play(order).effects == ["remind"]
     assert stage.signal("approval", "yes").result == "yes"
 
 
-def test_a_thread_of_an_async_handler_has_steps_too(stage):
-    async def order(job: Job):
-        def plain():
-            job.sleep("patience", DAY)
-            return job.step("remind", stage.do, "remind")
+def test_branches_keep_their_values_in_any_order(stage):
+    async def bill(job: Job):
+        async def one(who):
+            await asyncio.sleep(0.01 * (who == turned(job, "ann", "bob")))
+            return who, await job.step("charge", stage.do, "charge", who)
 
-        return await asyncio.gather(asyncio.to_thread(plain), job.wait_for("approval"))
+        people = turned(job, ["ann", "bob"], ["bob", "ann"])
+        receipts = dict(await job.wait_all(job.spawn("a bill/one", one, who, item=who) for who in people))
+        await job.sleep("later", DAY)
+        return receipts
 
-    assert stage.play(order).effects == ["remind"]
-    assert stage.signal("approval", "yes").result == ["remind", "yes"]
+    assert stage.play(bill).result == {"ann": "charge ann", "bob": "charge bob"}
+    assert sorted(stage.effects) == ["charge ann", "charge bob"]
+
+
+def test_a_limit_holds_while_branches_wait(stage):
+    async def crawl(job: Job):
+        async def one(n):
+            await job.step("open", stage.do, "open", n)
+            await job.wait_for(f"go {n}")
+            return n
+
+        return await job.wait_all([job.spawn("page", one, n, limit=2) for n in range(4)])
+
+    assert sorted(stage.start(crawl).effects) == ["open 0", "open 1"]
+    assert stage.signal("go 1").effects[2:] == ["open 2"]
+    assert stage.signal("go 0").signal("go 3").signal("go 2").result == [0, 1, 2, 3]
+    assert len(stage.effects) == 4
+
+
+@pytest.mark.parametrize("waits", [True, False])
+def test_the_error_of_a_branch_fails_the_attempt(stage, waits):
+    flaky = stage.failing(1)
+
+    async def work(job: Job):
+        both = [job.spawn("a", job.step, "a", flaky, "a"), job.spawn("b", job.step, "b", stage.do, "b")]
+        if waits:
+            await job.wait_all(both)
+
+    assert sorted(stage.play(work).done()) == ["a", "a failed", "b"]
+
+
+@pytest.mark.parametrize("in_branch", [False, True])
+def test_an_error_that_was_answered_under_another_item_is_not_retried(stage, in_branch):
+    flaky = stage.failing(1)
+
+    async def work(job: Job):
+        def refund():
+            return job.step("refund", stage.do, "refund", item="order")
+
+        try:
+            await job.spawn("parcel", lambda: job.step("ship", flaky, "ship", item="parcel"))
+        except ValueError:
+            await (job.spawn("undo", refund) if in_branch else refund())
+            raise
+
+    stage.play(work).error("handled")
+    assert stage.effects == ["ship failed", "refund"]
 
 
 # -- races -----------------------------------------------------------------------------------------
@@ -139,15 +148,12 @@ def test_the_branch_that_came_first_comes_first_again(stage, cancels):
             await asyncio.sleep(seconds)
             return who
 
-        tasks = [
-            asyncio.create_task(one("a", turned(job, 0, 0.05))),
-            asyncio.create_task(one("b", turned(job, 0.3, 0))),
-        ]
-        done, left = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        for task in left if cancels else ():
-            task.cancel()
+        both = [job.spawn("one", one, "a", turned(job, 0, 0.05)), job.spawn("one", one, "b", turned(job, 0.3, 0))]
+        first = await job.wait_first(both)
+        for branch in both if cancels else ():
+            branch.cancel()
         await job.sleep("rest", DAY)
-        return [task.result() for task in done]
+        return [await first]
 
     assert stage.play(race).result == ["a"]
 
@@ -159,11 +165,10 @@ def test_the_thread_that_came_first_comes_first_again(stage):
             time.sleep(seconds)
             return who
 
-        with ThreadPoolExecutor(2) as pool:
-            futures = [pool.submit(one, "a", turned(job, 0, 0.1)), pool.submit(one, "b", turned(job, 0.5, 0))]
-            done, _ = wait(futures, return_when=FIRST_COMPLETED)
+        both = [job.spawn("one", one, "a", turned(job, 0, 0.1)), job.spawn("one", one, "b", turned(job, 0.5, 0))]
+        first = job.wait_first(both)
         job.sleep("rest", DAY)
-        return [future.result() for future in done]
+        return [first.result()]
 
     assert stage.play(race).result == ["a"]
 
@@ -174,10 +179,10 @@ def test_the_first_of_two_signals_wins_for_good(stage, how):
         if how == "first":
             winner = (await job.wait_for_first(["yes", "no"])).value
         else:
-            tasks = [asyncio.ensure_future(job.wait_for(name)) for name in ("yes", "no")]
-            done, left = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-            left.pop().cancel()
-            winner = done.pop().result()
+            both = [job.spawn(name, job.wait_for, name) for name in ("yes", "no")]
+            winner = await (await job.wait_first(both))
+            for branch in both:
+                branch.cancel()
         return winner, await job.wait_for("end")
 
     def plain(job: Job):
@@ -204,62 +209,71 @@ def test_none_of_several_signals_comes_in_time(stage):
     assert stage.signal("no").retry().result == "no"
 
 
-@pytest.mark.parametrize("how", ["timeout", "wait_for"])
-def test_a_timeout_that_cancelled_a_step_does_so_again(stage, how):
-    async def slow():
-        stage.do("slow")
-        await asyncio.sleep(60)
+def test_the_same_thread_wins_again_and_the_loser_cleans_up(stage):
+    def race(job: Job):
+        def slow():
+            time.sleep(turned(job, 0.02, 0))
+            try:
+                job.sleep("long", 10 * DAY)
+                job.step("late", stage.do, "late")
+            finally:
+                job.step("tidy", stage.do, "tidy")
 
-    async def order(job: Job):
-        try:
-            if how == "timeout":
-                async with asyncio.timeout(turned(job, 0.05, 3600)):
-                    await job.step("slow", slow)
-            else:
-                await asyncio.wait_for(job.step("slow", slow), turned(job, 0.05, 3600))
-        except TimeoutError:
-            await job.step("instead", stage.do, "instead")
+        loser, quick = job.spawn("slow", slow), job.spawn("quick", job.wait_for, "go")
+        first = job.wait_first([loser, quick])
+        loser.cancel()
+        with pytest.raises(BranchCancelled):
+            loser.result()
+        job.sleep("later", 20 * DAY)
+        return first.name, first.result()
+
+    assert stage.start(race).signal("go", 7).finish().result == ["quick", 7]
+    assert stage.effects == ["tidy"]
+
+
+def test_a_branch_that_loses_a_race_takes_no_message(stage):
+    async def chat(job: Job):
+        both = [job.spawn("listen", job.receive, "say") for _ in range(2)]
+        first = await job.wait_first(both)
+        for one in both:
+            one.cancel()
+        return [await first, await job.receive("say")]
+
+    stage.start(chat)
+    for word in ("one", "two"):
+        send(stage.conn, stage.id, "say", word)
+    assert stage.go().result == ["one", "two"]
+
+
+def test_a_branch_that_ended_at_once_in_the_first_run_comes_first_again(stage):
+    async def quotes(job: Job):
+        async def one(who, seconds):
+            await job.sleep("ask", DAY)
+            if seconds:
+                await asyncio.sleep(seconds)
+            return who
+
+        both = [job.spawn("one", one, "ann", 0.05 * (job.token > 2)), job.spawn("one", one, "bob", 0)]
+        both.remove(first := await job.wait_first(both))
+        order = [await first, await both[0]]
+        await job.step("rank", stage.do, *order)
         await job.sleep("rest", DAY)
+        return order
 
-    assert stage.play(order).done() == ["slow", "instead"]
-
-
-@pytest.mark.parametrize(("sent", "result"), [(True, "yes"), (False, "too late")])
-def test_a_timeout_counts_the_time_that_the_job_waits(stage, sent, result):
-    async def order(job: Job):
-        try:
-            async with asyncio.timeout(3 * DAY):
-                await job.sleep("first", DAY)
-                answer = await job.wait_for("approval")
-        except TimeoutError:
-            answer = "too late"
-        await job.sleep("rest", 10 * DAY)
-        return answer
-
-    stage.start(order).go(2 * DAY)
-    if sent:
-        stage.signal("approval", "yes")
-    assert stage.finish().result == result
-    assert stage.events == ["waiting"] * 3 + ["done"]
+    assert stage.play(quotes).result == ["ann", "bob"]
+    assert stage.effects == ["ann bob"]
 
 
-@pytest.mark.parametrize("how", ["future", "step", "wait"])
-def test_a_branch_that_was_not_done_in_time_is_not_done_then_in_a_replay(stage, how):
-    def plain(job: Job):
-        with ThreadPoolExecutor(1) as pool:
-            late = bool(wait([pool.submit(job.step, "quote", time.sleep, 0.6)], timeout=0.05).not_done)
-        job.sleep("rest", DAY)
-        return late
-
-    async def order(job: Job):
-        task = asyncio.create_task(job.step("quote", asyncio.sleep, 0.6) if how == "step" else job.sleep("nap", DAY))
-        await asyncio.sleep(0.05)
-        late = not task.done()
-        await task
+@pytest.mark.parametrize("first", [0, 0.2])
+def test_a_race_before_the_first_step_ends_alike_in_replays(stage, first):
+    async def quote(job: Job):
+        ann = job.spawn("ann", asyncio.sleep, turned(job, first, 0.2 - first), "ann")
+        winner = await (await job.wait_first([ann, job.spawn("bob", asyncio.sleep, 0.1, "bob")]))
+        await job.step("buy", stage.do, winner)
         await job.sleep("rest", DAY)
-        return late
+        return winner
 
-    assert stage.play(plain if how == "future" else order).result is True
+    assert [stage.play(quote).result] == stage.effects
 
 
 # -- leaving ---------------------------------------------------------------------------------------
@@ -270,7 +284,8 @@ def test_suspension_is_never_a_value_and_nothing_begins_or_commits_after_it(stag
 
     async def order(job: Job):
         try:
-            seen.append(await asyncio.gather(job.sleep("a", DAY), job.sleep("b", DAY), return_exceptions=True))
+            both = [job.spawn(name, job.sleep, name, DAY) for name in "ab"]
+            seen.append(await job.wait_all(both, return_exceptions=True))
         except BaseException:
             for _ in range(2):
                 try:
@@ -284,66 +299,6 @@ def test_suspension_is_never_a_value_and_nothing_begins_or_commits_after_it(stag
     assert (stage.events, stage.status, stage.effects, seen) == (["waiting"], "queued", [], ["refused"] * 2)
     assert stage.finish().status == "done"
     assert seen[-1] == [None, None]
-
-
-@pytest.mark.parametrize("meeting", ["event", "queue", "semaphore", "shield"])
-def test_branches_that_wait_for_each_other_let_the_job_suspend(stage, meeting):
-    async def order(job: Job):
-        event, items, turns = asyncio.Event(), asyncio.Queue(), asyncio.Semaphore(1)
-
-        async def first():
-            async with turns:
-                await asyncio.shield(job.wait_for("go")) if meeting == "shield" else await job.wait_for("go")
-            event.set()
-            items.put_nowait(1)
-
-        async def second():
-            await {"queue": items.get, "semaphore": turns.acquire}.get(meeting, event.wait)()
-            await job.step("after", stage.do, "after")
-
-        await asyncio.gather(first(), second())
-
-    assert stage.start(order).conn.execute("select run_at > now() + '1000 years' from supervisor.job").fetchone()[0]
-    assert (stage.signal("go").status, stage.effects) == ("done", ["after"])
-
-
-def test_threads_that_wait_for_each_other_let_the_job_suspend_and_see_no_value(stage):
-    def order(job: Job):
-        items = queue.Queue()
-
-        def work():
-            while (item := items.get()) is not None:
-                job.step("work", stage.do, item)
-
-        thread = threading.Thread(target=work)
-        thread.start()
-        items.put("first")
-        with ThreadPoolExecutor(1) as pool:
-            seen.append(pool.submit(job.sleep, "rest", DAY).exception())
-        items.put("second")
-        items.put(None)
-        thread.join()
-
-    seen = []
-    assert stage.play(order).done() == ["first", "second"]
-    assert (stage.events, seen) == (["waiting", "done"], [None])
-
-
-def test_threads_of_anyio_and_of_a_private_event_loop_have_steps(stage):
-    async def by_anyio(job: Job):
-        await anyio.to_thread.run_sync(job.step, "one", stage.do, "one")
-        await anyio.to_thread.run_sync(job.sleep, "rest", DAY)
-
-    def private(job: Job):
-        async def main():
-            await asyncio.gather(*(asyncio.to_thread(job.step, "each", stage.do, number) for number in range(3)))
-
-        asyncio.run(main())
-        job.sleep("rest", DAY)
-
-    assert stage.play(by_anyio).done() == ["one"]
-    assert sorted(stage.play(private).done()) == ["0", "1", "2", "one"]
-    assert stage.events == ["waiting", "done"] * 2
 
 
 async def serve_for_ever(requests):
@@ -376,15 +331,13 @@ def test_a_branch_that_waits_for_a_lock_of_others_keeps_the_job(stage):
             async with lock:
                 await job.step("after", stage.do, "after")
 
-        await asyncio.gather(job.wait_for("go"), second())
+        await job.wait_all([job.spawn("go", job.wait_for, "go"), job.spawn("second", second)])
 
     timer = threading.Timer(0, print)
     assert stage.start(order).effects == ["after"]
 
 
-def test_a_heartbeat_does_not_keep_the_job_for_ever(stage, monkeypatch):
-    monkeypatch.setattr("supervisor.durable.inferred.busy_branches.SHORT_S", 0.1)
-
+def test_a_heartbeat_does_not_keep_the_job_for_ever(stage):
     async def order(job: Job):
         async def beat():
             while True:
@@ -397,11 +350,10 @@ def test_a_heartbeat_does_not_keep_the_job_for_ever(stage, monkeypatch):
             heart.cancel()
 
     assert stage.start(order).events == ["waiting"]
-    assert stage.ran[0].due_in_s < 3600, "it looks again"
     assert stage.signal("go", 1).result == 1
 
 
-def test_a_task_that_is_left_behind_finishes_its_steps(stage):
+def test_a_branch_that_is_left_behind_finishes_its_steps(stage):
     async def order(job: Job):
         async def later():
             await job.step("one", stage.do, "one")
@@ -409,49 +361,107 @@ def test_a_task_that_is_left_behind_finishes_its_steps(stage):
             await job.step("two", stage.do, "two")
             await job.wait_for("never")
 
-        order.task = asyncio.create_task(later())
+        job.spawn("later", later)
 
     assert (stage.play(order).events, stage.effects) == (["done"], ["one", "two"])
 
 
-# -- what cannot be known --------------------------------------------------------------------------
+def test_the_job_does_not_end_before_a_branch(stage):
+    async def work(job: Job):
+        job.spawn("later", job.sleep, "long", DAY)
+        async with job.transaction():
+            pass
+
+    assert "would finish the job while this branch" in stage.play(work).error("step")
 
 
-def test_arguments_may_differ_if_one_branch_uses_the_name(stage):
-    async def report(job: Job):
-        async def daily():
-            for _ in range(3):
-                await job.step("send", lambda *_: stage.do("sent"), datetime.now(UTC), job.token, object())
-                await job.sleep("a day", DAY)
-                await job.sleep("and a night", DAY)
+@pytest.mark.parametrize("fails", [False, True])
+def test_a_thread_that_a_step_leaves_running_does_not_hold_its_job(stage, fails):
+    closed, pollers = threading.Event(), []
 
-        await asyncio.gather(daily(), job.sleep("beside", 3 * DAY))
+    def connect():
+        pollers.append(ThreadPoolExecutor(1).submit(closed.wait, 20))
+        if fails:
+            raise ConnectionError
 
-    assert (stage.play(report).status, stage.effects) == ("done", ["sent"] * 3)
+    def work(job: Job):
+        with suppress(ConnectionError):
+            job.step("connect", connect)
 
-
-def test_a_shared_name_with_other_arguments_stops_the_job_before_any_effect(stage):
-    async def bill(job: Job):
-        async def one(who):
-            await job.step("charge", lambda who, _: stage.do(who), who, job.token)
-
-        await asyncio.gather(one("ann"), one("bob"))
-        await job.sleep("rest", DAY)
-        await job.step("close", stage.do, "close")
-
-    assert "step 'charge' of kind" in stage.play(bill).error("step")
-    assert sorted(stage.effects) == ["ann", "bob"]
+    stage.play(work).done()
+    assert not pollers[0].done()
+    closed.set()
 
 
-@pytest.mark.parametrize("later", ["ba", "cab", "bc"])
-def test_a_loop_over_another_order_stops_the_job_before_any_effect(stage, later):
-    async def bill(job: Job):
-        for who in turned(job, "ab", later):
-            await job.step("charge", stage.do, who)
-        await job.sleep("rest", DAY)
+def test_a_task_that_is_no_part_of_the_job_ends_although_the_job_suspends_just_then(stage):
+    async def order(job: Job):
+        async def charge():
+            tasks[0].get_loop().call_soon(told.set)
+            raise Cancel("declined")
 
-    assert "in another order" in stage.play(bill).error("step")
-    assert stage.effects == ["a", "b"]
+        told = asyncio.Event()
+        tasks.append(asyncio.create_task(told.wait()))
+        await job.step("charge", charge)
+
+    tasks = []
+    stage.play(order).error("cancel")
+    assert tasks[0].result() is True
+
+
+def test_a_handler_without_steps_does_not_wait_for_a_thread_without_steps(stage):
+    go_on = threading.Event()
+
+    def report(job: Job):
+        def upload():
+            time.sleep(0)
+            assert go_on.wait(60)
+            stage.do("uploaded", job.kind)
+
+        threads.append(threading.Thread(target=upload))
+        threads[0].start()
+
+    threads = []
+    assert stage.play(report).done() == []
+    go_on.set()
+    threads[0].join()
+
+
+def test_a_step_of_a_thread_that_comes_after_the_end_does_not_run(stage):
+    go_on, futures = threading.Event(), []
+
+    def report(job: Job):
+        def upload():
+            assert go_on.wait(60)
+            job.step("upload", stage.do, "uploaded")
+
+        futures.append(pool.submit(upload))
+
+    with ThreadPoolExecutor() as pool:
+        stage.play(report).done()
+        go_on.set()
+    assert (type(futures[0].exception()), stage.effects) == (Waiting, [])
+
+
+@pytest.mark.parametrize("plain", [False, True])
+def test_a_branch_on_its_way_to_the_first_step_of_the_job_gets_there(stage, plain):
+    async def on_loop(job: Job):
+        async def mail():
+            await asyncio.sleep(0.02)
+            await job.step("mail", stage.do, "mailed")
+
+        job.spawn("mail", mail)
+
+    def in_thread(job: Job):
+        def mail():
+            time.sleep(0.02)
+            job.step("mail", stage.do, "mailed")
+
+        job.spawn("mail", mail)
+
+    assert stage.play(in_thread if plain else on_loop).done() == ["mailed"]
+
+
+# -- replays ---------------------------------------------------------------------------------------
 
 
 def test_branches_that_are_started_in_another_order_find_their_steps(stage):
@@ -459,40 +469,12 @@ def test_branches_that_are_started_in_another_order_find_their_steps(stage):
         async def one(who):
             return who, await job.step("charge", stage.do, who), await job.step("number", lambda: len(stage.effects))
 
-        found = sorted(await asyncio.gather(*map(one, turned(job, "abc", "cab"))))
+        found = sorted(await job.wait_all(job.spawn("one", one, who, item=who) for who in turned(job, "abc", "cab")))
         assert seen.setdefault("first", found) == found
         await job.sleep("rest", DAY)
 
     seen = {}
     assert (stage.play(bill).status, sorted(stage.effects)) == ("done", ["a", "b", "c"])
-
-
-def test_a_diverging_handler_with_branches_stops_before_any_effect(stage):
-    async def order(job: Job):
-        await asyncio.gather(job.step("a", stage.do, "a"), job.step("b", stage.do, "b"))
-        way = turned(job, "refund", "ship")
-        await job.step(way, stage.do, way)
-        await job.sleep("rest", DAY)
-
-    assert "step 'refund'" in stage.play(order).error("step")
-    assert "but the code now calls 'ship'" in stage.error("step")
-    assert sorted(stage.effects) == ["a", "b", "refund"]
-
-
-def test_after_a_change_of_code_steps_are_skipped_and_none_is_repeated(stage):
-    async def order(job: Job):
-        async def one(who):
-            await job.step(turned(job, "old", "new"), stage.do, turned(job, "old", "new"), who)
-            await job.step(f"charge {who}", lambda _: stage.do("charge", who), job.token)
-
-        await asyncio.gather(one("ann"), one("bob"))
-        await job.sleep("rest", DAY)
-
-    stage.start(order).conn.execute(
-        r"update supervisor.step set origin = regexp_replace(origin, '^(\S+ \S+) \S+', '\1 x')"
-    )
-    assert stage.finish().status == "done"
-    assert sorted(stage.effects) == [f"{what} {who}" for what in ("charge", "new", "old") for who in ("ann", "bob")]
 
 
 def test_no_argument_is_stored(stage):
@@ -505,26 +487,6 @@ def test_no_argument_is_stored(stage):
     assert "swordfish" not in text
 
 
-def test_a_branch_at_a_semaphore_keeps_its_step_that_has_no_arguments(stage):
-    async def bill(job: Job):
-        room = asyncio.Semaphore(1)
-
-        async def one(who, seconds):
-            await asyncio.sleep(seconds)
-            async with room:
-                step = job.step_transaction("book")
-                async with step as conn:
-                    await conn.execute("select")
-                    step.value = stage.do("book", who)
-                await job.sleep("rest", 0 if who == "bob" else DAY)
-            return step.value
-
-        return await asyncio.gather(one("ann", turned(job, 0, 0.05)), one("bob", turned(job, 0.05, 0)))
-
-    assert stage.play(bill).result == ["book ann", "book bob"]
-    assert stage.effects == ["book ann", "book bob"]
-
-
 def test_a_branch_may_await_something_else_only_in_replays(stage):
     async def order(job: Job):
         async def one(who):
@@ -532,42 +494,11 @@ def test_a_branch_may_await_something_else_only_in_replays(stage):
             if job.token > 1:
                 await asyncio.sleep(0.01)
 
-        await asyncio.gather(one("ann"), one("bob"))
+        await job.wait_all([job.spawn("one", one, who) for who in ("ann", "bob")])
         for _ in range(3):
             await job.sleep("rest", DAY)
 
     assert (stage.play(order).status, sorted(stage.effects)) == ("done", ["ann", "bob"])
-
-
-def test_as_completed_has_the_same_order_in_each_run_although_it_starts_a_set(stage):
-    async def order(job: Job):
-        async def one(number):
-            return number
-
-        await job.step("begin", stage.do, "begin")
-        kept.append(all_ := [one(number) for number in range(20)])  # so that each run has other addresses
-        seen.append([await each for each in asyncio.as_completed(all_)])
-        await job.sleep("rest", DAY)
-
-    kept, seen = [], []
-    assert stage.play(order).status == "done"
-    assert seen[0] == seen[1]
-
-
-def test_a_job_suspends_while_wait_for_waits_for_the_clean_up_of_its_branch(stage):
-    async def order(job: Job):
-        async def hold():
-            try:
-                await job.wait_for("paid")
-            finally:
-                await job.sleep("cool down", DAY)
-
-        try:
-            await asyncio.wait_for(hold(), 0.05)
-        except TimeoutError:
-            return "late"
-
-    assert stage.play(order).result == "late"
 
 
 def test_a_wait_beside_a_step_that_never_works_does_not_renew_the_attempts(stage):
@@ -576,28 +507,27 @@ def test_a_wait_beside_a_step_that_never_works_does_not_renew_the_attempts(stage
             stage.do("charge")
             raise Cancel("no end") if len(stage.effects) > 50 else OSError("declined")
 
-        await asyncio.gather(job.wait_for("paid"), job.step("charge", charge, attempts=2, backoff=Backoff(60, 60)))
+        paying = job.spawn("charge", lambda: job.step("charge", charge, attempts=2, backoff=Backoff(60, 60)))
+        await job.wait_all([job.spawn("paid", job.wait_for, "paid"), paying])
 
     assert "declined" in stage.play(order, max_attempts=3).error("attempts")
     assert len(stage.effects) == 6
 
 
-def test_a_thread_that_starts_another_one_is_not_interrupted(stage, monkeypatch):
-    """Python 3.11 may give its error to the new thread, and then the work of that one never ends."""
+def test_after_an_undo_all_steps_of_a_pool_keep_the_keys_of_their_items(stage):
+    keys = []
 
-    def order(job: Job):
-        branch = tree.running[threading.get_ident()]
+    async def undo(job: Job, ended: Ended):
+        await job.undo(ended.steps[0], int)
 
-        def look(thread, begin=threading.Thread._bootstrap_inner):
-            try:
-                wait_until(lambda: thread._started._cond._waiters, 5, "the handler waits for its new thread")
-                found.append(BranchStates(branch.tree).condition_of(branch))
-            finally:
-                begin(thread)
+    async def work(job: Job):
+        async def book(item):
+            await job.step("book", lambda item: keys.append((item, job.step_key())), item)
 
-        with monkeypatch.context() as patch, ThreadPoolExecutor(1) as pool:
-            patch.setattr(threading.Thread, "_bootstrap_inner", look)
-            pool.submit(int)
+        await job.step("open", int)
+        await job.wait_all([job.spawn("book", book, item, item=item) for item in turned(job, "ab", "ba")])
+        if job.token == 1:
+            raise Cancel("gives up")
 
-    found = []
-    assert (stage.play(order).status, found) == ("done", [None])
+    stage.play(work, when_dead=handler("branches.undo")(undo)).retry().done()
+    assert sorted(keys[:2]) == sorted(keys[2:])

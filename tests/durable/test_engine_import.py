@@ -110,58 +110,6 @@ def declare() -> None:
     finish(db, "late")
 
 
-INFERRED = """
-@handler("loaded", max_attempts=1)
-async def loaded(job: Job) -> None:
-    assert await job.step("add", sum, [1, 2]) == 3
-    modules = {"fork": at_fork, "job": engine_modules()}
-    found = {when: any(".inferred" in name for name in names) for when, names in modules.items()}
-    (HERE / "loaded").write_text(json.dumps(found))
-
-async def old(job: Job) -> None:
-    import asyncio
-    assert await asyncio.gather(job.step("one", sum, [1]), job.step("two", sum, [2])) == [1, 2]
-
-@handler("declare")
-def declare() -> None:
-    handler("late", replay="inferred", max_attempts=1)(old)
-"""
-
-
-@pytest.mark.parametrize(
-    ("replay", "more", "expected"),
-    [("strict", "", False), ("strict", "handler('old', replay='inferred')(old)", True), ("inferred", "", True)],
-    ids=["strict", "strict with an exception", "default"],
-)
-def test_with_strict_replay_only_a_handler_that_asks_for_it_loads_inferred_replay(
-    db, service, tmp_path, replay, more, expected
-):
-    env = application(tmp_path, REPORT + INFERRED + more)["env"] | {"TZ": "Etc/GMT+1"}
-    service(processes=1, handlers="shop", replay=replay, env=env)
-    finish(db, "loaded")
-    assert json.loads((tmp_path / "loaded").read_text()) == {"fork": expected, "job": expected}
-    finish(db, "declare")
-    finish(db, "late")
-
-
-def test_inferred_replay_that_a_deploy_has_replaced_is_not_imported_later(tmp_path):
-    shutil.copytree(ROOT / "supervisor", tmp_path / "supervisor")
-    code = """
-import pathlib, sys
-from supervisor.runtime import this_worker
-from supervisor.worker.services import workflow_engine
-this_worker.run_options = this_worker.RunOptions(replay="strict")
-workflow_engine.load()
-pathlib.Path("supervisor/durable/inferred/root.py").write_text("RELEASE = 'next'")
-try:
-    sys.modules["supervisor.worker.services.job_services"].inferred_root()
-except RuntimeError as error:
-    print(error, "supervisor.durable.inferred" in sys.modules)
-"""
-    done = subprocess.run([sys.executable, "-c", code], cwd=tmp_path, capture_output=True, text=True, timeout=60)
-    assert done.stdout.endswith("Restart the supervisor False\n"), done.stderr
-
-
 def test_an_engine_that_a_deploy_has_replaced_is_not_imported(tmp_path):
     shutil.copytree(ROOT / "supervisor", tmp_path / "supervisor")
     code = """

@@ -57,7 +57,7 @@ def test_the_engine_raises_the_released_errors(stage, cause, text):
         except Exception as error:
             job.step("tell", stage.do, repr(error))
 
-    assert stage.play(flow, replay="strict").done() == [text]
+    assert stage.play(flow).done() == [text]
 
 
 @pytest.mark.parametrize(
@@ -80,7 +80,7 @@ def test_only_an_old_step_after_a_reworded_error_may_get_other_arguments(stage, 
             job.step("tell", stage.do, text)
         job.sleep("pause", DAY)
 
-    stage.start(flow, replay="strict")
+    stage.start(flow)
     if is_old:
         stage.conn.execute("update supervisor.step set identity = identity::jsonb - 'worded'")
     texts = later

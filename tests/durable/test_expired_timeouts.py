@@ -1,6 +1,5 @@
 """A timeout of zero or less expires at once, and whatever arrived in time counts, however late the worker is."""
 
-import asyncio
 from datetime import timedelta
 
 import pytest
@@ -27,13 +26,9 @@ WAITS = {
 
 @pytest.mark.parametrize("there", [True, False])
 @pytest.mark.parametrize("in_block", [True, False])
-@pytest.mark.parametrize(
-    ("plain", "replay", "left"), [(True, "strict", 0), (False, "strict", timedelta(hours=-1)), (False, "inferred", -1)]
-)
+@pytest.mark.parametrize(("plain", "left"), [(True, 0), (False, timedelta(hours=-1)), (False, -1)])
 @pytest.mark.parametrize("wait", WAITS)
-def test_a_wait_with_an_expired_timeout_returns_only_what_has_arrived(
-    stage, wait, plain, replay, left, in_block, there
-):
+def test_a_wait_with_an_expired_timeout_returns_only_what_has_arrived(stage, wait, plain, left, in_block, there):
     own, of_block = (None, left) if in_block else (left, DAY)
 
     def in_thread(job: Job):
@@ -52,7 +47,7 @@ def test_a_wait_with_an_expired_timeout_returns_only_what_has_arrived(
             await job.step("say", stage.do, "late")
         await job.sleep("rest", DAY)
 
-    stage.id = declared(in_thread if plain else on_loop, replay=replay).enqueue(stage.conn).id
+    stage.id = declared(in_thread if plain else on_loop).enqueue(stage.conn).id
     if there:
         signal(stage.conn, "b")
         send(stage.conn, stage.id, "b", 1)
@@ -61,7 +56,7 @@ def test_a_wait_with_an_expired_timeout_returns_only_what_has_arrived(
 
 
 @pytest.mark.parametrize("left", [0, -1])
-@pytest.mark.parametrize("way", ["step", "transaction", "block", "step in a block", "gather in a block"])
+@pytest.mark.parametrize("way", ["step", "transaction", "step in a block", "gather in a block"])
 def test_no_effect_begins_after_the_timeout_has_expired(stage, way, left):
     async def charge(*conn):
         stage.do("charge")
@@ -73,9 +68,6 @@ def test_no_effect_begins_after_the_timeout_has_expired(stage, way, left):
                 await job.step("charge", charge, timeout=left, attempts=3)
             elif way == "transaction":
                 await job.step_transaction("charge", charge, timeout=left)
-            elif way == "block":
-                async with job.step_transaction("charge", timeout=left) as conn:
-                    await conn.execute("select supervisor.enqueue(%s)", [child.kind])
             else:
                 async with job.timeout(left):
                     await (job.step("charge", charge) if "step" in way else job.gather("all", [child.new_job()]))
@@ -122,7 +114,7 @@ def expire(stage):
 
 
 @pytest.mark.parametrize("in_time", [True, False])
-@pytest.mark.parametrize("way", ["thread", "strict", "inferred", "asyncio", "race"])
+@pytest.mark.parametrize("way", ["thread", "task", "race"])
 def test_a_late_worker_counts_each_approval_that_came_in_time(stage, way, in_time):
     def in_thread(job: Job):
         try:
@@ -139,14 +131,12 @@ def test_a_late_worker_counts_each_approval_that_came_in_time(stage, way, in_tim
             both = [job.spawn("approvals", approvals, job), job.spawn("deadline", job.sleep, "deadline", DAY)]
             return await (await job.wait_first(both)) or "late"
         try:
-            async with asyncio.timeout(DAY) if way == "asyncio" else job.timeout(DAY):
+            async with job.timeout(DAY):
                 return await approvals(job)
         except TimeoutError:
             return "late"
 
-    stage.start(
-        in_thread if way == "thread" else on_loop, replay="inferred" if way in ("inferred", "asyncio") else "strict"
-    )
+    stage.start(in_thread if way == "thread" else on_loop)
     if in_time:
         signal(stage.conn, "c", 3)
     signal(stage.conn, "a", 1)

@@ -2,13 +2,15 @@
 
 import asyncio
 import threading
-from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
+from contextlib import suppress
 
 import psycopg
 import pytest
+from psycopg_pool import PoolTimeout
 
 from supervisor import InDoubt, Job, Snooze, Unavailable, answer_step
 from supervisor.errors import SignalTimeout
+from supervisor.inline import job_services
 from tests.db.shared import shares_db
 from tests.durable.stage import DAY, db, shared_dbs, stage  # noqa: F401
 
@@ -57,17 +59,16 @@ def test_an_error_that_ends_the_attempt_is_tried_again(stage, how):
     assert stage.effects == ["ship failed"] * 2 + ["ship"]
 
 
-@pytest.mark.parametrize("where", ["here", "in a task", "in a group", "finally"])
+@pytest.mark.parametrize("where", ["here", "in a branch", "in one of several", "finally"])
 def test_a_handler_that_compensates_and_raises_never_takes_the_success_path(stage, where):
     ship = stage.failing(1)
 
     async def order(job: Job):
         try:
-            if where == "in a group":
-                async with asyncio.TaskGroup() as group:
-                    group.create_task(job.step("ship", ship, "ship"))
-            elif where == "in a task":
-                await asyncio.create_task(job.step("ship", ship, "ship"))
+            if where == "in one of several":
+                await job.wait_all([job.spawn("ship", job.step, "ship", ship, "ship"), job.spawn("idle", int)])
+            elif where == "in a branch":
+                await job.spawn("ship", job.step, "ship", ship, "ship")
             else:
                 await job.step("ship", ship, "ship")
         except Exception:
@@ -101,7 +102,7 @@ def test_a_compensation_that_fails_is_tried_again(stage):
 
     async def order(job: Job):
         try:
-            await asyncio.gather(job.step("ship", ship, "ship"))
+            await job.wait_all([job.spawn("ship", job.step, "ship", ship, "ship")])
         except ValueError:
             return await job.step("refund", refund, "refund")
 
@@ -109,7 +110,7 @@ def test_a_compensation_that_fails_is_tried_again(stage):
     assert stage.effects == ["ship failed", "refund failed", "refund failed", "refund"]
 
 
-@pytest.mark.parametrize("how", ["gather", "collected", "group", "semaphore"])
+@pytest.mark.parametrize("how", ["raised", "collected", "limited"])
 def test_one_failed_branch_is_tried_again_and_the_others_are_not(stage, how):
     flaky = stage.failing(1)
 
@@ -118,20 +119,13 @@ def test_one_failed_branch_is_tried_again_and_the_others_are_not(stage, how):
         return stage.do(name)
 
     async def order(job: Job):
-        turns = asyncio.Semaphore(1 if how == "semaphore" else 9)
-
         async def one(name, function):
-            async with turns:
-                await job.step("first", function, name)
+            await job.step("first", function, name)
             await job.step("second", stage.do, name, "again")
 
-        all_ = [one("a", flaky), one("b", slow), one("c", slow)]
-        if how == "group":
-            async with asyncio.TaskGroup() as group:
-                for each in all_:
-                    group.create_task(each)
-            return
-        for result in await asyncio.gather(*all_, return_exceptions=how != "gather"):
+        limit = 1 if how == "limited" else None
+        all_ = [job.spawn("one", one, *each, limit=limit) for each in (("a", flaky), ("b", slow), ("c", slow))]
+        for result in await job.wait_all(all_, return_exceptions=how != "raised"):
             if result is not None:
                 raise result
 
@@ -143,10 +137,56 @@ def test_many_branches_that_fail_together_cost_one_attempt(stage):
     flaky = stage.failing(20)
 
     async def order(job: Job):
-        await asyncio.gather(*(job.step("send", flaky, number) for number in range(20)))
+        await job.wait_all(job.spawn("send", job.step, "send", flaky, number) for number in range(20))
 
     assert stage.play(order).events == ["failed", "done"]
     assert len(stage.effects) == 40
+
+
+def test_an_error_that_a_branch_has_caught_stays_when_another_branch_fails_the_attempt(stage):
+    notify, charge = stage.failing(1), stage.failing(1, OSError)
+
+    async def order(job: Job):
+        async def tell():
+            try:
+                return await job.step("notify", notify, "notify")
+            except ValueError:
+                return "untold"
+
+        told = job.spawn("tell", tell)
+
+        async def pay():
+            await told
+            await job.step("charge", charge, "charge")
+
+        await job.spawn("pay", pay)
+        return await told
+
+    assert stage.play(order).result == "untold"
+    assert stage.effects == ["notify failed", "charge failed", "charge"]
+
+
+def test_one_retry_tries_all_steps_whose_errors_wait_all_has_kept(stage):
+    calls = [stage.failing(1) for _ in range(3)]
+
+    async def order(job: Job):
+        async def one(index):
+            await job.step("send", calls[index], index)
+
+        for end in await job.wait_all([job.spawn("one", one, index) for index in range(3)], return_exceptions=True):
+            if end is not None:
+                raise end
+
+    assert stage.play(order).events == ["failed", "done"]
+
+
+def test_one_retry_tries_the_steps_of_all_threads_whose_errors_nobody_has_read(stage):
+    calls = [stage.failing(1) for _ in range(3)]
+
+    def order(job: Job):
+        job.wait_all([job.spawn("send", job.step, "send", calls[index], index) for index in range(3)])
+
+    assert stage.play(order).events == ["failed", "done"]
 
 
 def test_a_timeout_that_was_handled_stays_after_a_retry(stage):
@@ -167,13 +207,9 @@ def test_a_timeout_that_was_handled_stays_after_a_retry(stage):
 
 
 def test_a_timeout_that_ends_the_attempt_begins_again(stage):
-    async def slow():
-        stage.do("slow")
-        await asyncio.sleep(60 if len(stage.effects) < 3 else 0)
-
     async def order(job: Job):
-        async with asyncio.timeout(0.05 if job.token < 3 else 60):
-            await job.step("slow", slow)
+        async with job.timeout(0.05 if job.token < 3 else 60):
+            await job.step("slow", asyncio.sleep, 60 if job.token < 3 else 0, item=1)
 
     assert stage.play(order).events == ["failed", "failed", "done"]
 
@@ -187,10 +223,11 @@ def test_a_cancelled_step_that_ends_in_its_thread_is_not_called_again(stage):
         return stage.do("slow")
 
     async def order(job: Job):
-        step = asyncio.create_task(job.step("slow", slow))
+        step = job.spawn("slow", job.step, "slow", slow)
         await asyncio.to_thread(began.wait, 30)
         try:
-            return await asyncio.wait_for(step, 0.001 if job.token == 1 else 60)
+            async with job.timeout(0.001 if job.token == 1 else 60):
+                return await step
         finally:
             given_up.set()
 
@@ -204,13 +241,15 @@ def test_a_cancelled_step_that_ends_in_its_thread_is_not_called_again(stage):
 def test_a_loop_that_tries_a_transaction_again_commits_once(stage):
     stage.conn.execute("create table debit (amount int)")
 
+    def debit(conn):
+        conn.execute("insert into debit values (100)")
+        if stage.do("try") and len(stage.effects) == 1:
+            conn.execute("do $$ begin raise serialization_failure; end $$")
+
     def transfer(job: Job):
         for _ in range(3):
             with suppress(psycopg.errors.SerializationFailure):
-                with job.step_transaction("debit") as conn:
-                    conn.execute("insert into debit values (100)")
-                    if stage.do("try") and len(stage.effects) == 1:
-                        conn.execute("do $$ begin raise serialization_failure; end $$")
+                job.step_transaction("debit", debit)
                 break
         job.sleep("clearing", DAY)
 
@@ -219,160 +258,77 @@ def test_a_loop_that_tries_a_transaction_again_commits_once(stage):
 
 
 def test_a_transaction_that_is_rolled_back_on_purpose_does_not_run_again(stage):
-    def order(job: Job):
-        with job.step_transaction("maybe") as conn:
+    def maybe(job):
+        with job.transaction() as conn:
             conn.execute("select")
             stage.do("block")
             raise psycopg.Rollback
+
+    def order(job: Job):
+        job.step("maybe", maybe, job)
         job.sleep("rest", DAY)
 
     assert (stage.play(order).status, stage.effects) == ("done", ["block"])
 
 
 def test_a_value_of_a_transaction_reaches_replays(stage):
+    async def book(conn):
+        return (await (await conn.execute("select 7")).fetchone())[0]
+
     async def order(job: Job):
-        booking = job.step_transaction("book")
-        async with booking as conn:
-            booking.value = "nothing yet"
-            (booking.value,) = await (await conn.execute("select 7")).fetchone()
+        number = await job.step_transaction("book", book)
         await job.sleep("rest", DAY)
-        return booking.value
+        return number
 
     assert stage.play(order).result == 7
 
 
-class Booking:
-    id = None
-
-    def save(self, conn):
-        (self.id,) = conn.execute("select 7").fetchone()
-
-
-def test_unneeded_variables_of_a_skipped_block_do_not_stop_a_replay(stage):
-    def order(job: Job):
-        tries, row, problem = 0, None, None
-        for _ in range(2):
-            with job.step_transaction("book") as conn:
-                tries += 1
-                row = conn.execute("select 7").fetchone()
-                if row is None:
-                    problem = "no row"
-        job.sleep("rest", DAY)
-        return tries, problem
-
-    assert stage.play(order).result == [2, None]
-
-
-def test_a_wrapper_that_cannot_be_skipped_is_named(stage):
-    def order(job: Job):
-        @contextmanager
-        def cursor():
-            with job.step_transaction("book") as conn, conn.cursor() as made:
-                yield made
-
-        with cursor() as made:
-            made.execute("select")
-        job.sleep("rest", DAY)
-
-    assert "the context manager around it" in stage.play(order).error("step")
-
-
-def test_a_variable_of_a_transaction_stops_a_replay(stage):
-    def unbound(job: Job):
-        with job.step_transaction("book") as conn:
-            (number,) = conn.execute("select 7").fetchone()
-        job.sleep("rest", DAY)
-        job.step("mail", stage.do, number)
-
-    def stale(job: Job):
-        number = 0
-        with job.step_transaction("book") as conn:
-            (number,) = conn.execute("select 7").fetchone()
-        job.sleep("rest", DAY)
-        job.step("mail", stage.do, number)
-
-    def changed(job: Job):
-        number = []
-        with job.step_transaction("book") as conn:
-            number.append(conn.execute("select 7").fetchone())
-        job.sleep("rest", DAY)
-        job.step("mail", stage.do, number)
-
-    def saved(job: Job):
-        number = Booking()
-        with job.step_transaction("book") as conn:
-            number.save(conn)
-        job.sleep("rest", DAY)
-        job.step("mail", stage.do, number.id)
-
-    def book(job, number):
-        with job.step_transaction("book") as conn:
-            number.save(conn)
-
-    def by_helper(job: Job):
-        book(job, booking := Booking())
-        job.sleep("rest", DAY)
-        job.step("mail", stage.do, booking.id)
-
-    async def wrapped(job: Job):
-        @asynccontextmanager
-        async def booking():
-            async with job.step_transaction("book") as conn:
-                yield conn
-
-        number = 0
-        async with booking() as conn:
-            (number,) = await (await conn.execute("select 7")).fetchone()
-        await job.sleep("rest", DAY)
-        await job.step("mail", stage.do, number)
-
-    def stacked(job: Job):
-        number = 0
-        with ExitStack() as stack:
-            conn = stack.enter_context(job.step_transaction("book"))
-            (number,) = conn.execute("select 7").fetchone()
-        job.sleep("rest", DAY)
-        job.step("mail", stage.do, number)
-
-    for order in (unbound, stale, changed, saved, by_helper, wrapped, stacked):
-        assert "'number'" in stage.play(order).error("step")
-        assert "tx.value" in stage.error("step")
-    assert stage.effects == []
-
-
-@pytest.mark.parametrize("sold_out", [True, False])
-def test_a_jump_out_of_a_transaction_stops_a_replay_if_it_was_taken(stage, sold_out):
-    async def reserve(job):
-        async with job.step_transaction("reserve") as conn:
-            await conn.execute("select")
-            if sold_out:
-                return False
-        return True
-
-    async def order(job: Job):
-        reserved = await reserve(job)
-        await job.sleep("rest", DAY)
-        await job.step("ship", stage.do, reserved)
-
-    if sold_out:
-        assert "left by return" in stage.play(order).error("step")
-        assert stage.effects == []
-    else:
-        assert stage.play(order).done() == ["True"]
-
-
-def test_the_jobs_own_transaction_waits_for_a_step_beside_it(stage):
+def test_the_jobs_own_transaction_commits_after_a_branch_that_was_awaited(stage):
     async def slow():
         await asyncio.sleep(0.05)
         stage.do("slow")
 
     async def order(job: Job):
-        order.task = asyncio.create_task(job.step("slow", slow))
+        branch = job.spawn("slow", job.step, "slow", slow)
         await job.step("quick", stage.do, "quick")
+        await branch
         async with job.transaction():
             stage.do("commit")
 
     assert (stage.play(order).status, stage.effects) == ("done", ["quick", "slow", "commit"])
+
+
+def test_a_transaction_that_is_cancelled_in_a_statement_leaves_the_connection_of_the_test_open(stage, db):
+    async def book(conn):
+        await conn.execute("select pg_sleep(60)")
+
+    async def order(job: Job):
+        booking = job.spawn("book", job.step_transaction, "book", book)
+        sleeps = "select wait_event = 'PgSleep' from pg_stat_activity where pid = %s"
+        await asyncio.to_thread(db.wait_for, sleeps, True, params=[stage.conn.info.backend_pid])
+        booking.cancel()
+        await job.wait_all([booking], return_exceptions=True)
+        await job.step("tell", stage.do, "not booked")
+
+    assert stage.play(order).done() == ["not booked"]
+
+
+def test_a_transaction_that_gets_no_connection_fails_the_attempt_and_is_no_error_to_act_on(stage, monkeypatch):
+    errors, connection = [PoolTimeout("all are in use")], job_services.ConnectionStore.connection
+
+    def scarce(of):
+        if errors:
+            raise errors.pop()
+        return connection(of)
+
+    async def order(job: Job):
+        try:
+            await job.step_transaction("book", lambda conn: stage.do("book"))
+        except Exception:
+            await job.step("refund", stage.do, "refund")
+
+    monkeypatch.setattr(job_services.ConnectionStore, "connection", scarce)
+    assert (stage.play(order).done(), stage.events) == (["book"], ["failed", "done"])
 
 
 # -- what is not the handler's to catch ----------------------------------------------------------------
@@ -433,12 +389,18 @@ def test_find_is_asked_only_after_a_call_that_timed_out_has_had_its_time(stage):
     assert stage.finish().result == "find"
 
 
-def test_with_instead_of_async_with_is_refused(stage):
-    async def order(job: Job):
-        with job.step_transaction("book"):
-            stage.do("block")
+def test_a_run_that_must_stop_while_the_start_of_its_step_is_stored_ends(stage, monkeypatch):
+    store = job_services.ConnectionStore.store
 
-    assert "write `async with`" in stage.play(order).error("step")
+    async def slowly(of, run, notes):
+        await store(of, run, notes)
+        run.deadline = 0.0 if run.job.token == 1 else run.deadline
+
+    def order(job: Job):
+        job.step("charge", stage.do, "charge", find=lambda _: None, find_after=0)
+
+    monkeypatch.setattr(job_services.ConnectionStore, "store", slowly)
+    assert stage.play(order).done() == ["charge"]
 
 
 # -- long loops ----------------------------------------------------------------------------------------

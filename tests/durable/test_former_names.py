@@ -1,7 +1,5 @@
 """A step that was renamed finds what jobs have stored under its former names, and keeps its key."""
 
-import asyncio
-
 import pytest
 
 from supervisor import Job
@@ -31,13 +29,13 @@ def test_a_loop_goes_on_under_each_new_name(stage):
     assert stage.events == ["waiting"] * 3 + ["done"]
 
 
-def test_branches_find_their_steps_by_their_arguments(stage):
+def test_branches_find_their_steps_by_their_items(stage):
     async def order(job: Job):
         async def one(item):
             name, formerly = named(job).values()
             return await job.step(name, stage.do, item, formerly=formerly)
 
-        values = await asyncio.gather(*map(one, turned(job, "ab", "ba")))
+        values = await job.wait_all([job.spawn("one", one, item, item=item) for item in turned(job, "ab", "ba")])
         await job.sleep("rest", DAY)
         return values
 
@@ -134,7 +132,7 @@ def test_branches_that_shared_a_name_can_get_their_own(stage, names):
                 await job.step(name, stage.do, item, round_, formerly=() if name == "mail" else "mail")
                 await job.sleep(f"rest {item}", DAY)
 
-        await asyncio.gather(*map(one, "ab", names))
+        await job.wait_all([job.spawn("one", one, *each) for each in zip("ab", names, strict=True)])
 
     assert sorted(stage.play(order).done()) == ["a 0", "a 1", "b 0", "b 1"]
 

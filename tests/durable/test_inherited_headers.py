@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
 from dataclasses import dataclass
 
@@ -72,8 +71,7 @@ def test_children_inherit_at_any_depth_and_nothing_else_does(stage, worker_has_t
 
     @handler("middle", when_dead=undo, max_attempts=1)
     def middle(job: Job) -> None:
-        with ThreadPoolExecutor() as pool:
-            pool.submit(job.gather, "in a thread", [leaf.new_job()]).result()
+        job.spawn("thread", job.gather, "in a thread", [leaf.new_job()]).result()
         raise OSError("no")
 
     @handler("many", batch=5)
@@ -83,7 +81,7 @@ def test_children_inherit_at_any_depth_and_nothing_else_does(stage, worker_has_t
     @handler("top")
     async def top(job: Job) -> None:
         await job.gather("parts", [leaf.new_job(), leaf.at(headers={"tenant": "other"}).new_job()])
-        await asyncio.gather(job.gather("fails", [middle.new_job()]), return_exceptions=True)
+        await job.wait_all([job.spawn("task", job.gather, "fails", [middle.new_job()])], return_exceptions=True)
 
     top.at(headers={"private": "x"}).enqueue(stage.conn)
     enqueue(stage.conn, "many")
@@ -176,7 +174,7 @@ def test_a_handler_may_enqueue_for_other_tenants(stage):
             tenant.set(name)
             await job.gather(name, [leaf.new_job()])
 
-        await asyncio.gather(one("a"), one("b"))
+        await job.wait_all([job.spawn("one", one, name) for name in "ab"])
 
     stage.play(each).done()
     assert sorted(value for kind, value in headers(stage.conn) if kind == "leaf") == ["a", "b"]

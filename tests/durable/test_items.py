@@ -22,24 +22,16 @@ pytestmark = [pytest.mark.slow, shares_db]
 # ruff: noqa: F811 - the fixtures
 
 
-def replay_of(way):
-    return "strict" if "strict" in way else "inferred"
-
-
 async def for_each(job, way, function, items):
-    async def worker():
-        while items:
-            await function(items.pop(0))
-
-    if "loop" in way:
-        await worker()
-    elif "spawned" in way:
-        await job.wait_all([job.spawn("one", function, item, item=item) for item in items])
+    if way == "loop":
+        for item in items:
+            await function(item)
     else:
-        await asyncio.gather(*((worker(), worker()) if way == "pool" else map(function, items)))
+        limit = 2 if way == "pool" else None
+        await job.wait_all([job.spawn("one", function, item, item=item, limit=limit) for item in items])
 
 
-@pytest.mark.parametrize("way", ["loop", "tasks", "pool", "strict loop", "strict spawned"])
+@pytest.mark.parametrize("way", ["loop", "spawned", "pool"])
 @pytest.mark.parametrize("seed", range(4))
 def test_each_item_has_its_own_steps_and_key_in_whatever_order_it_comes(stage, way, seed):
     chance, keys = random.Random(seed), set()
@@ -63,7 +55,7 @@ def test_each_item_has_its_own_steps_and_key_in_whatever_order_it_comes(stage, w
         await for_each(job, way, one, left)
         return [found[order] for order in range(5)]
 
-    assert stage.play(orders, replay=replay_of(way)).result == [f"charge {order}" for order in range(5)]
+    assert stage.play(orders).result == [f"charge {order}" for order in range(5)]
     assert sorted(stage.effects) == [f"{what} {order}" for what in ("charge", "ship") for order in range(5)]
     assert len(keys) == len({key for _, key in keys}) == 5
 
@@ -140,8 +132,7 @@ def test_nothing_readable_follows_from_an_encrypted_argument(stage, key):
         async def check(given):
             return await job.step("check", stage.do, given)
 
-        for one in asyncio.as_completed([check(pin), check(pin * 2)]):
-            await one
+        await job.wait_all([job.spawn("check", check, given) for given in (pin, pin * 2)])
         await job.step("open", lambda: stage.do(job.step_key()), item=pin)
         await job.gather("tell", [child.new_job(pin)])
         await job.wait_for("go")
@@ -173,9 +164,7 @@ def test_a_gather_gives_its_results_in_the_order_that_its_jobs_have_now(stage, s
 
 
 @pytest.mark.parametrize("changes", ["arguments", "jobs"])
-@pytest.mark.parametrize(("release", "status"), [("0.2", "done"), ("0.3", "dead")])
-def test_as_release_0_2_the_arguments_that_identify_calls_may_change(stage, monkeypatch, changes, release, status):
-    monkeypatch.setenv("SUPERVISOR_AS_RELEASE", release)
+def test_the_arguments_that_identify_calls_must_not_change(stage, changes):
     child = declared(lambda: stage.do("call"))
 
     async def order(job: Job):
@@ -185,14 +174,14 @@ def test_as_release_0_2_the_arguments_that_identify_calls_may_change(stage, monk
         await (
             job.gather("all", [child.new_job()] * turned(job, 2, 0))
             if changes == "jobs"
-            else asyncio.gather(one(1), one(2))
+            else job.wait_all([job.spawn("one", one, number) for number in (1, 2)])
         )
         await job.sleep("rest", DAY)
 
-    assert (stage.play(order).status, len(stage.effects)) == (status, 2)
+    assert (stage.play(order).status, len(stage.effects)) == ("dead", 2)
 
 
-@pytest.mark.parametrize("way", ["strict loop", "strict spawned"])
+@pytest.mark.parametrize("way", ["loop", "spawned"])
 @pytest.mark.parametrize("begun", ["all", "one"])
 def test_orders_that_share_an_item_do_not_get_each_others_values(stage, way, begun):
     async def orders(job: Job):
@@ -206,8 +195,8 @@ def test_orders_that_share_an_item_do_not_get_each_others_values(stage, way, beg
             raise OSError("once more")
         return found
 
-    stage.play(orders, replay="strict")
-    if (way, begun) == ("strict loop", "one"):
+    stage.play(orders)
+    if (way, begun) == ("loop", "one"):
         assert "Give each call its own item" in stage.error("step")
     else:
         assert (stage.result, sorted(stage.effects)) == ({one: one for one in "abc"}, list("abc"))
@@ -218,12 +207,11 @@ def test_a_key_that_is_taken_for_a_step_of_another_branch_is_refused(stage, item
     async def order(job: Job):
         await job.spawn("pay", job.step, "charge", stage.do, job.step_key("charge", item=item), item=7)
 
-    assert "in the step's function" in stage.play(order, replay="strict").error("step")
+    assert "in the step's function" in stage.play(order).error("step")
     assert stage.effects == []
 
 
-@pytest.mark.parametrize("replay", ["strict", "inferred"])
-def test_a_lost_call_keeps_its_key_if_the_next_version_gives_it_an_item(stage, replay):
+def test_a_lost_call_keeps_its_key_if_the_next_version_gives_it_an_item(stage):
     def order(job: Job):
         try:
             for name in ("charge", "ship"):
@@ -234,7 +222,7 @@ def test_a_lost_call_keeps_its_key_if_the_next_version_gives_it_an_item(stage, r
     def reset():
         stage.effects, orders.version = [], 1
 
-    orders = declared(order, replay=replay, version=1)
+    orders = declared(order, version=1)
     survives(stage.conn, orders.new_job(), state=lambda: len(set(stage.effects)), reset=reset)
 
 
@@ -245,7 +233,7 @@ def test_an_item_that_comes_with_other_arguments_keeps_its_value_and_is_named_in
         return value
 
     with capture_logs() as lines:
-        assert stage.play(order, replay="strict").result == "1"
+        assert stage.play(order).result == "1"
     assert "step.other_arguments" in [line["event"] for line in lines]
 
 
@@ -255,10 +243,9 @@ def test_keys_are_the_uuids_of_earlier_releases():
         assert key_of_text(text) == str(uuid.uuid5(space, text))
 
 
-@pytest.mark.parametrize("replay", ["strict", "inferred"])
 @pytest.mark.parametrize("second", ["card", "invoice"])
 @pytest.mark.parametrize("spawned", [False, True])
-def test_a_call_that_is_cut_off_before_it_begins_takes_no_later_step_of_its_item(stage, replay, second, spawned):
+def test_a_call_that_is_cut_off_before_it_begins_takes_no_later_step_of_its_item(stage, second, spawned):
     async def pay(job):
         try:
             async with job.timeout(0.001):
@@ -272,12 +259,11 @@ def test_a_call_that_is_cut_off_before_it_begins_takes_no_later_step_of_its_item
         await job.sleep("rest", DAY)
         return paid
 
-    assert stage.play(order, replay=replay).result == ["late", second]
+    assert stage.play(order).result == ["late", second]
     assert stage.effects == [second]
 
 
-@pytest.mark.parametrize("replay", ["strict", "inferred"])
-def test_a_branch_that_is_cut_off_before_its_step_does_not_take_that_of_its_parent(stage, replay):
+def test_a_branch_that_is_cut_off_before_its_step_does_not_take_that_of_its_parent(stage):
     async def order(job: Job):
         async def pay():
             await asyncio.sleep(turned(job, 0.3, 0))
@@ -291,4 +277,4 @@ def test_a_branch_that_is_cut_off_before_its_step_does_not_take_that_of_its_pare
             await job.step("charge", stage.do, "card", item=7)
         await job.sleep("rest", DAY)
 
-    assert stage.play(order, replay=replay).done() == ["card"]
+    assert stage.play(order).done() == ["card"]

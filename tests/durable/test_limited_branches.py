@@ -1,11 +1,6 @@
-"""A step that fails behind a semaphore or in a full pool is not retried after an `except` block has run a step."""
+"""A step that fails while branches wait for its place (`limit=`) is not retried after the handler has acted on it."""
 
 import asyncio
-import threading
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack
-from functools import partial
-from types import SimpleNamespace
 
 import pytest
 
@@ -16,7 +11,7 @@ from tests.durable.stage import DAY, db, shared_dbs, stage  # noqa: F401
 pytestmark = shares_db
 # ruff: noqa: F811 - the fixtures
 
-JOINS = ["gather", "collected", "group"]
+JOINS = ["raised", "collected"]
 
 
 @pytest.fixture
@@ -31,25 +26,14 @@ def ship(stage):
 
 
 async def ship_all(job, ship, join):
-    turns = asyncio.Semaphore(1)
-
-    async def one(parcel):
-        async with turns:
-            await job.step("ship", ship, parcel)
-
-    if join == "group":
-        async with asyncio.TaskGroup() as group:
-            for parcel in "abc":
-                group.create_task(one(parcel))
-        return
-    for result in await asyncio.gather(*map(one, "abc"), return_exceptions=join == "collected"):
-        if result is not None:
+    branches = [job.spawn("parcel", job.step, "ship", ship, parcel, limit=1) for parcel in "abc"]
+    for result in await job.wait_all(branches, return_exceptions=join == "collected"):
+        if isinstance(result, Exception):
             raise result
 
 
-async def ship_all_in_time(job, stage, *, collected=False):
+async def ship_all_in_time(job, stage):
     """Parcel "a" times out once."""
-    turns = asyncio.Semaphore(1)
 
     async def ship(parcel):
         if not stage.effects:
@@ -58,20 +42,10 @@ async def ship_all_in_time(job, stage, *, collected=False):
         stage.do(parcel)
 
     async def one(parcel):
-        async with turns, asyncio.timeout(2 if parcel == "a" else DAY):
+        async with job.timeout(2 if parcel == "a" else DAY):
             await job.step("ship", ship, parcel)
 
-    for result in await asyncio.gather(*map(one, "abc"), return_exceptions=collected):
-        if result is not None:
-            raise result
-
-
-async def ship_or_audit(job, ship, audit):
-    try:
-        await ship_all(job, ship, "collected")
-    except ValueError:
-        await job.step("audit", audit)
-        raise
+    await job.wait_all([job.spawn("parcel", one, parcel, limit=1) for parcel in "abc"])
 
 
 def assert_only_refunded(stage):
@@ -81,8 +55,8 @@ def assert_only_refunded(stage):
 
 
 @pytest.mark.parametrize("join", JOINS)
-@pytest.mark.parametrize("where", ["except", "in a task", "in a spawned branch", "at the second try"])
-def test_a_task_does_not_ship_after_the_refund(stage, ship, join, where):
+@pytest.mark.parametrize("where", ["except", "in a branch", "at the second try"])
+def test_a_branch_does_not_ship_after_the_refund(stage, ship, join, where):
     pay_back = stage.failing(where == "at the second try", OSError)
 
     async def order(job: Job):
@@ -92,9 +66,7 @@ def test_a_task_does_not_ship_after_the_refund(stage, ship, join, where):
         try:
             await ship_all(job, ship, join)
         except Exception as error:
-            if where == "in a task":
-                await asyncio.gather(refund())
-            elif where == "in a spawned branch":
+            if where == "in a branch":
                 await job.spawn("undo", refund)
             else:
                 await refund()
@@ -103,30 +75,10 @@ def test_a_task_does_not_ship_after_the_refund(stage, ship, join, where):
     assert_only_refunded(stage.play(order))
 
 
-def test_a_refund_for_a_member_of_an_exception_group_counts(stage, ship):
-    async def order(job: Job):
-        try:
-            await ship_all(job, ship, "group")
-        except* ValueError:
-            await job.step(f"refund [{job.id}]", stage.do, "refund")
-            raise
-
-    assert_only_refunded(stage.play(order))
-
-
-@pytest.mark.parametrize(("threads", "permits"), [(1, 3), (3, 1)])
-def test_a_thread_does_not_ship_after_the_refund(stage, ship, threads, permits):
+def test_a_thread_does_not_ship_after_the_refund(stage, ship):
     def order(job: Job):
-        turns = threading.Semaphore(permits)
-
-        def one(parcel):
-            with turns:
-                job.step("ship", ship, parcel)
-
         try:
-            with ThreadPoolExecutor(threads) as pool:
-                for future in [pool.submit(one, parcel) for parcel in "abc"]:
-                    future.result()
+            job.wait_all([job.spawn("parcel", job.step, "ship", ship, parcel, limit=1) for parcel in "abc"])
         except ValueError:
             job.step("refund", stage.do, "refund")
             raise
@@ -148,8 +100,8 @@ def test_a_step_that_timed_out_does_not_ship_after_the_refund(stage):
 
 def test_a_step_for_another_error_does_not_prevent_the_retry(stage, ship):
     async def order(job: Job):
-        shipping = asyncio.create_task(ship_all(job, ship, "collected"))
-        await asyncio.wait([shipping])
+        shipping = job.spawn("all", ship_all, job, ship, "collected")
+        await job.wait_first([shipping])
         try:
             raise KeyError("no address")
         except KeyError:
@@ -171,193 +123,30 @@ def test_an_error_that_is_only_logged_is_retried(stage, ship, join):
     assert sorted(stage.play(order).done()) == ["a", "a failed", "b", "c", "logged"]
 
 
-@pytest.mark.parametrize("form", ["finally", "on both paths", "exit stack"])
-@pytest.mark.parametrize(("failures", "ending"), [(0, ["audit", "a"]), (1, ["audit failed", "a", "audit"])])
-def test_a_step_that_success_also_calls_lets_the_job_finish_as_in_0_8(stage, ship, form, failures, ending):
-    write = stage.failing(failures, OSError)
+def test_a_replay_runs_as_many_branches_at_once_as_the_first_run(stage):
+    async def crawl(job: Job):
+        all_in = asyncio.Barrier(3)
 
-    async def in_finally(job: Job):
-        try:
-            await ship_all(job, ship, "collected")
-        finally:
-            await job.step("audit", write, "audit")
+        async def one(page):
+            await asyncio.wait_for(all_in.wait(), 30)
+            await job.step("save", stage.do, page)
 
-    async def on_both_paths(job: Job):
-        async def audit():
-            await job.step("audit", write, "audit")
+        await job.wait_all([job.spawn("page", one, page, limit=3) for page in range(6)])
+        await job.sleep("rest", DAY)
 
-        try:
-            await ship_all(job, ship, "collected")
-        except ValueError:
-            await audit()
-            raise
-        await audit()
-
-    async def in_stack(job: Job):
-        async with AsyncExitStack() as stack:
-            stack.push_async_callback(job.step, "audit", write, "audit")
-            await ship_all(job, ship, "collected")
-
-    order = {"finally": in_finally, "on both paths": on_both_paths, "exit stack": in_stack}[form]
-
-    assert stage.play(order).done() == ["a failed", "b", "c", *ending]
+    assert sorted(stage.play(crawl).done()) == list("012345")
 
 
-@pytest.mark.parametrize("form", ["finally", "raised in finally", "exit stack"])
-def test_an_except_block_for_an_error_of_the_cleanup_lets_the_job_finish_as_in_0_8(stage, ship, form):
-    async def in_finally(job: Job):
-        try:
-            await ship_all(job, ship, "collected")
-        finally:
-            try:
-                raise FileNotFoundError("no label")
-            except FileNotFoundError:
-                await job.step("audit", stage.do, "audit")
+def test_threads_take_their_turns_in_the_same_order_in_each_run(stage):
+    def bill(job: Job):
+        total = [0]
 
-    async def raised_in_finally(job: Job):
-        try:
-            await ship_all(job, ship, "collected")
-        finally:
-            try:
-                raise FileNotFoundError("no label")
-            except FileNotFoundError:
-                await job.step("audit", stage.do, "audit")
-                if "a" not in stage.effects:
-                    raise
+        def one(who, amount):
+            total[0] = job.step("add", lambda old: stage.do(who) and old + amount, total[0])
 
-    async def in_stack(job: Job):
-        async def remove_label():
-            try:
-                raise FileNotFoundError("no label")
-            except FileNotFoundError:
-                await job.step("audit", stage.do, "audit")
+        both = turned(job, [("ann", 1), ("bob", 10)], [("bob", 10), ("ann", 1)])
+        job.wait_all([job.spawn("one", one, who, amount, item=who, limit=1) for who, amount in both])
+        job.sleep("rest", DAY)
+        return total[0]
 
-        async with AsyncExitStack() as stack:
-            stack.push_async_callback(remove_label)
-            await ship_all(job, ship, "collected")
-
-    order = {"finally": in_finally, "raised in finally": raised_in_finally, "exit stack": in_stack}[form]
-
-    assert stage.play(order).done() == ["a failed", "b", "c", "audit", "a"]
-
-
-@pytest.mark.parametrize("form", ["finally", "on both paths"])
-def test_work_inside_the_except_block_of_an_earlier_error_finishes_as_in_0_8(stage, ship, form):
-    async def in_finally(job: Job):
-        try:
-            raise KeyError("not in the cache")
-        except KeyError:
-            try:
-                await ship_all(job, ship, "collected")
-            finally:
-                await job.step("audit", stage.do, "audit")
-
-    async def on_both_paths(job: Job):
-        try:
-            raise KeyError("not in the cache")
-        except KeyError:
-            try:
-                await ship_all(job, ship, "collected")
-            except ValueError:
-                await job.step("audit", stage.do, "audit")
-                raise
-            await job.step("audit", stage.do, "audit")
-
-    order = {"finally": in_finally, "on both paths": on_both_paths}[form]
-
-    assert stage.play(order).done() == ["a failed", "b", "c", "audit", "a"]
-
-
-@pytest.mark.parametrize("form", ["variable", "callback"])
-def test_a_step_that_success_calls_indirectly_lets_the_job_finish_as_in_0_8(stage, ship, form):
-    async def by_variable(job: Job):
-        try:
-            await ship_all(job, ship, "collected")
-        except ValueError:
-            await job.step("audit", stage.do, "audit")
-            raise
-        for name in ["audit"]:
-            await job.step(name, stage.do, "audit")
-
-    async def by_callback(job: Job):
-        try:
-            await ship_all(job, ship, "collected")
-        except ValueError:
-            await job.step("audit", stage.do, "audit")
-            raise
-        await partial(job.step, "audit", stage.do)("audit")
-
-    order = {"variable": by_variable, "callback": by_callback}[form]
-
-    assert stage.play(order).done() == ["a failed", "b", "c", "audit", "a"]
-
-
-@pytest.mark.parametrize("form", ["keyword", "alias", "unpacked"])
-def test_a_step_whose_name_is_not_next_to_the_method_lets_the_job_finish_as_in_0_8(stage, ship, form):
-    audit = partial(stage.do, "audit")
-
-    async def by_keyword(job: Job):
-        await ship_or_audit(job, ship, audit)
-        await partial(job.step, name="audit")(function=audit)
-
-    async def by_alias(job: Job):
-        run = job.step
-        await ship_or_audit(job, ship, audit)
-        await run("audit", audit)
-
-    async def unpacked(job: Job):
-        await ship_or_audit(job, ship, audit)
-        arguments = {"name": "audit", "function": audit}
-        await job.step(**arguments)
-
-    order = {"keyword": by_keyword, "alias": by_alias, "unpacked": unpacked}[form]
-
-    assert stage.play(order).done() == ["a failed", "b", "c", "audit", "a"]
-
-
-@pytest.mark.parametrize("form", ["object", "closure"])
-def test_a_step_in_a_helper_that_is_not_found_lets_the_job_finish_as_in_0_8(stage, ship, form):
-    audit = partial(stage.do, "audit")
-
-    async def write(job):
-        await job.step("audit", audit)
-
-    auditor = SimpleNamespace(write=write)
-
-    async def by_object(job: Job):
-        await ship_or_audit(job, ship, audit)
-        await auditor.write(job=job)
-
-    async def by_closure(job: Job):
-        await ship_or_audit(job, ship, audit)
-        await write(job)
-
-    assert stage.play(by_object if form == "object" else by_closure).done() == ["a failed", "b", "c", "audit", "a"]
-
-
-def test_a_gather_that_success_calls_by_a_computed_name_lets_the_job_finish_as_in_0_8(stage, ship):
-    async def order(job: Job):
-        try:
-            await ship_all(job, ship, "collected")
-        except ValueError:
-            await job.gather("audit", [])
-            raise
-        for name in ["audit"]:
-            await job.gather(name, [])
-
-    assert stage.play(order).done() == ["a failed", "b", "c", "a"]
-
-
-def test_a_timeout_inside_the_except_block_of_an_earlier_error_finishes_as_in_0_8(stage):
-    async def order(job: Job):
-        try:
-            raise KeyError("not in the cache")
-        except KeyError:
-            try:
-                await ship_all_in_time(job, stage, collected=True)
-            except TimeoutError:
-                await job.step("audit", stage.do, "audit")
-                raise
-            await job.step("audit", stage.do, "audit")
-
-    assert [one for one in stage.play(order).done() if one in ("a", "audit")] == ["audit", "a"]
+    assert (stage.play(bill).result, stage.effects) == (11, ["ann", "bob"])

@@ -1,17 +1,14 @@
 """A job receives each message once and in order, whatever its handler cancels, and wherever its process dies."""
 
 import asyncio
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import psycopg
 import pytest
 
-from supervisor import Cancel, Job, cancel_jobs, delete_jobs, enqueue, handler, middleware, send
+from supervisor import Cancel, Job, cancel_jobs, delete_jobs, enqueue, handler, send
 from supervisor.db.queries import messages as messages_sql
-from supervisor.durable.inferred.branch_tasks import watch_tasks
-from supervisor.errors import InvalidJob, MessageRefused, MessageTimeout
-from supervisor.model.hooks import hooks
+from supervisor.errors import BranchCancelled, InvalidJob, MessageRefused, MessageTimeout
 from supervisor.model.steps import MAX_MESSAGES
 from supervisor.runtime import encryption
 from supervisor.testing import drain, survives
@@ -65,55 +62,56 @@ def test_a_failed_attempt_gets_the_same_message_again(stage):
     assert post(stage.start(run), "t a", "t b").go().finish().done() == ["a failed", "a", "b"]
 
 
-async def bare(job, topic):
-    return asyncio.create_task(job.receive(topic))
+def bare(job, topic):
+    return job.spawn("bare", job.receive, topic)
 
 
-async def wrapped(job, topic):
+def wrapped(job, topic):
     async def get():
         return await job.receive(topic)
 
-    return asyncio.create_task(get())
+    return job.spawn("wrapped", get)
 
 
-async def nested(job, topic):
+def nested(job, topic):
     async def get():
-        return await asyncio.wait_for(await wrapped(job, topic), 100 * DAY)
+        async with job.timeout(100 * DAY):
+            return await wrapped(job, topic)
 
-    return asyncio.create_task(get())
+    return job.spawn("nested", get)
 
 
-@pytest.mark.parametrize("task", [bare, wrapped, nested])
-def test_the_loser_of_a_race_takes_no_message(stage, task):
+@pytest.mark.parametrize("branch", [bare, wrapped, nested])
+def test_the_loser_of_a_race_takes_no_message(stage, branch):
     async def run(job: Job) -> list[str]:
         got = []
         while len(got) < 6:
-            tasks = [await task(job, topic) for topic in "ab"]
-            done, pending = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-            for one in pending:
+            both = [branch(job, topic) for topic in "ab"]
+            first = await job.wait_first(both)
+            for one in both:
                 one.cancel()
-            got += [one.result() for one in tasks if one in done]
+            got.append(await first)
         return got
 
     post(stage.start(run), "b 1", "a 2", "a 3").go()
     assert post(stage, "a 4", "b 5", "b 6").go().result == list("123456")
 
 
-@pytest.mark.parametrize("task", [bare, wrapped, nested])
-def test_a_message_that_is_stored_together_with_the_winner_of_its_race_goes_back(stage, task):
+@pytest.mark.parametrize("branch", [bare, wrapped, nested])
+def test_a_message_that_is_stored_together_with_the_winner_of_its_race_goes_back(stage, branch):
     async def run(job: Job) -> list[object]:
-        tasks = [asyncio.create_task(job.wait_for("stop")), await task(job, "t")]
-        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        tasks[1].cancel()
+        both = [job.spawn("stop", job.wait_for, "stop"), branch(job, "t")]
+        first = await job.wait_first(both)
+        both[1].cancel()
         await job.sleep("a later run sees the same", 60)
-        return [tasks[1] in done, await job.receive("t"), await job.receive("t")]
+        return [first is both[1], await job.receive("t"), await job.receive("t")]
 
     stage.start(run).conn.execute("select supervisor.signal('stop')")
     assert post(stage, "t a", "t b").go().finish().result == [False, "a", "b"]
 
 
 @pytest.mark.parametrize("turns", range(12))
-def test_a_task_has_either_ended_with_its_message_or_has_taken_none(stage, turns):
+def test_a_branch_has_either_ended_with_its_message_or_has_taken_none(stage, turns):
     """The handler cancels it at a moment that is not stored."""
 
     async def run(job: Job) -> list[str]:
@@ -125,11 +123,15 @@ def test_a_task_has_either_ended_with_its_message_or_has_taken_none(stage, turns
             has_it.set()
             return value
 
-        task = asyncio.create_task(get())
+        branch = job.spawn("get", get)
         await has_it.wait()
         for _ in range(turns):
             await asyncio.sleep(0)
-        return [await job.receive("t") if task.cancel() else task.result()]
+        branch.cancel()
+        try:
+            return [await branch]
+        except BranchCancelled:
+            return [await job.receive("t")]
 
     assert post(stage.start(run), "t a", "t b").signal("go").result == ["a"]
 
@@ -139,15 +141,16 @@ async def own_limit(job):
 
 
 async def limit_around(job):
-    async with asyncio.timeout(60):
+    async with job.timeout(60):
         return await job.receive("t")
 
 
-async def limit_of_a_task(job):
-    return await asyncio.wait_for(await wrapped(job, "t"), 60)
+async def limit_of_a_branch(job):
+    async with job.timeout(60):
+        return await wrapped(job, "t")
 
 
-@pytest.mark.parametrize("limited", [own_limit, limit_around, limit_of_a_task])
+@pytest.mark.parametrize("limited", [own_limit, limit_around, limit_of_a_branch])
 @pytest.mark.parametrize("in_time", [True, False])
 def test_a_late_job_receives_the_earliest_message_and_loses_none(stage, limited, in_time):
     async def run(job: Job) -> list[str]:
@@ -194,16 +197,14 @@ def test_branches_share_a_topic(stage, plain):
             while (item := await job.receive("t", timeout=DAY)) != "end":
                 await job.step("do", stage.do, item)
 
-        await asyncio.gather(work(), work(), work())
+        await job.wait_all([job.spawn("work", work) for _ in range(3)])
 
     def threads(job: Job) -> None:
         def work():
             while (item := job.receive("t", timeout=DAY)) != "end":
                 job.step("do", stage.do, item)
 
-        with ThreadPoolExecutor(3) as pool:
-            for one in [pool.submit(work) for _ in range(3)]:
-                one.result()
+        job.wait_all([job.spawn("work", work) for _ in range(3)])
 
     stage.start(threads if plain else tasks)
     for some in ("12", "3", "4567"):
@@ -211,13 +212,13 @@ def test_branches_share_a_topic(stage, plain):
     assert sorted(post(stage, *["t end"] * 3).go().done()) == list("1234567")
 
 
-def test_a_restart_keeps_the_waiting_messages_also_from_a_task_that_is_left_behind(stage):
+def test_a_restart_keeps_the_waiting_messages_also_from_a_branch_that_is_left_behind(stage):
     async def run(job: Job, got: str = "") -> str:
         left_behind = None
         for _ in range(2):
             got += await job.receive("t")
         if len(got) < 6:
-            left_behind = asyncio.create_task(job.receive("t"))
+            left_behind = bare(job, "t")
             job.restart(got=got)
         return got if left_behind is None else ""
 
@@ -226,36 +227,20 @@ def test_a_restart_keeps_the_waiting_messages_also_from_a_task_that_is_left_behi
     assert post(stage, "t f").go().result == "abcdef"
 
 
-@pytest.mark.parametrize("look", ["never", "cancel", "await", "done", "result", "wait", "callback"])
-@pytest.mark.parametrize("factory", [None, "replaces", "wraps"])
-def test_a_restart_keeps_the_message_of_a_task_that_the_handler_has_not_looked_at(stage, look, factory, request):
-    async def traced(coro):
-        return await coro
-
-    async def set_factory(job: Job):
-        watch_tasks(loop := asyncio.get_running_loop())
-        before = loop.get_task_factory() if factory == "wraps" else lambda on, coro: asyncio.Task(coro, loop=on)
-        loop.set_task_factory(lambda on, coro, **more: before(on, traced(coro)))
-        yield
-
-    if factory:
-        middleware(set_factory)
-        request.addfinalizer(hooks().around.pop)
-
+@pytest.mark.parametrize("look", ["never", "cancel", "await", "wait_all"])
+def test_a_restart_keeps_the_message_of_a_branch_that_the_handler_has_not_looked_at(stage, look):
     async def run(job: Job, again: bool = False) -> str:
         if again:
             return await job.receive("stop")
-        stop = asyncio.create_task(job.receive("stop"))
-        if look == "callback":
-            stop.add_done_callback(id)
-        if look == "wait":
-            await asyncio.wait([stop])
+        stop = bare(job, "stop")
+        if look == "wait_all":
+            await job.wait_all([stop])
         for _ in range(2):
             await job.receive("work")
         if look == "await":
             await stop
-        elif look in ("cancel", "done", "result"):
-            getattr(stop, look)()
+        elif look == "cancel":
+            stop.cancel()
         job.restart(again=True)
 
     stage.start(run)
@@ -292,7 +277,7 @@ def test_a_conversation_survives_each_death(stage):
     @handler("messages.survives", result_for=DAY)
     async def run(job: Job, got: str = "") -> str:
         for _ in range(2):
-            got += await limit_of_a_task(job)
+            got += await limit_of_a_branch(job)
         return got if len(got) == 4 else job.restart(got=got)
 
     deaths = survives(stage.conn, run, messages=[("t", letter) for letter in "abcd"])

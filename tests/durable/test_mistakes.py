@@ -122,7 +122,7 @@ def test_a_mistake_fails_the_test_of_a_workflow_but_not_of_a_handler(stage, func
     with pytest.raises(InvalidHandler) as refusal:
         run(workflow("mistaken", compensate=compensate)(function))
     assert said in str(refusal.value)
-    assert mistakes_in(handler("tolerated", replay="strict")(function)) == []
+    assert mistakes_in(handler("tolerated")(function)) == []
 
 
 def test_right_code_passes(stage):

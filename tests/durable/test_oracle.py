@@ -15,9 +15,8 @@ from tests.durable.programs.world import Event
 CONSTRUCTS = (
     "job.step(", "w.call_plain", "find=", "attempts=", "_with_key", "job.step_key(", "lambda", "step_transaction",
     "job.sleep(", "job.wait_for(", "job.wait_for_first(", "job.gather(", "job.restart(", "except SignalTimeout",
-    "except*", "finally:", "raise\n", "asyncio.gather(", "return_exceptions", "TaskGroup", "create_task",
-    "FIRST_COMPLETED", "as_completed", "asyncio.timeout(", "asyncio.wait_for(", "asyncio.Semaphore", "asyncio.Queue",
-    "iter(range(", "to_thread", "threading.Thread", "executor.submit", "executor.map", '"background"',
+    "finally:", "raise\n", "job.spawn(", "job.wait_all(", "return_exceptions", "job.wait_first(", "job.timeout(",
+    "limit=", "job.receive(", "job.undo(", '"background', '"as_completed', '"pool', '"task', "to_thread",
 )  # fmt: skip
 
 STEPS = source(
@@ -45,7 +44,7 @@ def test_generator_writes_each_construct_and_the_same_program_for_a_seed():
 
 def test_programs_under_the_real_asyncio_are_right():
     for number in range(200):
-        verdict = judge(in_memory(source(generate(3, number))))
+        verdict = judge(in_memory(source(replace(generate(3, number), plain=False))))
         # Nothing tries a program again in memory.
         assert [one for one in verdict.findings if "was not tried again" not in one] == [], verdict.text()
 
@@ -75,7 +74,7 @@ DOCTORED = {
     "came before": lambda job: replace(job, events=[*without(job, "call", "main:1"), call(job, "main:1")]),
     "had the key of": lambda job: replace(job, events=[one._replace(key="k") for one in job.events]),
     "in memory it returns": lambda job: replace(job, result=job.result + 1),
-    "in run 0, and [0] later": lambda job: replace(job, events=[Event("saw", 0, "main:6", [1]), *job.events]),
+    "in run 0, and 0 later": lambda job: replace(job, events=[Event("saw", 0, "main:6", 1), *job.events]),
     "after its branch was cancelled": lambda job: replace(
         job, events=[*without(job, "call", "branch6b:5"), call(job, "branch6a:4")._replace(run=2, label="branch6b:5")]
     ),

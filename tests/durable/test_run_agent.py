@@ -41,21 +41,13 @@ from supervisor.testing import drain, run, survives
 from tests.db.shared import db, shared_dbs, shares_db
 from tests.durable import agent_shop as shops
 from tests.durable.agent_desk import Desk
-from tests.durable.test_agents import APPROVED, CUSTOMERS, Models, conn, stubborn, to_the_end
+from tests.durable.test_agents import APPROVED, CUSTOMERS, Models, as_workflow, conn, stubborn, to_the_end
 from tests.support.sizes import FULL
 
 __all__ = ["conn", "db", "shared_dbs"]
 pytestmark = shares_db
 
 _kinds = (f"run_agent.case{number}" for number in itertools.count())
-
-
-def as_workflow(work, kind=None, **options):
-    @workflow(kind or next(_kinds), result_for=600, **options)
-    async def flow(job: AsyncJob):
-        return await work(job)
-
-    return flow
 
 
 def asking(agent, kind=None, prompt="Help", stream=None, **options):
@@ -570,14 +562,14 @@ greeter = plain()
 
 def test_the_wrong_decorator_and_a_forgotten_run_agent_are_reported():
     @handler(next(_kinds))
-    async def inferred(job: Job):
+    async def undeclared(job: Job):
         await run_agent(job, greeter.run("a"))
 
     @workflow(next(_kinds))
     async def forgetful(job: AsyncJob):
         await greeter.run("a")
 
-    assert "@workflow" in run(inferred).error
+    assert "@workflow" in run(undeclared).error
     with pytest.raises(InvalidHandler, match=r"await run_agent\("):
         run(forgetful)
     with pytest.warns(WorkflowWarning, match=r"await run_agent\("):

@@ -1,6 +1,5 @@
 """A retry never silently skips or repeats work, and the commands that errors suggest are safe to paste."""
 
-import asyncio
 import shlex
 
 import pytest
@@ -26,7 +25,7 @@ def test_a_renamed_step_suggests_only_a_plain_retry(stage):
         await job.step(turned(job, "charge", "pay"), stage.do, "charge")
         await job.sleep("rest", DAY)
 
-    error = stage.play(order, replay="strict").error("step").splitlines()[0]
+    error = stage.play(order).error("step").splitlines()[0]
     assert error.endswith(f"supervisor jobs retry {stage.id}")
     assert "--from" not in error
     assert stage.retry().effects == ["charge"]
@@ -88,12 +87,6 @@ def folder_job(stage, way, declare=handler):
     return stage
 
 
-@pytest.mark.parametrize("way", ["gather", "branch"])
-def test_with_the_rules_of_0_3_later_work_is_repeated(stage, monkeypatch, way):
-    monkeypatch.setenv("SUPERVISOR_AS_RELEASE", "0.3")
-    assert sorted(folder_job(stage, way).retry().done()) == ["billing", "files", "folder"]
-
-
 @pytest.mark.parametrize("way", ["gather", "branch", "item"])
 def test_a_handler_warns_of_work_that_it_keeps(stage, way):
     folder_job(stage, way)
@@ -114,7 +107,7 @@ def test_a_workflow_asks_before_it_keeps_work(stage, way, repeats, request):
     assert sorted(stage.done()) == ["billing", *["files"] * repeats, "folder"]
 
 
-@pytest.mark.parametrize("way", ["items", "tasks"])
+@pytest.mark.parametrize("way", ["items", "branches"])
 def test_other_items_of_a_loop_are_no_reason_to_warn(stage, way):
     async def undo(job: Job, ended: Ended):
         await job.undo(ended.steps[0], int)
@@ -125,8 +118,8 @@ def test_other_items_of_a_loop_are_no_reason_to_warn(stage, way):
             await job.step("charge", stage.do, "charge", item=item)
             await job.gather("mail", [], item=item and (item, "mail"))
 
-        if way == "tasks":
-            await asyncio.gather(one(None, 0), one(None, DAY))
+        if way == "branches":
+            await job.wait_all([job.spawn("one", one, None, delay) for delay in (0, DAY)])
         else:
             await job.step("charge", stage.do, "charge", item="a")
             await one("b", 0)
@@ -137,4 +130,4 @@ def test_other_items_of_a_loop_are_no_reason_to_warn(stage, way):
     with capture_logs() as logs:
         stage.retry().done()
     kept = [one["step"] for one in logs if one["event"] == "step.kept_after_undo"]
-    assert kept == (["mail"] if way == "tasks" else [])
+    assert kept == (["mail"] if way == "branches" else [])

@@ -10,8 +10,6 @@ import pytest
 from supervisor import Job, send
 from supervisor.durable.branches import sequential
 from supervisor.durable.branches.conductor import Conductor
-from supervisor.durable.inferred.digests import mark_of
-from supervisor.durable.inferred.marks import arguments_of
 from supervisor.durable.journal.keys import Keys, Use
 from supervisor.errors import LeaseLost, SignalTimeout
 from supervisor.inline.job_services import ConnectionStore
@@ -21,11 +19,6 @@ from tests.durable.stage import DAY, Stage, db, shared_dbs, stage  # noqa: F401
 from tests.unit.test_executor import claimed
 
 # ruff: noqa: F811 - the fixtures
-
-
-@pytest.fixture(params=["strict", "inferred"])
-def replay(request, monkeypatch):
-    monkeypatch.setenv("SUPERVISOR_REPLAY", request.param)
 
 
 @pytest.fixture
@@ -106,7 +99,7 @@ def ordering(stage, *, is_async):
 
 @shares_db
 @pytest.mark.parametrize("is_async", [True, False])
-def test_the_shortcuts_send_the_statements_of_the_loop(stage, replay, is_async, sent, loop_turns, monkeypatch):
+def test_the_shortcuts_send_the_statements_of_the_loop(stage, is_async, sent, loop_turns, monkeypatch):
     def play():
         sent.clear()
         loop_turns.clear()
@@ -124,7 +117,7 @@ def test_the_shortcuts_send_the_statements_of_the_loop(stage, replay, is_async, 
 
 
 @shares_db
-def test_a_replay_without_recorded_steps_needs_no_loop(stage, replay, loop_turns):
+def test_a_replay_without_recorded_steps_needs_no_loop(stage, loop_turns):
     async def work(job: Job):
         if job.attempt == 1:
             raise ValueError
@@ -136,7 +129,7 @@ def test_a_replay_without_recorded_steps_needs_no_loop(stage, replay, loop_turns
 
 @shares_db
 @pytest.mark.parametrize("statement", ["store", "load"])
-def test_no_step_starts_if_the_lease_is_lost_before_it(stage, replay, statement, monkeypatch):
+def test_no_step_starts_if_the_lease_is_lost_before_it(stage, statement, monkeypatch):
     async def lose(run):
         raise LeaseLost(run.job.id)
 
@@ -151,7 +144,7 @@ def test_no_step_starts_if_the_lease_is_lost_before_it(stage, replay, statement,
 
 
 @shares_db
-def test_a_step_does_not_start_if_its_run_is_stopped_while_it_is_announced(stage, replay, monkeypatch):
+def test_a_step_does_not_start_if_its_run_is_stopped_while_it_is_announced(stage, monkeypatch):
     async def stop(run):
         run.stop_reason = "drain"  # as for a thread, which cannot be cancelled
 
@@ -163,18 +156,19 @@ def test_a_step_does_not_start_if_its_run_is_stopped_while_it_is_announced(stage
 
 
 @shares_db
-def test_a_task_that_calls_a_step_during_a_wait_keeps_the_job_on_its_worker(stage, monkeypatch):
+def test_a_task_that_calls_a_step_during_a_wait_is_refused(stage, monkeypatch):
     async def work(job: Job):
+        async def mail():
+            await job.step("mail", stage.do, "mail")
+
         async def call_step(run):
-            tasks.append(asyncio.Task(job.step("mail", stage.do, "mail")))  # the task factory does not see this
-            await asyncio.sleep(0)
+            await asyncio.gather(mail(), return_exceptions=True)
 
         during(monkeypatch, "wait", call_step)
         await job.wait_for("approval")
 
-    tasks = []
-    assert stage.start(work).effects == ["mail"]
-    assert stage.events == ["waiting"]
+    assert "job.spawn" in stage.start(work).error("step")
+    assert stage.effects == []
 
 
 @shares_db
@@ -190,7 +184,8 @@ def test_a_wait_that_is_cancelled_while_it_is_stored_does_not_suspend_the_job(st
         task.uncancel()
         await job.step("mail", stage.do, "mail")
 
-    assert stage.start(work).done() == ["mail"]
+    assert "job.timeout" in stage.start(work).error("step")
+    assert stage.effects == []
 
 
 def test_the_key_of_a_step_without_an_item_is_the_one_that_the_general_rules_choose():
@@ -206,15 +201,3 @@ def test_plain_data_skips_only_checks_that_would_find_nothing():
     plain = [pair for pair in product(values, values) if is_same_plain_data(*pair)]
     assert len(plain) == 3 * 5 + 4
     assert not any(first_type_change(*pair) or first_loss(*pair) for pair in plain)
-
-
-@shares_db
-def test_a_step_counts_as_having_the_arguments_of_any_call_in_the_names_of_branches(stage):
-    async def work(job: Job):
-        calls = [job.step("charge", stage.do, "charge"), job.sleep("not at all", 0)]
-        marks = [mark_of(arguments_of(call)) for call in calls]
-        for call in calls:
-            await call
-        return marks
-
-    assert stage.play(work).result == ["~ff849eb2"] * 2  # as release 0.4.0 records it

@@ -124,17 +124,6 @@ async def test_large_values_are_spread_over_statements(db, monkeypatch):
         assert (link.calls, db.value("select count(*)::int from supervisor.step")) == (3, 4)
 
 
-async def test_of_jobs_that_are_read_together_only_those_of_release_0_2_are_marked(db):
-    async with held(db, 4) as (store, runs, _):
-        for run, origin in zip(runs, (None, "1 - - "), strict=False):
-            await store.store(run, [StepNote(*run.key, StoredStep("s", 1, 1, "step", "done", "1", 0, origin))])
-        db.execute("update supervisor.past_release set until = (select max(created_at) from supervisor.job)")
-        for _ in ("found out", "known by the header"):
-            journals = await asyncio.gather(*map(store.load, runs))
-            assert [[one.state for one in steps] for steps in journals] == [["done", "0.2"], ["done"], ["0.2"], []]
-            db.execute("delete from supervisor.past_release")
-
-
 async def test_a_run_that_is_lost_or_refused_harms_no_other(db):
     async with held(db, 3) as (store, runs, _):
         lost, refused, fine = (run.job.id for run in runs)

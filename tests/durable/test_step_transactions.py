@@ -9,7 +9,7 @@ import pytest
 from sqlalchemy import create_engine, event, text
 from sqlalchemy.orm import sessionmaker
 
-from supervisor import Job, result_of
+from supervisor import Job
 from supervisor.errors import StepTimeout
 from supervisor.sqlalchemy import job_session
 from tests.durable import booking_handlers
@@ -114,7 +114,7 @@ def test_a_caught_error_that_has_broken_the_transaction_is_explained(stage):
     assert "into a savepoint" in stage.start(order).ran[-1].error
 
 
-def test_further_blocks_are_savepoints_also_in_a_block_of_a_step(stage, booked):
+def test_further_blocks_are_savepoints_also_in_a_step_transaction(stage, booked):
     def book(job):
         for what in ("refused", "seat", "refused", "meal"):
             with suppress(KeyError), job.transaction() as conn:
@@ -124,9 +124,7 @@ def test_further_blocks_are_savepoints_also_in_a_block_of_a_step(stage, booked):
 
     def order(job: Job):
         job.step("book", book, job)
-        with job.step_transaction("again") as conn:
-            conn.execute("select")
-            book(job)
+        job.step_transaction("again", lambda conn: conn.execute("select") and book(job))
         job.sleep("night", 60)
 
     assert (stage.play(order).done(), booked()) == ([], ["seat", "meal"] * 2)
@@ -147,17 +145,6 @@ def test_a_block_in_another_thread_is_never_repeated(stage, booked, returns):
     assert returns or "jobs answer" in stage.ran[-1].error
 
 
-@pytest.mark.own_db
-def test_in_a_database_of_0_3_others_see_the_writes_of_a_block_when_it_has_ended(db, service):
-    db.execute(f"{TABLE}; grant all on booking to public; update supervisor.migration set as_release = '0.3'")
-    conn, handlers = db.connect(), (booking_handlers.look, booking_handlers.look_strictly)
-    jobs = {(one, way): one.enqueue(conn, way=way, url=db.conninfo).id for one in handlers for way in WAYS}
-    service(processes=1, handlers=booking_handlers.__name__)
-    seen = [(one, way) for (one, way), job in jobs.items() if result_of(conn, job, timeout=60)]
-    assert seen == [(booking_handlers.look, way) for way in WAYS if way.startswith("in_")]
-    assert len(db.rows("table booking")) == len(jobs)
-
-
 def test_listeners_of_a_session_hear_only_of_the_real_commit(stage, booked):
     sessions = sessionmaker()
     event.listen(sessions, "after_commit", lambda session: stage.do("told", *session.info["mails"]))
@@ -176,20 +163,18 @@ def test_listeners_of_a_session_hear_only_of_the_real_commit(stage, booked):
 
 
 @pytest.mark.parametrize(
-    ("statement", "release", "status"),
+    ("statement", "status"),
     [
-        ("select book('meal')", "0.3", "dead"),
-        ("select book('meal')", "0.2", "done"),
-        ("truncate booking", "0.3", "dead"),
-        ("create schema tenant", "0.3", "dead"),
-        ("notify news", "0.3", "dead"),
-        ("drop table effects", "0.3", "dead"),
-        ("select $$delete$$, nextval('booking_id_seq') from booking for update", "0.3", "done"),
-        ("do $$ begin perform count(*) from booking; end $$", "0.3", "done"),
+        ("select book('meal')", "dead"),
+        ("truncate booking", "dead"),
+        ("create schema tenant", "dead"),
+        ("notify news", "dead"),
+        ("drop table effects", "dead"),
+        ("select $$delete$$, nextval('booking_id_seq') from booking for update", "done"),
+        ("do $$ begin perform count(*) from booking; end $$", "done"),
     ],
 )
-def test_postgresql_says_whether_a_step_has_written_around_it(stage, booked, monkeypatch, statement, release, status):
-    monkeypatch.setenv("SUPERVISOR_AS_RELEASE", release)
+def test_postgresql_says_whether_a_step_has_written_around_it(stage, booked, statement, status):
 
     def order(job: Job):
         with job.transaction() as conn:
@@ -210,7 +195,7 @@ def test_concurrent_writes_of_the_handler_are_not_attributed_to_the_step(stage, 
             await conn.execute("table booking")
 
         async with job.transaction() as conn:
-            looking = asyncio.create_task(job.step("look", look))
+            looking = job.spawn("look", job.step, "look", look)
             await has_read.wait()
             await conn.execute(BOOK, ["seat"])
             has_written.set()
@@ -219,11 +204,7 @@ def test_concurrent_writes_of_the_handler_are_not_attributed_to_the_step(stage, 
     assert (stage.play(order).done(), booked()) == ([], ["seat"])
 
 
-@pytest.mark.parametrize(("release", "rows"), [("0.2", ["seat"]), ("0.3", [])])
-def test_a_program_of_0_2_may_give_an_engine_that_the_worker_cannot_follow(
-    db, stage, booked, monkeypatch, release, rows
-):
-    monkeypatch.setenv("SUPERVISOR_AS_RELEASE", release)
+def test_an_engine_that_the_worker_cannot_follow_writes_nothing(db, stage, booked):
     engine = create_engine(f"postgresql+psycopg:///{db.name}?host=/nowhere", isolation_level="SERIALIZABLE")
 
     def order(job: Job):
@@ -231,30 +212,7 @@ def test_a_program_of_0_2_may_give_an_engine_that_the_worker_cannot_follow(
             session.execute(text("select book('seat')"))
 
     stage.play(order)
-    assert booked() == rows
-
-
-WITHOUT_SOURCE = """
-async def order(job: Job):
-    amount = other = 0
-    for _ in range(2):
-        async with job.step_transaction("close") as conn:
-            cursor = await conn.execute("select 100")
-            ({name},) = await cursor.fetchone()
-    await job.sleep("night", 60)
-    return amount
-"""
-
-
-@pytest.mark.parametrize(
-    ("name", "release", "status"), [("amount", "0.3", "dead"), ("other", "0.3", "done"), ("amount", "0.2", "done")]
-)
-def test_a_skipped_block_is_watched_without_its_source(stage, monkeypatch, name, release, status):
-    monkeypatch.setenv("SUPERVISOR_AS_RELEASE", release)
-    module = {"Job": Job, "__name__": __name__}
-    exec(compile(WITHOUT_SOURCE.format(name=name), "gone.py", "exec"), module)
-    assert stage.play(module["order"]).status == status
-    assert status == "done" or "has changed 'amount'" in stage.ran[-1].error
+    assert booked() == []
 
 
 @pytest.mark.parametrize("writes", [True, False])

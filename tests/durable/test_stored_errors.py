@@ -13,9 +13,6 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from supervisor.durable.inferred.error_texts import from_text
-from supervisor.durable.inferred.local_classes import variables_in
-from supervisor.durable.values.stored_classes import callers_variables
 from supervisor.durable.values.stored_errors import MAX_BYTES, decode, encode
 from supervisor.features.needs.model import indicates_outage
 from supervisor.model.backoff import Backoff
@@ -39,7 +36,7 @@ def again(error):
     text = encode(error)
     assert len(text) <= MAX_BYTES
     assert text.isascii()
-    return decode(text, refuse, from_text)
+    return decode(text, refuse)
 
 
 def refused():
@@ -242,29 +239,17 @@ def test_message_that_cannot_be_made_again_is_refused():
         again(Counting())
 
 
-@pytest.fixture
-def not_strict():
-    outer = callers_variables.set(variables_in)
-    yield
-    callers_variables.reset(outer)
-
-
-@pytest.mark.usefixtures("not_strict")
-def test_class_of_a_function_is_the_callers_own_or_else_the_newest():
+def test_class_of_a_function_is_the_newest():
     def define():
         class Local(Exception):
             pass
 
         return Local
 
-    def own_run(mine):
-        return type(decode(text, refuse))
-
     classes = [define(), define(), define()]
     text = encode(classes[0]())
 
     assert type(decode(text, refuse)) is classes[2]
-    assert own_run(classes[1]) is classes[1]
 
 
 def test_class_that_is_not_loaded_gets_a_stand_in_and_is_not_imported():
@@ -297,48 +282,6 @@ def test_class_that_is_not_loaded_gets_a_stand_in_and_is_not_imported():
 def test_text_that_is_no_stored_error_is_refused(text):
     with refused():
         decode(text, refuse)
-
-
-@pytest.mark.parametrize(
-    "error",
-    [
-        ValueError("a: b\nc"), ValueError(), KeyError("a"), KeyError(7), TimeoutError("late"), samples.Both("a"),
-        FileNotFoundError(2, "No such file", "/a"), ConnectionResetError(104, "reset"),
-    ],
-    ids=repr,
-)  # fmt: skip
-def test_text_of_0_2_0_restores_a_plain_error_completely(error):
-    def fail():
-        raise error
-
-    later = from_text(Outcome.failed(caught(fail)).error, refuse)
-
-    assert type(later) is type(error)
-    assert seen(later, samples.whole) == seen(error, samples.whole)
-
-
-@pytest.mark.parametrize("error", [Declined(7, code=1), samples.status_error(), ValueError(7), caught(b"\xff".decode)])
-def test_text_of_0_2_0_gives_class_and_message_and_refuses_the_rest(error):
-    later = from_text(Outcome.failed(error).error, refuse)
-
-    assert isinstance(later, type(error))
-    assert (type(later).__name__, str(later)) == (type(error).__name__, str(error))
-    assert str(error) in "".join(traceback.format_exception(later))
-    for name in ("args", "code", "response"):
-        with refused():
-            getattr(later, name)
-    with refused():  # also after it was stored as the context of another error
-        bool(again(later).args)
-
-
-def test_text_of_0_2_0_keeps_causes_and_refuses_missing_details():
-    caused = having(ValueError("a"), __cause__=ConnectionResetError(104, "reset"))
-    assert indicates_outage(from_text(Outcome.failed(caused).error, refuse))
-    for text in ("Gone: a\n  class: not.loaded.Gone", Outcome.failed(ExceptionGroup("a", [caused])).error):
-        with refused():
-            from_text(text, refuse)
-    with refused():
-        str(from_text(Outcome.failed(ValueError("a" * 3000)).error, refuse))
 
 
 TEXTS = st.text(st.characters(exclude_characters="@") | st.sampled_from("\x00\ud83d\ude00~;\\u0"), max_size=10)

@@ -30,12 +30,13 @@ from supervisor import (
     handler,
     server_sent_events,
     stream_of,
+    workflow,
 )  # fmt: skip
 from supervisor.db.queries.streams import StreamChange, write_streams
 from supervisor.durable.queries.steps import StepNote, StoredStep, store_steps_sync
 from supervisor.errors import CannotWait, InvalidJob, JobUnknown, StreamGone
 from supervisor.model.streams import MAX_CHUNK_BYTES
-from supervisor.pydantic_ai import JobDurability, steps_of
+from supervisor.pydantic_ai import JobDurability, run_agent
 from supervisor.runtime import encryption
 from supervisor.testing import survives
 from tests.durable.stage import DAY, db, key, shared_dbs, stage
@@ -179,12 +180,12 @@ def test_a_cancelled_step_is_retracted_even_if_its_thread_finishes_it(stage):
             go_on.wait()
             say(job, "le")
 
-        tasks = [asyncio.create_task(job.step(one.__name__, one)) for one in (hangs, finishes)]
-        for _ in tasks:
+        branches = [job.spawn(one.__name__, job.step, one.__name__, one) for one in (hangs, finishes)]
+        for _ in branches:
             await begun.acquire()
-        for task in tasks:
-            task.cancel()
-        await asyncio.wait(tasks)
+        for branch in branches:
+            branch.cancel()
+        await job.wait_all(branches, return_exceptions=True)
         go_on.set()
         await job.step("instead", say, job, "whole")
 
@@ -208,10 +209,14 @@ def test_a_cancelled_step_shows_its_text_again_when_a_retry_takes_its_value(stag
                 await begun.wait()
                 raise ValueError
 
+        writing = job.spawn("finishes", job.step, "finishes", finishes)
         try:
-            async with asyncio.TaskGroup() as group:
-                group.create_task(job.step("finishes", finishes))
-                group.create_task(job.step("fails", fails_once))
+            await job.step("fails", fails_once)
+            await writing
+        except ValueError:
+            writing.cancel()
+            await job.wait_all([writing], return_exceptions=True)
+            raise
         finally:
             go_on.set()
 
@@ -278,7 +283,7 @@ def test_the_text_is_the_same_after_each_death(stage):
     @handler("streams.survives")
     async def run(job: Job, again: bool = False) -> None:
         await job.step("one", say, job, "ab")
-        await asyncio.gather(job.step("two", say, job, "cc"), job.step("three", say, job, "cc"))
+        await job.wait_all([job.spawn(name, job.step, name, say, job, "cc") for name in ("two", "three")])
         if not again:
             job.restart(again=True)
 
@@ -291,11 +296,6 @@ def test_the_text_is_the_same_after_each_death(stage):
 
 async def outside(job: Job) -> None:
     job.stream()
-
-
-async def in_a_transaction(job: Job) -> None:
-    async with job.step_transaction("t"):
-        job.stream()
 
 
 async def too_large(job: Job) -> None:
@@ -318,7 +318,6 @@ async def without_a_name(job: Job) -> None:
     ("run", "said"),
     [
         (outside, "call job.stream() in the function of a job.step"),
-        (in_a_transaction, "call job.stream() in the function of a job.step"),
         (too_large, "the limit is 65536"),
         (no_json, "a chunk"),
         (too_many, "more than 1000 bytes"),
@@ -464,12 +463,11 @@ async def by_stream(agent):
 
 def streamed(stage, agent, way=by_run):
     async def run(job: Job) -> str:
-        with steps_of(job, stream="main"):
-            answer = await way(agent)
+        answer = await run_agent(job, way(agent), stream="main")
         await job.sleep("a later run writes nothing", 60)
         return answer
 
-    return stage.play(run).result, text(stage)
+    return stage.play(run, declare=workflow).result, text(stage)
 
 
 @pytest.mark.parametrize("way", [by_run, by_stream])

@@ -1,6 +1,5 @@
 """job.now(), job.uuid() and job.random()."""
 
-import asyncio
 import time
 from datetime import UTC, datetime, timedelta
 
@@ -25,7 +24,7 @@ def test_time_and_random_values_are_the_same_in_each_replay(stage, branches):
                     seen.setdefault((who, turn, nth), set()).add((await job.now(), job.uuid(), job.random()))
                 await (job.sleep("rest", DAY) if turn else job.step("try", fails, who))
 
-        await (asyncio.gather(*map(one, range(branches))) if branches else one(0))
+        await (job.wait_all([job.spawn("one", one, who) for who in range(branches)]) if branches else one(0))
 
     stage.play(order).done()
     assert {len(values) for values in seen.values()} == {1}
@@ -91,7 +90,7 @@ def test_the_time_after_a_loop_does_not_depend_on_the_order_of_its_items(stage):
         seen.add(job.now())
         job.sleep("rest", DAY)
 
-    stage.play(order, replay="strict").done()
+    stage.play(order).done()
     assert len(seen) == 1
 
 
@@ -105,6 +104,6 @@ def test_a_reading_right_after_a_transaction_writes_nothing(stage, monkeypatch):
         clock[0] += 60
         job.wait_for("go")
 
-    assert stage.start(order, replay="strict").conn.execute("select from supervisor.step").rowcount == 2
+    assert stage.start(order).conn.execute("select from supervisor.step").rowcount == 2
     stage.signal("go").done()
     assert len(seen) == 1

@@ -72,7 +72,7 @@ def test_a_workflow_takes_the_options_of_a_handler():
     assert set(HandlerOptions.__annotations__) == options
 
 
-@pytest.mark.parametrize("options", [{"replay": "inferred"}, {"steps": False}, {"batch": 5}])
+@pytest.mark.parametrize("options", [{"steps": False}, {"batch": 5}])
 def test_options_that_contradict_a_workflow_are_refused(options):
     with pytest.raises(InvalidHandler, match="use @handler"):
         workflow("never", **options)
@@ -143,7 +143,7 @@ def test_arguments_that_partial_has_bound_must_be_the_same_in_a_replay_of_a_work
         job.sleep("replay", 60)
 
     assert "different arguments" in stage.play(create, declare=workflow).error("step")
-    stage.play(create, replay="strict").done()
+    stage.play(create).done()
 
 
 def test_the_check_finds_a_lambda_only_in_a_workflow(stage):
@@ -245,7 +245,7 @@ def test_a_result_that_would_change_its_type_stops_only_a_workflow(stage, value,
         job.step("read", returning(value, annotation))
 
     assert said in stage.play(read, declare=workflow).error("step")
-    stage.play(read, replay="strict").done()
+    stage.play(read).done()
 
 
 @pytest.mark.parametrize(
@@ -259,19 +259,18 @@ def test_an_orm_object_as_a_result_gets_advice(stage, value, annotation):
     assert "For an ORM object, return its id" in stage.play(read, declare=workflow).error("step")
 
 
-@pytest.mark.parametrize("replay", ["strict", "inferred"])
 @pytest.mark.parametrize("use", [lambda value: value.id, lambda value: value["at"] - NOON])
-def test_in_a_handler_an_error_that_follows_from_a_lambda_names_it_in_each_attempt(stage, replay, use):
+def test_in_a_handler_an_error_that_follows_from_a_lambda_names_it_in_each_attempt(stage, use):
     def pay(job: Job):
         use(job.step("charge", lambda: {"at": NOON}))
 
-    stage.play(pay, replay=replay).error("attempts")
+    stage.play(pay).error("attempts")
     headlines = [one.error.splitlines()[0] for one in stage.ran]
     assert len(headlines) == 4
     assert all("Step 'charge' returns plain JSON, because <lambda> has no return type" in one for one in headlines)
 
 
-def test_a_waiting_job_goes_on_when_its_strict_handler_becomes_a_workflow(stage):
+def test_a_waiting_job_goes_on_when_its_handler_becomes_a_workflow(stage):
     def pay(job: Job):
         pair = job.step("charge", lambda: (stage.do("charge"), 1))
         job.step("mail", partial(dict, to="ann"))
@@ -280,14 +279,13 @@ def test_a_waiting_job_goes_on_when_its_strict_handler_becomes_a_workflow(stage)
 
     def refund(payment: list[Any]): ...
 
-    stage.start(pay, replay="strict")
+    stage.start(pay)
     workflow(stage.ran[0].kind, compensate={"charge": refund})(pay)
     assert stage.signal("packed").done() == ["charge", "ship charge"]
 
 
-@pytest.mark.parametrize("replay", ["strict", "inferred"])
 @pytest.mark.parametrize("call", ["step", "sleep", "wait_for", "gather"])
-def test_a_job_whose_transaction_has_ended_it_before_a_step_is_dead_for_good(stage, replay, call):
+def test_a_job_whose_transaction_has_ended_it_before_a_step_is_dead_for_good(stage, call):
     arguments = {"step": [stage.do], "sleep": [1], "wait_for": [], "gather": [[]]}[call]
 
     def undo(ended: Ended):
@@ -298,7 +296,7 @@ def test_a_job_whose_transaction_has_ended_it_before_a_step_is_dead_for_good(sta
             stage.do("block")
         getattr(job, call)("late", *arguments)
 
-    stage.play(pay, {"order_id": 7}, replay=replay, when_dead=handler("late.undo")(undo))
+    stage.play(pay, {"order_id": 7}, when_dead=handler("late.undo")(undo))
     assert "step 'late'" in stage.error("committed")
     [ran] = stage.ran
     assert (ran.status, ran.reason) == ("dead", "committed")

@@ -36,7 +36,7 @@ async def private(job: AsyncJob, order_id: int) -> None:
     await job.step("charge", charge, order_id)
 
 
-@handler("w.usual", replay="strict")
+@handler("w.usual")
 async def usual(job: Job, order_id: int) -> None:
     await job.step("charge", charge, order_id)
 

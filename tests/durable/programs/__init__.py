@@ -8,7 +8,7 @@ python -m tests.durable --programs 200 --seed 1 --previous      against the publ
 
 tree.py        what a program is made of, and which programs have a defined outcome
 generate.py    a program from a seed
-vary.py        its ways: strict, with items, undone, edited, beside a neighbour
+vary.py        its ways: as a workflow, with items, undone, edited, beside a neighbour
 source.py      a program as Python source
 shrink.py      the smallest program that is still wrong
 world.py       what programs call: a provider that writes everything into a ledger

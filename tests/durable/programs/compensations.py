@@ -8,6 +8,7 @@ from collections import Counter, defaultdict
 from itertools import pairwise
 
 from supervisor import Job
+from supervisor.model.steps import current_step
 from tests.durable.programs.world import World, ledger_of, mix
 
 REVERSED = "reversal of "
@@ -22,8 +23,6 @@ def reverse_plain(job: Job, value: int, trial: str) -> None:
 
 async def reverse_if_any(job: Job, value: int | None, trial: str) -> None:
     """For an unfinished step, it asks the provider."""
-    from supervisor.model.steps import current_step  # release 0.2.0 has none
-
     value = value or _value_of(trial, current_step().removeprefix("undo "))
     if value is not None and (label := _reverse_call(job, trial, value)) is not None:
         async with job.transaction() as conn:

@@ -19,17 +19,15 @@ import psycopg
 
 from supervisor import adapters, answer_step, cancel_jobs, retry_jobs, signal
 from supervisor.db.queries import testing as testing_sql
+from supervisor.features.follow_ups import queries as follow_ups
+from supervisor.features.follow_ups.model import declaration
+from supervisor.inline.due_jobs import carry_out
 from supervisor.model.handler import registry
 from supervisor.testing.deaths import DeathPlan, MortalRuns
 from tests.durable.programs import world
 from tests.durable.programs.compensations import answer_to
 from tests.durable.programs.handlers import add, job_of
 from tests.durable.programs.judge import Observed
-
-try:
-    from supervisor.inline.due_jobs import carry_out
-except ModuleNotFoundError:  # release 0.2.0
-    from supervisor.testing.due_jobs import carry_out
 
 _SCHEMA = "supervisor"
 _APPLICATION = "drained programs"
@@ -86,12 +84,11 @@ class Hangs(KeyboardInterrupt):
 
 
 class Drained:
-    """Runs programs on one database. With *previous*, the package is release 0.2.0."""
+    """Runs programs on one database."""
 
-    def __init__(self, db, hangs_s, *, previous=False):
+    def __init__(self, db, hangs_s):
         self._hangs_s = hangs_s
         self._db = db
-        self._find_after_s = None if previous else _FIND_AFTER_S
         self._trials = itertools.count(1)
         db.execute(world.TABLE)
         self._connect()
@@ -134,7 +131,7 @@ class Drained:
         job = Observed(source, [], [], "hangs", killed=trial.killed, cuts=trial.done_to_it)
         try:
             with _watchdog(self._hangs_s):
-                trial.run(job_of(source, name, _SHORT_S, self._find_after_s), ledger, job)
+                trial.run(job_of(source, name, _SHORT_S, _FIND_AFTER_S), ledger, job)
                 trial.do(trial.conn.rollback())
         except (Hangs, Exception) as error:
             job.status, job.error = "hangs" if isinstance(error, Hangs) else "breaks the drain", repr(error)
@@ -163,15 +160,9 @@ class _DrainingRuns(MortalRuns):
     """Its attribute `drains` says whether the worker has been told to stop."""
 
     def shared_services(self, job):
-        return self._draining(job, super().shared_services)
-
-    def offers(self, job):  # its name in release 0.2.0
-        return self._draining(job, super().offers)
-
-    def _draining(self, job, make_services):
         if "versioned" in job.kind:
             registry()[job.kind].version = job.token
-        shared = make_services(job)
+        shared = super().shared_services(job)
         if job.id == self.job_id:
             shared.steps.draining = self.drains
         return shared
@@ -330,9 +321,6 @@ class _Trial:
 
 
 def _declare_follow_up(kind):
-    from supervisor.features.follow_ups import queries as follow_ups  # release 0.2.0 has none
-    from supervisor.features.follow_ups.model import declaration
-
     yield follow_ups.declare(_SCHEMA, {kind: declaration(registry()[kind])})
 
 

@@ -6,8 +6,6 @@ from dataclasses import dataclass, field
 from tests.durable.programs.judge import Verdict
 from tests.durable.programs.tree import ways_of
 
-MOST_REFUSED = 0.01
-
 
 @dataclass
 class Figures:
@@ -44,8 +42,7 @@ class Figures:
 
     @property
     def good(self):
-        explicit = any({"items", "strict"} & set(ways_of(one.job.source)) for one in self.refused.values())
-        return not self.wrong and not explicit and len(self.refused) <= MOST_REFUSED * self.programs
+        return not self.wrong and not self.refused
 
     def text(self):
         return "\n".join(

@@ -4,7 +4,7 @@ import itertools
 import random
 from typing import NamedTuple
 
-from tests.durable.programs.tree import ALWAYS, Node, Program, is_defined, raises
+from tests.durable.programs.tree import ALWAYS, Node, Program, is_defined
 
 _LEAVES = {
     "step": 12,
@@ -17,8 +17,17 @@ _LEAVES = {
     "again": 1,
     "receive": 2,
 }
-_NESTED = {"loop": 1.5, "if": 1, "try": 4, "together": 5, "pool": 1.5}
-_ASYNC = {"task": 1.2, "race": 2, "as_completed": 1, "timeout": 2}
+_NESTED = {
+    "loop": 1.5,
+    "if": 1,
+    "try": 4,
+    "together": 5,
+    "pool": 1.5,
+    "task": 1.2,
+    "race": 2,
+    "as_completed": 1,
+    "timeout": 2,
+}
 _MOST_STEPS = 14
 """Nothing more is nested in a program that takes about so many steps."""
 
@@ -36,32 +45,26 @@ class _Place(NamedTuple):
         return self._replace(depth=self.depth + 1, times=self.times * times, **changes)
 
 
-def generate(seed: int, number: int, *, previous: bool = False) -> Program:
-    """Program *number* of *seed*. With *previous*, it has only the calls of release 0.2.0."""
-    program = _Generator(random.Random(f"{seed} {number}"), previous).program()
+def generate(seed: int, number: int) -> Program:
+    """Program *number* of *seed*."""
+    program = _Generator(random.Random(f"{seed} {number}")).program()
     assert is_defined(program), (seed, number)
     return program
 
 
-def _joined(how, place, *blocks):
-    """Before Python 3.13, a task group that fails can swallow a cancellation, or keep a time limit from raising."""
-    return None if how == "group" and place.racing and raises(*blocks) else how
-
-
 class _Generator:
-    def __init__(self, rng, previous):
+    def __init__(self, rng):
         self.rng = rng
-        self.previous = previous
-        self.plain = rng.random() < 0.25
+        self.plain = rng.random() < 0.4
         self.sharing = rng.choice([0, 0.5, 1])
         self.numbers = itertools.count(1)
         self.steps = 0
 
     def program(self):
-        restarts = 0 if self.previous or not self.chance(0.06) else self.rng.randint(1, 2)
+        restarts = 0 if not self.chance(0.06) else self.rng.randint(1, 2)
         place = _Place(times=1 + restarts)
         body = self.block(place, 2, 4)
-        if not self.plain and self.chance(0.06):
+        if self.chance(0.06):
             busy = tuple(self.rng.choice([self.step_, self.dawdle_])(place.inner(failing=0)) for _ in range(3))
             body = (*body[:-1], self.node("background", busy), body[-1])
         return Program(body, self.plain, restarts)
@@ -76,11 +79,9 @@ class _Generator:
         return tuple(self.statement(place) for _ in range(self.rng.randint(least, most)))
 
     def statement(self, place):
-        kinds = dict(_LEAVES)
-        if self.previous:
-            del kinds["first"], kinds["receive"]
+        kinds = _LEAVES
         if place.depth < 3 and self.steps < _MOST_STEPS and self.chance((0.55, 0.3, 0.2)[place.depth]):
-            kinds = _NESTED if self.plain else _NESTED | _ASYNC
+            kinds = _NESTED
         [kind] = self.rng.choices(list(kinds), list(kinds.values()))
         return getattr(self, f"{kind}_")(place)
 
@@ -110,14 +111,14 @@ class _Generator:
             other_colour=self.chance(0.25),
             bound=self.rng.choice(["lambda", "partial"]) if self.chance(0.12) else None,
             hidden=self.chance(0.2),
-            limited=not self.previous and self.chance(0.15),
-            undoes=not self.previous and self.chance(0.05),
+            limited=self.chance(0.15),
+            undoes=self.chance(0.05),
             clock=name is None and place.times == 1 and self.chance(0.15),
         )
 
     def transaction_(self, place):
         self.steps += place.times
-        limited = not self.previous and self.steps % 4 == 0
+        limited = self.steps % 4 == 0
         return self.node("transaction", name=self.name(), fails=self.fails(place), limited=limited)
 
     def again_(self, place):
@@ -144,7 +145,7 @@ class _Generator:
 
     def receive_(self, place):
         self.steps += 2 * place.times
-        how = self.rng.choice([None, "impatient"] if self.plain else [None, "impatient", "limited", "raced"])
+        how = self.rng.choice([None, "impatient", "limited", "raced"])
         return self.node("receive", how=how, shared=not place.racing)
 
     def children_(self, place):
@@ -187,27 +188,15 @@ class _Generator:
         return [self.block(place.inner(**changes), 1, 3) for _ in range(count)], 0
 
     def together_(self, place):
-        hows = ["threads", "map", None] if self.plain else [None, None, "return_exceptions", "group", "group"]
-        how = self.rng.choice(hows)
-        changes = {"failing": 0} if how in ("threads", "map") else {}
-        if how == "return_exceptions":
-            changes = {"failing": 0.3, "caught": True}
-        blocks, more = self.branches(place, **changes)
-        return self.node(
-            "together",
-            *blocks,
-            how=_joined(how, place, *blocks),
-            more=more,
-            bare=self.chance(0.5),
-            semaphore=self.rng.randint(1, 2) if self.chance(0.2) else 0,
-            narrow=self.plain and self.chance(0.4),
-        )
+        collects = self.chance(0.25)
+        blocks, more = self.branches(place, **{"failing": 0.3, "caught": True} if collects else {})
+        limit = self.rng.randint(1, 2) if self.chance(0.2) else 0
+        return self.node("together", *blocks, how=collects and "return_exceptions", more=more, limit=limit)
 
     def pool_(self, place):
         more = self.rng.randint(1, 3)
         body = self.block(place.inner(2 + more), 1, 3)
-        queue, how = self.chance(0.5), self.rng.choice([None, "group"])
-        return self.node("pool", body, more=more, queue=queue, how=_joined(how, place, body))
+        return self.node("pool", body, more=more)
 
     def task_(self, place):
         return self.node("task", self.block(place.inner()), self.block(place.inner()))
@@ -224,18 +213,16 @@ class _Generator:
         blocks = [self.block(inner)]
         blocks += [self.racer(inner) for _ in range(self.rng.randint(1, 2))]
         self.rng.shuffle(blocks)
-        return self.node("race", *blocks, bare=self.chance(0.6), awaits_losers=self.chance(0.5))
+        return self.node("race", *blocks, awaits_losers=self.chance(0.5))
 
     def as_completed_(self, place):
         blocks, more = self.branches(place, failing=0)
         each = self.block(place.inner(3, failing=0), 0, 1)
-        return self.node("as_completed", each, *blocks, more=more, coroutines=self.chance(0.4))
+        return self.node("as_completed", each, *blocks, more=more)
 
     def timeout_(self, place):
         after = self.rng.choice([None, "SHORT", "SHORT", "MOMENT"])
         inner = place.inner(failing=0, racing=True) if after else place.inner()
         body = self.racer(inner) if after else self.block(inner)
-        # In Python 3.11, asyncio.wait_for can swallow the cancellation of a branch that has lost a race.
-        wait_for = not place.racing and self.chance(0.4)
-        passed = after and not self.previous and self.rng.choice([None, None, None, "always", "at first", "later"])
-        return self.node("timeout", body, after=after, passed=passed, wait_for=wait_for, bare=self.chance(0.5))
+        passed = after and self.rng.choice([None, None, None, "always", "at first", "later"])
+        return self.node("timeout", body, after=after, passed=passed)

@@ -1,6 +1,7 @@
 """The handlers that run a program as a job."""
 
 import os
+from inspect import signature
 from itertools import product
 
 import supervisor
@@ -11,7 +12,9 @@ from tests.durable.programs.tree import ways_of
 from tests.durable.programs.world import Boom, World, ledger_of, mix
 
 _OPTIONS = {"result_for": 86_400, "max_attempts": 5, "max_crashes": 1000}
-_OF_HANDLER = ("edited", "strict", "undone", "versioned", "workflow", "compensated")
+_STRICT = {"replay": "strict"} if "replay" in signature(handler).parameters else {}
+"""Release 0.10.0 runs these handlers too, and has another default."""
+_OF_HANDLER = ("edited", "undone", "versioned", "workflow", "compensated")
 """The ways that need a handler of their own."""
 VERSION = "TEST_PROGRAMS_VERSION"
 """The variable with the version of the handlers that have one."""
@@ -37,31 +40,27 @@ def _kind(colour, ways):
 
 def _declare(ways, declare=handler, **options):
     for colour in ("async", "plain"):
-        declare(_kind(colour, ways), **_OPTIONS, **options)(getattr(first_edition, f"run_{colour}"))
+        declare(_kind(colour, ways), **_OPTIONS, **_STRICT, **options)(getattr(first_edition, f"run_{colour}"))
 
 
-if hasattr(Job, "spawn"):
+@handler("program.undo", max_crashes=1000, **_STRICT)
+def undo_one(job: Job, ended: supervisor.Ended) -> None:
+    if "gives up" in (ended.error or "") and ended.status == "dead":
+        world = World(job, ledger_of(ended.payload["trial"]), ended.payload)
+        steps = sorted(ended.steps, key=lambda step: mix(step.value))
+        job.undo(steps[0], world.undo, steps[0].value)
 
-    @handler("program.undo", replay="strict", max_crashes=1000)
-    def undo_one(job: Job, ended: supervisor.Ended) -> None:
-        if "gives up" in (ended.error or "") and ended.status == "dead":
-            world = World(job, ledger_of(ended.payload["trial"]), ended.payload)
-            steps = sorted(ended.steps, key=lambda step: mix(step.value))
-            job.undo(steps[0], world.undo, steps[0].value)
 
-    for ways in product(*((None, way) for way in _OF_HANDLER[:-1])):
-        if "workflow" in ways and ("strict" not in ways or "undone" in ways):
-            continue
-        _declare(
-            ways,
-            supervisor.workflow if "workflow" in ways else handler,
-            replay="strict" if "strict" in ways else None,
-            when_dead=undo_one if "undone" in ways else None,
-            version=int(os.environ.get(VERSION, "1")) if "versioned" in ways else None,
-        )
-    _declare(("strict", "workflow", "compensated"), supervisor.workflow, compensate=COMPENSATE)
-else:
-    _declare(())
+for ways in product(*((None, way) for way in _OF_HANDLER[:-1])):
+    if "workflow" in ways and "undone" in ways:
+        continue
+    _declare(
+        ways,
+        supervisor.workflow if "workflow" in ways else handler,
+        when_dead=undo_one if "undone" in ways else None,
+        version=int(os.environ.get(VERSION, "1")) if "versioned" in ways else None,
+    )
+_declare(("workflow", "compensated"), supervisor.workflow, compensate=COMPENSATE)
 
 
 @handler("program.heir", max_crashes=1000)

@@ -47,43 +47,28 @@ class _First(NamedTuple):
 
 def expected(source, seen, overcome) -> Expected:
     """Run the oracle. *seen* has what the job saw, by label. *overcome* has the labels of its effects."""
-    ledger, races = _Effects(), patient.PatientAsyncio(seen, LONG_S)
-    job = _stand_in(source)(seen)
-    world = _OracleWorld(job, ledger, overcome)
-    result, error = _run(function_of(source, _SHORT_S, None, asyncio=races), job, world, races.finish)
+    ledger, job = _Effects(), (_Job if source.startswith("async") else _PlainJob)(seen)
+    result, error = _run(source, job, _OracleWorld(job, ledger, overcome))
     for scope in job.background:
         scope.cut = error is not None
     return Expected(ledger.effects, result, error)
 
 
 def plainly(source):
-    """Run a program under the real asyncio, which decides its races. Returns its events, rows, result and error."""
-
-    async def finish(*, returned):
-        if returned and world.tasks:
-            await asyncio.wait(world.tasks)
-        world.tasks.clear()
-
-    ledger, job = Ledger(), _stand_in(source)(None)
-    world = _InMemory(job, ledger, {"trial": "memory"})
-    result, error = _run(function_of(source, _SHORT_S, None), job, world, finish)
+    """Run an async program under asyncio, which decides its races. Returns its events, rows, result and error."""
+    ledger, job = Ledger(), _RacingJob()
+    result, error = _run(source, job, _InMemory(job, ledger, {"trial": "memory"}))
     return ledger.events(), job.rows, result, error
 
 
-def _stand_in(source):
-    return _Job if source.startswith("async") else _PlainJob
-
-
-def _run(program, job, world, finish):
+def _run(source, job, world):
     async def awaited(round, x):
-        returned = False
         try:
-            value = await program(job, world, round, x)
-            returned = True
-            return value
+            return await program(job, world, round, x)
         finally:
-            await finish(returned=returned)
+            await job.finish()
 
+    program = function_of(source, _SHORT_S, None)
     job.world, state = world, (0, 0)
     while True:
         try:
@@ -92,9 +77,7 @@ def _run(program, job, world, finish):
             return program(job, world, *state), None
         except _Restart as restart:
             state = restart.args
-        except (*ERRORS, ExceptionGroup) as error:
-            if isinstance(error, ExceptionGroup) and error.split(ERRORS)[1]:
-                raise
+        except ERRORS as error:
             return None, error
 
 
@@ -116,7 +99,7 @@ class _InMemory(World):
         return job.receive(topic)
 
     impatient = impatient_plain = limited = raced = until = until_plain = _receive
-    limited_by_job = limited_by_job_plain = raced_by_job = raced_by_job_plain = _receive
+    limited_plain = raced_plain = _receive
 
     def give_up_once(self):
         pass
@@ -145,7 +128,7 @@ class _OracleWorld(_InMemory):
 
 
 class _Job(patient.PatientJob):
-    """Stands for `job` in an async program. *seen* is None under the real asyncio, where waits take time."""
+    """Stands for `job` in an async program."""
 
     token = version = 1
 
@@ -154,6 +137,9 @@ class _Job(patient.PatientJob):
         self.world = None
         super().__init__(seen, LONG_S)
         self._received = Counter()
+
+    async def finish(self):
+        """Let the background branches end, which they have already."""
 
     def step_key(self, name, item=None):
         return None
@@ -167,8 +153,11 @@ class _Job(patient.PatientJob):
     def undo(self, finished, *arguments, **options):
         return self.step(finished.name, *arguments, **options)
 
-    def step_transaction(self, name, function=None, *arguments, timeout=None, item=None):
-        return function(_Transaction(self.rows), *arguments) if function else _Transaction(self.rows)
+    async def step_transaction(self, name, function, *arguments, timeout=None, item=None):
+        conn = _Connection()
+        value = await _called(function, (conn, *arguments))
+        self.rows += conn.rows
+        return value
 
     def uuid(self, item=None):
         pass
@@ -179,9 +168,10 @@ class _Job(patient.PatientJob):
         pass
 
     async def sleep(self, name, seconds, item=None):
-        if self._seen is None:
-            await asyncio.sleep(seconds)
-        elif seconds >= LONG_S:
+        await self._pass(seconds)
+
+    async def _pass(self, seconds):
+        if seconds >= LONG_S:
             raise patient.Never
 
     async def wait_for(self, signal, timeout=None, item=None):
@@ -189,10 +179,10 @@ class _Job(patient.PatientJob):
 
     async def wait_for_first(self, signals, timeout=None, item=None):
         sent = [name for name in ("early", *LATE_SIGNALS) if self.world.signal(name) in signals]
-        seen = (self._seen or {}).get(patient.race.get())
+        seen = self._seen.get(patient.race.get())
         too_late = "early" not in sent and seen == "timeout" and timeout is not None and timeout < LONG_S
         if not sent or too_late:
-            await _Job.sleep(self, "", timeout or LONG_S)
+            await self._pass(timeout or LONG_S)
             raise SignalTimeout(signals[0])
         name = seen if seen in sent else sent[0]
         return _First(self.world.signal(name), name)
@@ -224,33 +214,58 @@ class _PlainJob(_Job):
     step, sleep, gather, receive = map(_blocking, (_Job.step, _Job.sleep, _Job.gather, _Job.receive))
     wait_for, wait_for_first = map(_blocking, (_Job.wait_for, _Job.wait_for_first))
     now, wait_all, wait_first = map(_blocking, (_Job.now, _Job.wait_all, _Job.wait_first))
+    step_transaction = _blocking(_Job.step_transaction)
     is_plain = True
 
 
-class _Transaction:
-    """Stands for a step's transaction and for its connection."""
+class _RacingJob(_Job):
+    """Its branches are tasks, its waits take time, and its timeouts cancel."""
 
-    def __init__(self, rows):
-        self.value = None
-        self._rows = rows
-        self._row = None
+    def __init__(self):
+        super().__init__({})
+        self._background = []
+
+    async def finish(self):
+        await asyncio.gather(*(branch.task for branch in self._background))
+        self._background.clear()
+
+    async def _pass(self, seconds):
+        await asyncio.sleep(seconds)
+
+    def spawn(self, name, function, *arguments, item=None, limit=None):
+        branch = _RacingBranch(function(*arguments))
+        self._background += [branch] * name.startswith("background")
+        return branch
+
+    async def wait_all(self, branches, return_exceptions=False):
+        return await asyncio.gather(*(branch.task for branch in branches), return_exceptions=return_exceptions)
+
+    async def wait_first(self, branches):
+        done, _ = await asyncio.wait([branch.task for branch in branches], return_when=asyncio.FIRST_COMPLETED)
+        return next(branch for branch in branches if branch.task in done)
+
+    def timeout(self, seconds, item=None):
+        return asyncio.timeout(seconds)
+
+
+class _RacingBranch:
+    def __init__(self, coroutine):
+        self.task = asyncio.create_task(coroutine)
+        self.cancel = self.task.cancel
+
+    def result(self):
+        return self.task
+
+
+class _Connection:
+    """Stands for the connection of a step's transaction, both sync and async."""
+
+    def __init__(self):
+        self.rows = []
 
     def execute(self, statement, values):
-        self._row = tuple(values[1:])
+        self.rows.append(tuple(values[1:]))
         return self
 
     def __await__(self):
         yield from ()
-
-    def __enter__(self):
-        return self
-
-    def __exit__(self, kind, error, trace):
-        if error is None:
-            self._rows.append(self._row)
-
-    async def __aenter__(self):
-        return self.__enter__()
-
-    async def __aexit__(self, *raised):
-        self.__exit__(*raised)

@@ -116,7 +116,7 @@ def _after_undo(before, after, undone):
         elif call.key is not None and (call.key == first[label][0].key) == (label == undone):
             yield f"{label} has {'the same' if label == undone else 'another'} key after the undo of {undone}"
         elif before.events.index(first[label][-1]) < before.events.index(first[undone][-1]) or (
-            {"explicit", "items"} <= set(ways_of(before.source)) and _are_siblings(label, undone)
+            "items" in ways_of(before.source) and _are_siblings(label, undone)
         ):
             yield f"{label} was repeated, though it did not follow from {undone}"
 
@@ -155,14 +155,8 @@ def _end(job, oracle):
             yield f"in memory it returns {oracle.result}"
     elif job.status != "dead":
         yield f"in memory it raises {oracle.error!r}"
-    elif all(_was_left_untried(job, error) for error in _leaves(oracle.error)):
+    elif _was_left_untried(job, oracle.error):
         yield f"{oracle.error!r} was not tried again, though the handler did nothing about it"
-
-
-def _leaves(error):
-    if isinstance(error, BaseExceptionGroup):
-        return [leaf for inner in error.exceptions for leaf in _leaves(inner)]
-    return [error]
 
 
 def _was_left_untried(job, error):

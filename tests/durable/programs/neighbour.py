@@ -1,4 +1,4 @@
-"""Importing this wraps threads, before the product does."""
+"""Importing this wraps threads, as a tracing library does."""
 
 from tests.durable.programs.start import wrap_threads
 

@@ -1,7 +1,7 @@
 """The oracle's races, which end as they did for the job.
 
 Plain Python leaves open who wins a race, and how far a branch has come when it is cancelled. So this stand-in for
-`asyncio` cancels nothing. It lets each branch run to its end, gives the program the winners that the job saw, and
+`job` cancels nothing. It lets each branch run to its end, gives the program the winners that the job saw, and
 marks the effects of branches that Python could have cut short as optional.
 
 Always true: a winner has really ended. A job whose winner cannot end gets another result than the oracle.
@@ -9,8 +9,7 @@ Always true: a winner has really ended. A job whose winner cannot end gets anoth
 Elsewhere: test_oracle.py shows that the real asyncio stays within what this allows.
 """
 
-import asyncio
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
 
@@ -48,100 +47,6 @@ def _new_scope():
         yield inner
     finally:
         scope.reset(outer)
-
-
-class _Task:
-    """Its effects are optional until the program waits for it."""
-
-    def __init__(self, coroutine, name):
-        self.name = name
-        with _new_scope() as self.scope:
-            self.task = asyncio.create_task(coroutine)
-        self.scope.cut = True
-        self.result = self.task.result
-
-    def __await__(self):
-        self.scope.cut = self.scope.lost is not None
-        return self.task.__await__()
-
-    def cancel(self):
-        """It has ended."""
-
-
-class PatientAsyncio:
-    """Stands for the module. *seen* has what the job saw, by label."""
-
-    FIRST_COMPLETED, Queue, Semaphore = asyncio.FIRST_COMPLETED, asyncio.Queue, asyncio.Semaphore
-
-    def __init__(self, seen, long_s):
-        self._seen = seen
-        self._long_s = long_s
-        self._tasks = []
-
-    async def finish(self, *, returned):
-        """Let the tasks end that the program has left behind."""
-        while left := [one.task for one in self._tasks if not one.task.done()]:
-            await asyncio.wait(left)
-        for one in self._tasks:
-            one.task.exception()
-            if returned and one.name == "background":
-                one.scope.cut = False
-        self._tasks = []
-
-    async def to_thread(self, function):
-        return function()
-
-    def create_task(self, coroutine, name=None):
-        self._tasks.append(_Task(coroutine, name))
-        return self._tasks[-1]
-
-    async def gather(self, *branches, return_exceptions=False):
-        with _new_scope() as inner:
-            ends = await asyncio.gather(*branches, return_exceptions=True)
-        errors = [end for end in ends if isinstance(end, BaseException)]
-        if errors and not return_exceptions:
-            inner.cut = True
-            raise errors[0]
-        return ends
-
-    @asynccontextmanager
-    async def TaskGroup(self):
-        group = PatientAsyncio(self._seen, self._long_s)
-        yield group
-        ends = await asyncio.gather(*group._tasks, return_exceptions=True)
-        if errors := [end for end in ends if isinstance(end, BaseException)]:
-            for task in group._tasks:
-                task.scope.cut = True
-            raise BaseExceptionGroup("", errors)
-
-    async def wait(self, tasks, return_when):
-        label = race.get()
-        await asyncio.wait([one.task for one in tasks])
-        ended = [index for index, one in enumerate(tasks) if one.task.exception() is None]
-        winners = [index for index in self._seen.get(label, ()) if index in ended] or ended[:1]
-        for index, one in enumerate(tasks):
-            one.scope.cut, one.scope.lost = (False, None) if index in winners else (True, label)
-        return [tasks[index] for index in winners], [one for one in tasks if one.scope.cut]
-
-    def as_completed(self, branches):
-        label, left = race.get(), {}
-        tasks = [one if isinstance(one, _Task) else self.create_task(one) for one in branches]
-
-        async def next_one(turn):
-            if turn == 0:
-                left.update(await asyncio.gather(*tasks))
-            seen = self._seen.get(f"{label}.{turn}")
-            which = seen if seen in left else min(left)
-            return which, left.pop(which)
-
-        return map(next_one, range(len(tasks)))
-
-    def timeout(self, seconds):
-        return PatientJob(self._seen, self._long_s).timeout(seconds)
-
-    async def wait_for(self, coroutine, seconds):
-        async with self.timeout(seconds):
-            return await coroutine
 
 
 class _Branch:

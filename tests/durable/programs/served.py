@@ -41,9 +41,8 @@ select id, status::text, last_error,
 class Batch:
     """Programs on the database *db*. Each method may be repeated after an error of the connection."""
 
-    def __init__(self, db, *, previous=False):
+    def __init__(self, db):
         self._db = db
-        self._find_after_s = None if previous else _FIND_AFTER_S
         self._ledgers = Path(tempfile.mkdtemp(prefix="programs-"))
         self._added = {}
         self._unsent = []
@@ -64,7 +63,7 @@ class Batch:
         self._unsent += [(time.monotonic() + random.uniform(0, 1.5), trial, name) for name in world.LATE_SIGNALS]
         with conn.transaction():
             signal(conn, f"{trial} early", "early")
-            job = add(conn, job_of(source, trial, _SHORT_S, self._find_after_s))
+            job = add(conn, job_of(source, trial, _SHORT_S, _FIND_AFTER_S))
             self._added[job] = number, source, trial
 
     def send_signals(self, conn, *, early=False):
@@ -142,9 +141,9 @@ def _rows_on(conn):
     return lambda statement, *values: conn.execute(statement, values).fetchall()
 
 
-def serve(db, sources, rng, *, previous=False):
+def serve(db, sources, rng):
     """Run *sources*, which are by number. Returns what became of each, and how many faults of each sort there were."""
-    batch, faults = Batch(db, previous=previous), _Faults(db, rng)
+    batch, faults = Batch(db), _Faults(db, rng)
     conn, waiting = db.connect(), list(sources.items())[::-1]
     try:
         faults.start()

@@ -12,7 +12,7 @@ Elsewhere: the names that the source uses (world.py).
 from contextlib import contextmanager
 from typing import NamedTuple
 
-from tests.durable.programs.tree import ALWAYS, Program, raises, walk
+from tests.durable.programs.tree import ALWAYS, Program, walk
 
 _CONCURRENT = ("together", "pool", "task")
 _LIMITS = {
@@ -29,8 +29,6 @@ class _At(NamedTuple):
     counters: tuple[str, ...] = ()
     x: str = "x"
     undo: bool = False
-    items: tuple[str, ...] = ()
-    """The counters that no task is bound to: another one may get them in the next run."""
 
     def label(self, node, end=""):
         return _text(f"{self.branch}:{'undo' * self.undo}{node.number}{_counted(self.counters)}{end}")
@@ -40,7 +38,7 @@ class _At(NamedTuple):
 
 
 def source(program: Program) -> str:
-    return (_ExplicitWriter if "explicit" in program.ways else _Writer)(program.plain, program.ways).program(program)
+    return _Writer(program.plain, program.ways).program(program)
 
 
 def _counted(counters):
@@ -108,20 +106,19 @@ class _Writer:
 
     # ---- leaves
 
-    def name(self, node, at, *, has_arguments=False):
-        """A step without arguments has its item in its name: nothing else tells the uses of a pool apart."""
-        name = f"{node.kind} {node['name'] or node.number}"
-        return _text(name if has_arguments or "items" in self.ways else name + _counted(at.items))
+    def name(self, node):
+        return _text(f"{node.kind} {node['name'] or node.number}")
 
     def item(self, at):
         """The last argument of a call."""
         return f", item={_text(at.branch + _counted(at.counters))}" if "items" in self.ways else ""
 
     def step_call(self, node, at, fails=None):
-        name = self.name(node, at, has_arguments=True)
+        name = self.name(node)
         function = "w.call" if self.plain == bool(node["other_colour"]) else "w.call_plain"
-        label = f"Hidden({at.label(node)})" if node["hidden"] and (self.item(at) or not at.items) else at.label(node)
-        arguments = [label, at.x, fails or _fails(node) or 0, None, "w.clock()" if node["clock"] else None]
+        label = f"Hidden({at.label(node)})" if node["hidden"] else at.label(node)
+        clock = "w.clock()" if node["clock"] and self.item(at) else None  # only an item allows arguments to change
+        arguments = [label, at.x, fails or _fails(node) or 0, None, clock]
         if node["guard"] == "key inside":
             function, arguments[3] = f"{function}_with_key", name
         elif node["guard"] == "key as argument":
@@ -150,18 +147,10 @@ class _Writer:
         self.line(f"{at.x} = w.saw({at.label(node)}, {self.await_}{self.step_call(node, at, fails)})")
 
     def transaction_(self, node, at, fails=None):
-        step, label = f"step{node.number}", at.label(node)
-        limit = (", timeout=LONG" if node["limited"] else "") + self.item(at)
-        if "functions" in self.ways:
-            write = f"w.write{'_plain' * self.plain}, {label}, {at.x}, {fails or _fails(node) or 0}"
-            call = f"job.step_transaction({self.name(node, at, has_arguments=True)}, {write}{limit})"
-            self.line(f"{at.x} = w.saw({label}, {self.await_}{call})")
-            return
-        self.line(f"{step} = job.step_transaction({self.name(node, at)}{limit})")
-        with self.suite(f"{self.async_}with {step} as conn:"):
-            self.line(f"{self.await_}conn.execute(INSERT, [w.trial, {label}, {at.x}])")
-            self.line(f"{step}.value = w.wrote({label}, {at.x}, {fails or _fails(node) or 0})")
-        self.line(f"{at.x} = w.saw({label}, {step}.value)")
+        label, limit = at.label(node), ", timeout=LONG" if node["limited"] else ""
+        write = f"w.write{'_plain' * self.plain}, {label}, {at.x}, {fails or _fails(node) or 0}"
+        call = f"job.step_transaction({self.name(node)}, {write}{limit}{self.item(at)})"
+        self.line(f"{at.x} = w.saw({label}, {self.await_}{call})")
 
     def again_(self, node, at):
         counter = f"i{node.number}"
@@ -176,7 +165,7 @@ class _Writer:
 
     def sleep_call(self, node, at):
         times = f"{1 + node['longer']} * " if node["longer"] else ""
-        return f"job.sleep({self.name(node, at)}, {times}SHORT{self.item(at)})"
+        return f"job.sleep({self.name(node)}, {times}SHORT{self.item(at)})"
 
     def sleep_(self, node, at):
         self.line(self.await_ + self.sleep_call(node, at))
@@ -204,15 +193,14 @@ class _Writer:
     def receive_(self, node, at):
         """The handler's own branch has one topic for all. Whether a cancelled branch has received is open."""
         topic = '"main"' if node["shared"] and at.branch == "main" else at.label(node)
-        how = f"{node['how']}{'_by_job' * ('explicit' in self.ways and node['how'] in ('limited', 'raced'))}"
         topic += self.item(at)
-        call = f"w.{how}{'_plain' * self.plain}(job, {topic})" if node["how"] else f"job.receive({topic})"
+        call = f"w.{node['how']}{'_plain' * self.plain}(job, {topic})" if node["how"] else f"job.receive({topic})"
         self.line(f"{at.x} = mix({at.x}, w.saw({at.label(node)}, {self.await_}{call}))")
 
     def children_(self, node, at):
         child = f"w.child({at.label(node, '/{k}')}, {at.x}, {_fails(node) or 0})"
         jobs = f"[{child} for k in range({node['count'] or 0})]"
-        self.line(f"{at.x} = mix({at.x}, {self.await_}job.gather({self.name(node, at)}, {jobs}{self.item(at)}))")
+        self.line(f"{at.x} = mix({at.x}, {self.await_}job.gather({self.name(node)}, {jobs}{self.item(at)}))")
 
     def chance_(self, node, at):
         """All runs must see the same. The oracle cannot, so it does not enter `x`."""
@@ -226,7 +214,7 @@ class _Writer:
             self.line("await asyncio.to_thread(w.dawdle_plain)" if node["thread"] else "await w.dawdle()")
 
     def hang_call(self, node, at):
-        call = 'job.wait_for(w.signal("never")' if node["signal"] else f"job.sleep({self.name(node, at)}, LONG"
+        call = 'job.wait_for(w.signal("never")' if node["signal"] else f"job.sleep({self.name(node)}, LONG"
         return f"{call}{self.item(at)})"
 
     def hang_(self, node, at):
@@ -259,11 +247,8 @@ class _Writer:
         with self.suite("try:"):
             self.block(body, at)
         if node["catches"]:
-            star = "*" * any(one["how"] == "group" for one in walk(body))
             one_error = not any(one.kind in _CONCURRENT for one in walk(body))
-            with self.suite(f"except{star} ERRORS as error:"):
-                if any(one["how"] == "group" and raises(*one.blocks) for one in walk(body)):
-                    self.line("uncancel()")
+            with self.suite("except ERRORS as error:"):
                 told = "told(error)" if one_error else '"failed"'
                 seen = told if node["raises_again"] else f"w.saw({at.label(node)}, {told})"
                 self.line(f"{at.x} = mix({before}, {seen})")
@@ -279,160 +264,34 @@ class _Writer:
     def timeout_(self, node, at):
         before, after = f"x{node.number}", _LIMITS[node["passed"]].format(node["after"] or "LONG")
         self.line(f"{before} = {at.x}")
-        call = self.branch(node, 0, at) if node["wait_for"] else None
         self.line(f"w.race({at.label(node)})")
         with self.suite("try:"):
-            if call:
-                self.line(f"{at.x} = mix(await asyncio.wait_for({call}, {after}))")
-            else:
-                with self.suite(self.limit(after, at)):
-                    self.block(node.blocks[0], at)
+            with self.suite(f"{self.async_}with job.timeout(max(0, {after}){self.item(at)}):"):
+                self.block(node.blocks[0], at)
             self.line(f'w.saw({at.label(node)}, "in time")')
         with self.suite("except TimeoutError:"):
             self.line(f'{at.x} = mix({before}, w.saw({at.label(node)}, "timeout"))')
 
-    def limit(self, seconds, at):
-        return f"async with asyncio.timeout({seconds}):"
-
     # ---- in several branches
 
-    def branch(self, node, index, at, *, counter=None, loose=False):
-        """Define a function for a block of *node*, and return its call. With *counter*, the call needs a `k`."""
-        block, name = node.blocks[index], f"branch{node.number}{'abcd'[index]}"
-        own = (counter,) if counter else ()
-        inner = at._replace(branch=name + _counted(at.counters + own), counters=at.counters + own)
-        if node["bare"] and not (self.plain or counter or node["semaphore"]) and len(block) == 1:
-            [only] = block
-            if only.kind in ("step", "sleep", "hang") and not any(only.blocks):
-                return getattr(self, f"{only.kind}_call")(only, inner)
-        inner = inner._replace(x="x", items=at.items + own * loose)
-        # A branch may outlive its turn of a loop, so it binds what the loop changes.
-        kept = [*at.counters, *([f"room{node.number}"] if node["semaphore"] else [])]
-        with self.suite(f"{self.async_}def {name}({', '.join(['x', *own, *(f'{one}={one}' for one in kept)])}):"):
-            if node["semaphore"]:
-                if node["bare"]:
-                    self.line("w.dawdle_plain()" if self.plain else "await w.dawdle()")
-                with self.suite(f"{self.async_}with room{node.number}:"):
-                    self.block(block, inner)
-            else:
-                self.block(block, inner)
-            self.line(f"return {counter or index}, x" if node.kind == "as_completed" else "return x")
-        arguments = f"{at.x}, k" if counter else at.x
-        return f"partial({name}, {arguments})" if self.plain else f"{name}({arguments})"
-
-    def branches(self, node, at, first=0):
-        """A list of coroutines, or of functions in a plain handler."""
-        if node["more"] and len(node.blocks) == first + 1:
-            call = self.branch(node, first, at, counter=f"k{node.number}", loose=bool(node["coroutines"]))
-            return f"[{call} for k in range({1 + node['more']})]"
-        return f"[{', '.join(self.branch(node, index, at) for index in range(first, len(node.blocks)))}]"
-
-    def together_(self, node, at):
-        if node["semaphore"]:
-            self.line(f"room{node.number} = {'threading' if self.plain else 'asyncio'}.Semaphore({node['semaphore']})")
-        self.line(f"{at.x} = mix({at.x}, {self.joined(node, self.branches(node, at))})")
-
-    def joined(self, node, branches):
-        """Run *branches* side by side, and return an expression for their values."""
-        if self.plain:
-            return self.joined_threads(node, branches)
-        if node["how"] == "group":
-            with self.suite("async with asyncio.TaskGroup() as group:"):
-                self.line(f"tasks = [group.create_task(one) for one in {branches}]")
-            return "[task.result() for task in tasks]"
-        if node["how"] == "return_exceptions":
-            self.line(f"ends = await asyncio.gather(*{branches}, return_exceptions=True)")
-            return "[ended(end) for end in ends]"
-        self.line(f"values = await asyncio.gather(*{branches})")
-        return "values"
-
-    def joined_threads(self, node, branches):
-        if node["how"] == "threads":
-            self.line("values = {}")
-            self.line(
-                f"threads = [threading.Thread(target=keep, args=(values, *one)) for one in enumerate({branches})]"
-            )
-            for method in ("start", "join"):
-                with self.suite("for thread in threads:"):
-                    self.line(f"thread.{method}()")
-            return "sorted(values.items())"
-        with self.suite(f"with ThreadPoolExecutor({2 if node['narrow'] else 4}) as executor:"):
-            if node["how"] == "map":
-                self.line(f"values = list(executor.map(operator.call, {branches}))")
-            else:
-                self.line(f"values = [future.result() for future in [executor.submit(one) for one in {branches}]]")
-        return "values"
-
-    def pool_(self, node, at):
-        number, count = node.number, 2 + (node["more"] or 0)
-        items, done, item = f"items{number}", f"done{number}", f"item{number}"
-        if node["queue"]:
-            self.line(f"{items}, {done} = filled({'queue' if self.plain else 'asyncio'}.Queue(), {count}), {{}}")
-        else:
-            self.line(f"{items}, {done} = iter(range({count})), {{}}")
-        kept = ", ".join(f"{one}={one}" for one in (*at.counters, items, done))
-        inner = at.counting(item)
-        inner = inner._replace(branch=f"worker{number}{_counted(inner.counters)}", x="x", items=(*at.items, item))
-        with (
-            self.suite(f"{self.async_}def worker{number}(start, {kept}):"),
-            self.suite(f"for {item} in {f'taken({items})' if node['queue'] else items}:"),
-        ):
-            self.line("x = start")
-            self.block(node.blocks[0], inner)
-            self.line(f"{done}[{item}] = x")
-        worker = f"partial(worker{number}, {at.x})" if self.plain else f"worker{number}({at.x})"
-        self.joined(node, f"[{worker} for _ in range(2)]")
-        self.line(f"{at.x} = mix({at.x}, sorted({done}.items()))")
-
-    def task_(self, node, at):
-        self.line(f"task{node.number} = asyncio.create_task({self.branch(node, 0, at)})")
-        self.block(node.blocks[1], at)
-        self.line(f"{at.x} = mix({at.x}, await task{node.number})")
-
-    def background_(self, node, at):
-        self.line(f'w.tasks.append(asyncio.create_task({self.branch(node, 0, at)}, name="background"))')
-
-    def race_(self, node, at):
-        self.line(f"tasks = [asyncio.create_task(one) for one in {self.branches(node, at)}]")
-        self.line(f"w.race({at.label(node)})")
-        self.line("done, pending = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)")
-        with self.suite("for task in pending:"):
-            self.line("task.cancel()")
-        self.line(f"winners = w.saw({at.label(node)}, [k for k, task in enumerate(tasks) if task in done])")
-        self.line(f"{at.x} = mix({at.x}, winners, [tasks[k].result() for k in winners])")
-        if node["awaits_losers"]:
-            self.line("await asyncio.gather(*pending, return_exceptions=True)")
-
-    def as_completed_(self, node, at):
-        """The first block runs after each branch that ends. The others are the branches."""
-        branches, counter = self.branches(node, at, 1), f"i{node.number}"
-        if not node["coroutines"]:
-            branches = f"[asyncio.create_task(one) for one in {branches}]"
-        inner = at.counting(counter)
-        self.line(f"w.race({at.label(node)})")
-        with self.suite(f"for {counter}, next_one in enumerate(asyncio.as_completed({branches})):"):
-            self.line("which, value = await next_one")
-            self.line(f"{at.x} = mix({at.x}, w.saw({inner.label(node)}, which), value)")
-            self.block(node.blocks[0], inner)
-
-
-class _ExplicitWriter(_Writer):
-    """Writes branches and time limits as calls of `job`."""
-
-    def limit(self, seconds, at):
-        return f"{self.async_}with job.timeout(max(0, {seconds}){self.item(at)}):"
-
-    def branch(self, node, index, at, *, counter=None, loose=False):
-        """Define a function for a block of *node*, and return what spawns it."""
+    def branch(self, node, index, at, *, counter=None):
+        """Define a function for a block of *node*, and return what spawns it. With *counter*, that needs a `k`."""
         name, own = f"branch{node.number}{'abcd'[index]}", (counter,) if counter else ()
         inner = at._replace(branch=name + _counted(at.counters + own), counters=at.counters + own, x="x")
         with self.suite(f"{self.async_}def {name}({', '.join(['x', *inner.counters])}):"):
             self.block(node.blocks[index], inner)
             self.line("return x")
-        limit = 2 if node.kind == "pool" else node["semaphore"]
+        limit = 2 if node.kind == "pool" else node["limit"]
         item = f", item={'k' if counter else index}" * ("items" in self.ways)
         given = ", ".join([at.x, *at.counters, *["k"] * len(own)])
         return f'job.spawn("{node.kind} {node.number}", {name}, {given}{item}{f", limit={limit}" * bool(limit)})'
+
+    def branches(self, node, at, first=0):
+        """A list of spawned branches."""
+        if node["more"] and len(node.blocks) == first + 1:
+            call = self.branch(node, first, at, counter=f"k{node.number}")
+            return f"[{call} for k in range({1 + node['more']})]"
+        return f"[{', '.join(self.branch(node, index, at) for index in range(first, len(node.blocks)))}]"
 
     def together_(self, node, at):
         errors = ", return_exceptions=True" * (node["how"] == "return_exceptions")
@@ -469,6 +328,7 @@ class _ExplicitWriter(_Writer):
             self.line(f"{self.await_}job.wait_all(tasks, return_exceptions=True)")
 
     def as_completed_(self, node, at):
+        """The first block runs after each branch that ends. The others are the branches."""
         left, inner = f"left{node.number}", at.counting(f"i{node.number}")
         self.line(f"{left} = {self.branches(node, at, 1)}")
         with self.suite(f"for i{node.number} in range(len({left})):"):

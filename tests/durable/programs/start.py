@@ -7,6 +7,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar, copy_context
 
+from supervisor.model.handler import registry
 from tests.durable.programs.tree import ways_of
 from tests.durable.programs.world import World, function_of, ledger_of
 
@@ -25,8 +26,6 @@ def started(job, round, x, **arguments):
 
 
 def _edited(job, source):
-    from supervisor.model.handler import registry
-
     handler = registry()[job.kind]
     edition = importlib.import_module(f"{__package__}.{('second', 'first')[job.token % 2]}_edition")
     handler.fn = getattr(edition, handler.fn.__name__)
@@ -37,8 +36,6 @@ def _edited(job, source):
 
 
 def _wrap_tasks(loop):
-    from supervisor.durable.inferred.branch_tasks import watch_tasks
-
     before = loop.get_task_factory() or (lambda loop, coro, **options: asyncio.Task(coro, loop=loop, **options))
 
     async def traced(coro):
@@ -46,7 +43,6 @@ def _wrap_tasks(loop):
 
     if vars(loop).setdefault("neighbour", traced) is traced:
         loop.set_task_factory(lambda on, coro, **more: before(on, traced(coro) if _is_wrapped.get() else coro, **more))
-        watch_tasks(loop)  # as a worker does after its start hooks
 
 
 def wrap_threads():

@@ -84,6 +84,6 @@ def _is_defined(node):
         return ends and not raises(*node.blocks) and not any(_hangs_within(block[:-1]) for block in node.blocks)
     if any(map(_hangs_within, node.blocks)):
         return False
-    if node.kind in ("as_completed", "background", "hang") or node["how"] in ("threads", "map"):
+    if node.kind in ("as_completed", "background", "hang"):
         return not raises(*node.blocks)
     return not (node.kind == "try" and raises(*node.blocks[1:]))

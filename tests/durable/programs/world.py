@@ -8,21 +8,19 @@ import asyncio
 import functools
 import json
 import linecache
-import operator
 import os
-import queue
 import random
 import threading
 import time
 import zlib
 from collections import Counter
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from supervisor import Cancel, Job, NewJob
+from supervisor import Cancel, EndedStep, NewJob, Reject
 from supervisor.errors import JobsFailed, SignalTimeout
+from supervisor.model.steps import inside_step
 from tests.durable.programs.tree import ALWAYS, ways_of
 
 TABLE = "create table program_effect (trial text not null, label text not null, x bigint not null)"
@@ -99,7 +97,7 @@ def ledger_of(trial):
 
 
 class Sender:
-    """Sends the next two messages of each topic for which a job waits in vain. Release 0.2.0 has no table of them."""
+    """Sends the next two messages of each topic for which a job waits in vain."""
 
     ASKED = """
         select distinct s.job_id, s.name, j.payload ->> 'source' ~ '# ways:.* keyed'
@@ -117,7 +115,7 @@ class Sender:
 
     def answer(self, rows):
         """*rows* runs a statement and returns its rows. Returns whether any job had waited."""
-        asked = rows(self.ASKED, self._after) if hasattr(Job, "receive") else []
+        asked = rows(self.ASKED, self._after)
         for job, topic, keyed in asked:
             for _ in range(2):
                 sent = rows(self.BY_KEY if keyed else self.BY_ID, job, topic, str(self._sent[job, topic]))
@@ -127,8 +125,6 @@ class Sender:
 
 def chunks_of(rows, job):
     """What a new reader of the stream of *job* gets. *rows* runs a statement and returns its rows."""
-    if not hasattr(Job, "stream"):
-        return []
     read = "select what, value::json from supervisor.read_streams(null, array[%s::bigint], '{main}', '{0}', 9999)"
     return [value for what, value in rows(read, job) if what == "chunk"]
 
@@ -139,7 +135,6 @@ class World:
     def __init__(self, job, ledger, arguments):
         self.arguments = arguments
         self.trial = arguments["trial"]
-        self.tasks = []
         self._job = job
         self._ledger = ledger
 
@@ -170,7 +165,7 @@ class World:
         return self.effect(label, x, fails, self._job.step_key(name))
 
     def _say(self, label):
-        """Half of these calls begin by writing their label to a stream. The oracle and release 0.2.0 have none."""
+        """Half of these calls begin by writing their label to a stream. The oracle has none."""
         if hasattr(self._job, "stream") and mix(str(label)) % 2:
             self._job.stream().write(str(label))
             self._note("said", str(label))
@@ -202,14 +197,10 @@ class World:
 
     def may_give_up(self, x):
         if x % 8:
-            from supervisor import Reject  # release 0.2.0 has none
-
             raise (Reject if x % 2 else Cancel)(f"gives up with {x}")
 
     def _note_step(self, label):
         if "compensated" in ways_of(self.arguments.get("source", "")):
-            from supervisor.model.steps import inside_step  # release 0.2.0 has none
-
             self._note("in", label, inside_step.get().label)
 
     def reverse(self, label, key):
@@ -237,8 +228,6 @@ class World:
         return sum(one.what == "failure" and one.label == label and one.run <= self._job.token for one in events)
 
     def finished(self, name):
-        from supervisor import EndedStep  # release 0.2.0 has none
-
         return EndedStep(name=name)
 
     def child(self, label, x, fails):
@@ -256,51 +245,32 @@ class World:
             return job.receive(topic, timeout=self.arguments["short_s"], **item)
         return job.receive(topic, **item)
 
-    async def limited(self, job, topic, **item):
-        with suppress(TimeoutError):
-            async with asyncio.timeout(self.arguments["short_s"]):
-                return await job.receive(topic, **item)
-        return await job.receive(topic, **item)
-
-    async def raced(self, job, topic, **item):
-        """Two tasks wait for the topic, and only one may take a message."""
-
-        async def get():
-            return await job.receive(topic, **item)
-
-        tasks = [asyncio.create_task(get()) for _ in range(2)]
-        try:
-            [winner], _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            for task in tasks:
-                task.cancel()
-        return winner.result()
-
     async def until(self, job, topic, **item):
         return (await job.receive_until(topic, len, **item))[0]
 
     def until_plain(self, job, topic, **item):
         return job.receive_until(topic, len, **item)[0]
 
-    async def limited_by_job(self, job, topic, **item):
+    async def limited(self, job, topic, **item):
         with suppress(TimeoutError):
             async with job.timeout(self.arguments["short_s"], **item):
                 return await job.receive(topic, **item)
         return await job.receive(topic, **item)
 
-    def limited_by_job_plain(self, job, topic, **item):
+    def limited_plain(self, job, topic, **item):
         with suppress(TimeoutError), job.timeout(self.arguments["short_s"], **item):
             return job.receive(topic, **item)
         return job.receive(topic, **item)
 
-    async def raced_by_job(self, job, topic, **item):
+    async def raced(self, job, topic, **item):
+        """Two branches wait for the topic, and only one may take a message."""
         both = [job.spawn("listen", job.receive, topic) for _ in range(2)]
         first = await job.wait_first(both)
         for one in both:
             one.cancel()
         return await first
 
-    def raced_by_job_plain(self, job, topic, **item):
+    def raced_plain(self, job, topic, **item):
         both = [job.spawn("listen", job.receive, topic) for _ in range(2)]
         first = job.wait_first(both)
         for one in both:
@@ -349,40 +319,14 @@ def told(error):
 
 def ended(end):
     """What `return_exceptions=True` has given. Which of several errors it is depends on a race."""
-    if isinstance(end, BaseExceptionGroup):
-        return "failed" if end.split(ERRORS)[1] is None else repr(end)
     if isinstance(end, BaseException):
         return "failed" if isinstance(end, ERRORS) else repr(end)
     return end
 
 
-def uncancel():
-    """Before Python 3.13, a failed task group leaves its task marked as cancelled. Time limits trip on that."""
-    if asyncio._get_running_loop():
-        while asyncio.current_task().uncancel():
-            pass
-
-
-def keep(values, index, function):
-    values[index] = function()
-
-
-def filled(items, count):
-    for item in range(count):
-        items.put_nowait(item)
-    return items
-
-
-def taken(items):
-    with suppress(queue.Empty, asyncio.QueueEmpty):
-        while True:
-            yield items.get_nowait()
-
-
 _NAMES = {
-    **{one.__name__: one for one in (Boom, Hidden, SignalTimeout, ThreadPoolExecutor, functools.partial)},
-    **{one.__name__: one for one in (asyncio, operator, queue, threading, mix, told, ended, keep, filled, taken)},
-    "uncancel": uncancel,
+    **{one.__name__: one for one in (Boom, Hidden, SignalTimeout, functools.partial)},
+    **{one.__name__: one for one in (asyncio, mix, told, ended)},
     "shuffled": lambda count: random.sample(range(count), count),
     "ALWAYS": ALWAYS,
     "ERRORS": ERRORS,
@@ -393,15 +337,14 @@ _NAMES = {
 }
 
 
-def function_of(source, short_s, find_after_s, **names):
-    """The function that *source* defines. *find_after_s* is None for a release without that option."""
+def function_of(source, short_s, find_after_s):
+    """The function that *source* defines. *find_after_s* is None for the oracle."""
     names = {
         **_NAMES,
         "__name__": "program",
         "SHORT": short_s,
         "PAUSE": lambda attempt: short_s,  # with jitter, a run would wait in place for the rest of a pause
         "FIND_AFTER": {} if find_after_s is None else {"find_after": find_after_s},
-        **names,
     }
     exec(_compiled(source), names)
     return names["program"]

@@ -1,4 +1,4 @@
-"""The source of a handler shows what keeps it from being strict."""
+"""The source of a handler shows the calls that a replay could not repeat."""
 
 import asyncio
 import json
@@ -41,7 +41,7 @@ def has_block(job: Job):
         pass
 
 
-async def is_strict(job: Job):
+async def replayable(job: Job):
     heartbeat = asyncio.create_task(asyncio.sleep(60))
     async with job.timeout(5):
         pages = await job.wait_all([job.spawn("page", page, job, url, item=url) for url in "ab"])
@@ -64,5 +64,5 @@ def test_the_line_and_the_remedy_are_named(function):
     assert remedy.strip() in advice
 
 
-def test_tasks_and_timeouts_without_steps_do_not_prevent_strict_replay():
-    assert reasons(is_strict) == []
+def test_tasks_and_timeouts_without_steps_are_no_finding():
+    assert reasons(replayable) == []
