@@ -36,13 +36,13 @@ install "$extras" --requirement "$work/tools.txt" \
 [ -n "$quick" ] || run_tests "$@" \
     tests/unit --ignore tests/unit/test_log.py --ignore tests/unit/test_typing.py --ignore tests/unit/test_circles.py \
     --ignore tests/unit/test_programs_in_strings.py \
-    tests/cron/test_timetable.py tests/durable/test_thread_inspection.py tests/forecast/test_estimate.py \
+    tests/cron/test_timetable.py tests/forecast/test_estimate.py \
     tests/needs/test_model.py tests/needs/test_outage_errors.py tests/outbox/test_driver.py \
     tests/outbox/test_event_buffer.py tests/outbox/test_event_content.py tests/queue_limits/test_parent.py \
     tests/stacks/test_reading_threads.py \
     tests/adapters \
     tests/testing/test_drain.py tests/testing/test_durable.py tests/testing/test_run.py \
-    tests/durable/test_block_exits.py tests/durable/test_gather.py tests/durable/test_unseen_changes.py \
+    tests/durable/test_branches.py tests/durable/test_gather.py tests/durable/test_unseen_changes.py \
     tests/db/test_link.py tests/results/test_sql.py tests/db/test_service_connection.py \
     tests/process/test_drain.py tests/process/test_sentry.py tests/process/test_traces.py \
     tests/faults/test_pool.py \

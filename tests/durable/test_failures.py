@@ -123,8 +123,8 @@ def test_one_failed_branch_is_tried_again_and_the_others_are_not(stage, how):
             await job.step("first", function, name)
             await job.step("second", stage.do, name, "again")
 
-        limit = 1 if how == "limited" else None
-        all_ = [job.spawn("one", one, *each, limit=limit) for each in (("a", flaky), ("b", slow), ("c", slow))]
+        limit, work = 1 if how == "limited" else None, [("a", flaky), ("b", slow), ("c", slow)]
+        all_ = [job.spawn("one", one, name, function, item=name, limit=limit) for name, function in work]
         for result in await job.wait_all(all_, return_exceptions=how != "raised"):
             if result is not None:
                 raise result
@@ -321,9 +321,12 @@ def test_a_transaction_that_gets_no_connection_fails_the_attempt_and_is_no_error
             raise errors.pop()
         return connection(of)
 
+    async def book(conn):
+        stage.do("book")
+
     async def order(job: Job):
         try:
-            await job.step_transaction("book", lambda conn: stage.do("book"))
+            await job.step_transaction("book", book)
         except Exception:
             await job.step("refund", stage.do, "refund")
 

@@ -6,7 +6,7 @@ import pytest
 
 from supervisor import Job
 from tests.db.shared import shares_db
-from tests.durable.stage import DAY, db, shared_dbs, stage  # noqa: F401
+from tests.durable.stage import DAY, db, shared_dbs, stage, turned  # noqa: F401
 
 pytestmark = shares_db
 # ruff: noqa: F811 - the fixtures
@@ -25,8 +25,11 @@ def ship(stage):
     return ship
 
 
-async def ship_all(job, ship, join):
-    branches = [job.spawn("parcel", job.step, "ship", ship, parcel, limit=1) for parcel in "abc"]
+async def ship_all(job, ship, join, *, items=True):
+    async def one(parcel):
+        await job.step("ship", ship, parcel, item=parcel if items else None)
+
+    branches = [job.spawn("parcel", one, parcel, limit=1) for parcel in "abc"]
     for result in await job.wait_all(branches, return_exceptions=join == "collected"):
         if isinstance(result, Exception):
             raise result
@@ -56,7 +59,8 @@ def assert_only_refunded(stage):
 
 @pytest.mark.parametrize("join", JOINS)
 @pytest.mark.parametrize("where", ["except", "in a branch", "at the second try"])
-def test_a_branch_does_not_ship_after_the_refund(stage, ship, join, where):
+@pytest.mark.parametrize("items", [False, True])
+def test_a_branch_does_not_ship_after_the_refund(stage, ship, join, where, items):
     pay_back = stage.failing(where == "at the second try", OSError)
 
     async def order(job: Job):
@@ -64,13 +68,27 @@ def test_a_branch_does_not_ship_after_the_refund(stage, ship, join, where):
             await job.step("refund", pay_back, "refund")
 
         try:
-            await ship_all(job, ship, join)
+            await ship_all(job, ship, join, items=items)
         except Exception as error:
             if where == "in a branch":
                 await job.spawn("undo", refund)
             else:
                 await refund()
             raise RuntimeError("no order") from error
+
+    assert_only_refunded(stage.play(order))
+
+
+def test_a_refund_for_a_member_of_an_exception_group_counts(stage, ship):
+    async def order(job: Job):
+        branches = [job.spawn("parcel", job.step, "ship", ship, parcel, limit=1) for parcel in "abc"]
+        ends = await job.wait_all(branches, return_exceptions=True)
+        try:
+            if errors := [end for end in ends if isinstance(end, Exception)]:
+                raise ExceptionGroup("not shipped", errors)
+        except* ValueError:
+            await job.step("refund", stage.do, "refund")
+            raise
 
     assert_only_refunded(stage.play(order))
 

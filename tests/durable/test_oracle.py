@@ -16,7 +16,7 @@ CONSTRUCTS = (
     "job.step(", "w.call_plain", "find=", "attempts=", "_with_key", "job.step_key(", "lambda", "step_transaction",
     "job.sleep(", "job.wait_for(", "job.wait_for_first(", "job.gather(", "job.restart(", "except SignalTimeout",
     "finally:", "raise\n", "job.spawn(", "job.wait_all(", "return_exceptions", "job.wait_first(", "job.timeout(",
-    "limit=", "job.receive(", "job.undo(", '"background', '"as_completed', '"pool', '"task', "to_thread",
+    "limit=", "job.receive(", "job.undo(", '"background', '"as_completed', '"pool', '"task', "in_thread",
 )  # fmt: skip
 
 STEPS = source(

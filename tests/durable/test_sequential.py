@@ -128,6 +128,18 @@ def test_a_replay_without_recorded_steps_needs_no_loop(stage, loop_turns):
 
 
 @shares_db
+def test_a_handler_with_tasks_but_without_steps_stores_nothing(stage, monkeypatch):
+    async def crawl(job: Job):
+        async with asyncio.timeout(60):
+            await asyncio.gather(asyncio.sleep(0), asyncio.to_thread(int))
+        if job.token == 1:
+            raise OSError("not now")
+
+    monkeypatch.setattr(ConnectionStore, "store", None)
+    assert stage.play(crawl).events == ["failed", "done"]
+
+
+@shares_db
 @pytest.mark.parametrize("statement", ["store", "load"])
 def test_no_step_starts_if_the_lease_is_lost_before_it(stage, statement, monkeypatch):
     async def lose(run):

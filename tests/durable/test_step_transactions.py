@@ -175,7 +175,6 @@ def test_listeners_of_a_session_hear_only_of_the_real_commit(stage, booked):
     ],
 )
 def test_postgresql_says_whether_a_step_has_written_around_it(stage, booked, statement, status):
-
     def order(job: Job):
         with job.transaction() as conn:
             conn.execute(BOOK, ["seat"])

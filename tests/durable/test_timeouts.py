@@ -188,7 +188,7 @@ def test_a_limit_that_began_without_time_fires_again(stage, later, is_first):
     assert stage.play(order).done() == ["refund"]
 
 
-@pytest.mark.parametrize("inside", ["nothing", "step", "function", "signal"])
+@pytest.mark.parametrize("inside", ["nothing", "step", "function", "branch", "signal"])
 def test_a_deadline_that_was_kept_stays_kept_when_a_replay_comes_after_it(stage, inside):
     async def order(job: Job):
         async def pack():

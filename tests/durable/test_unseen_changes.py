@@ -28,7 +28,7 @@ def test_child_jobs_in_other_places_stop_the_job(stage, later):
             zip(words, job.gather("all", [NewJob("unseen.echo", {"word": one}) for one in words]), strict=False)
         )
 
-    assert "wrong places" in stage.play(send).error("step")
+    assert {"ba": "wrong places", "abc": "different arguments"}[later] in stage.play(send).error("step")
 
 
 class Payment(BaseModel):

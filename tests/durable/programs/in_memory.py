@@ -120,6 +120,8 @@ class _OracleWorld(_InMemory):
     async def dawdle(self):
         pass
 
+    dawdle_in_thread = dawdle
+
     def dawdle_plain(self):
         pass
 

@@ -211,7 +211,7 @@ class _Writer:
         if self.plain:
             self.line("w.dawdle_plain()")
         else:
-            self.line("await asyncio.to_thread(w.dawdle_plain)" if node["thread"] else "await w.dawdle()")
+            self.line("await w.dawdle_in_thread()" if node["thread"] else "await w.dawdle()")
 
     def hang_call(self, node, at):
         call = 'job.wait_for(w.signal("never")' if node["signal"] else f"job.sleep({self.name(node)}, LONG"

@@ -285,6 +285,9 @@ class World:
         for _ in range(random.choice([0, 0, 1, 3, 8])):
             await asyncio.sleep(0)
 
+    async def dawdle_in_thread(self):
+        await asyncio.to_thread(self.dawdle_plain)
+
     def dawdle_plain(self):
         if random.random() < 0.5:
             threading.Event().wait(random.random() * _DAWDLE_S)
@@ -326,7 +329,7 @@ def ended(end):
 
 _NAMES = {
     **{one.__name__: one for one in (Boom, Hidden, SignalTimeout, functools.partial)},
-    **{one.__name__: one for one in (asyncio, mix, told, ended)},
+    **{one.__name__: one for one in (mix, told, ended)},
     "shuffled": lambda count: random.sample(range(count), count),
     "ALWAYS": ALWAYS,
     "ERRORS": ERRORS,
