@@ -47,7 +47,7 @@ def test_a_transaction_that_was_rolled_back_before_one_that_committed_stops_the_
     async def order(job):
         await job.step_transaction("debit", lambda conn: stage.do("debit"))
 
-    assert "rolled back" in handed_over(stage, order, ("debit", 2, "transaction", None)).error("step")
+    assert "'debit#2'" in handed_over(stage, order, ("debit", 2, "transaction", None)).error("step")
     assert stage.effects == []
 
 
@@ -69,5 +69,5 @@ def test_a_caught_error_is_not_guessed_from_its_text(stage):
         await job.step("refund", stage.do, "refund")
 
     handed_over(stage, order, ("ship", 1, "step", ValueError("no")), ("refund", 1, "step", "r"))
-    assert 'replay="inferred"' in stage.error("step")
+    assert "recorded only the text" in stage.error("step")
     assert stage.effects == []

@@ -272,6 +272,12 @@ class Journal:
     def _fits(self, call: Call, entry: Entry) -> bool:
         """Check that *call* matches *entry*, which has the same branch, name and turn. Raises Unsure."""
         step, origin = entry.step, entry.origin
+        if step.origin is None and step.state == "begun" and step.failures and step.place < self.last_place:
+            raise Unsure(
+                step,
+                "the handler went on after this step's error, of which release 0.2.0 recorded only the text. A replay "
+                "cannot raise that error again. Let a supervisor of 0.10.0 finish the job",
+            )
         is_retried = step.state == "failed" and step.again == "next"
         bound = call.bound_args_digest and (step.identity or {}).get("bound", call.bound_args_digest)
         differs = origin.digest != call.digest or bound != call.bound_args_digest
