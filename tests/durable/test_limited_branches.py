@@ -116,17 +116,19 @@ def test_a_step_that_timed_out_does_not_ship_after_the_refund(stage):
     assert [one for one in stage.effects if one in ("a", "refund")] == ["refund"]
 
 
-def test_a_step_for_another_error_does_not_prevent_the_retry(stage, ship):
+def test_the_steps_of_an_independent_branch_do_not_prevent_the_retry(stage, ship):
     async def order(job: Job):
-        shipping = job.spawn("all", ship_all, job, ship, "collected")
-        await job.wait_first([shipping])
-        try:
-            raise KeyError("no address")
-        except KeyError:
-            await job.step("ask", stage.do, "ask")
-        await shipping
+        async def tell():
+            await job.sleep("later", 0)
+            for word in ("ask", "tell"):
+                await job.step(word, stage.do, word)
 
-    assert stage.play(order).done() == ["a failed", "b", "c", "ask", "a"]
+        both = [job.spawn("all", ship_all, job, ship, "collected"), job.spawn("tell", tell)]
+        for end in await job.wait_all(both, return_exceptions=True):
+            if end is not None:
+                raise end
+
+    assert sorted(stage.play(order).done()) == ["a", "a failed", "ask", "b", "c", "tell"]
 
 
 @pytest.mark.parametrize("join", JOINS)

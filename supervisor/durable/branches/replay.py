@@ -105,11 +105,7 @@ class CatchUp:
         conductor = self._of
         pending = conductor.pending
         if (failed := self._acted_on(wanted)) is not None:
-            pending.retry_candidates.remove(failed)
-            failed.handled = True
-            failed.step = failed.stored._replace(again=None)
-            conductor.notes.add(failed)
-            return await conductor.hand(failed)
+            return await self._fail_again(failed)
         ended, pending.ended = pending.ended, []
         if await conductor.order(ended):
             return True
@@ -132,6 +128,29 @@ class CatchUp:
             failed = [call for call in failed if not _is_other_item_of_loop(call, wanted)]
         return min(failed, key=lambda call: call.stored.seen or 0, default=None)
 
+    def _acted_on_after_its_pool(self) -> Call | None:
+        """Return the first call due for a retry whose error a later step outside its pool may have answered.
+
+        Under `limit=`, the steps of other items come first and wait for the call's slot, so they hide that answer.
+        """
+        later = [entry for entry in self._of.journal.to_come() if entry.had_effect and not entry.is_out_of_turn]
+        failed = (
+            call
+            for call in self._of.pending.retry_candidates
+            if (seen := call.stored.seen)
+            and any(seen < entry.step.place and _is_outside_pool(call, entry) for entry in later)
+        )
+        return min(failed, key=lambda call: call.stored.seen or 0, default=None)
+
+    async def _fail_again(self, failed: Call) -> bool:
+        """Deliver the recorded error of *failed* instead of retrying it."""
+        conductor = self._of
+        conductor.pending.retry_candidates.remove(failed)
+        failed.handled = True
+        failed.step = failed.stored._replace(again=None)
+        conductor.notes.add(failed)
+        return await conductor.hand(failed)
+
     async def _advance_independent_calls(self, wanted: Entry) -> bool | None:
         """Advance the calls that need not wait for *wanted*. Return None if there are none."""
         conductor = self._of
@@ -140,6 +159,8 @@ class CatchUp:
             return await conductor.hand(due)
         if wanted.is_out_of_turn:
             return await conductor.progress.act()
+        if (failed := self._acted_on_after_its_pool()) is not None:
+            return await self._fail_again(failed)
         loose = pending.loose if self._may_lack_items(wanted) else []
         for call in [
             entry for entry in loose if entry.item is not None and not journal.has_uncalled_steps_for(entry.item)
@@ -168,10 +189,21 @@ def _is_other_item_of_loop(call: Call, entry: Entry) -> bool:
     if call.item is None or str(call.item) == entry.item:
         return False
     branch = Origin.of(call.stored).branch
-    for part, other in zip(branch.split("/"), entry.origin.branch.split("/"), strict=False):
+    return branch == entry.origin.branch or _are_of_one_pool(branch, entry.origin.branch)
+
+
+def _is_outside_pool(call: Call, entry: Entry) -> bool:
+    """Return whether *entry* is neither in or below the branch of *call*, nor in another branch of its pool."""
+    branch = Origin.of(call.stored).branch
+    return not (f"{entry.origin.branch}/".startswith(f"{branch}/") or _are_of_one_pool(branch, entry.origin.branch))
+
+
+def _are_of_one_pool(branch: str, other_branch: str) -> bool:
+    """Return whether the two branches are, or descend from, siblings that were spawned under the same name."""
+    for part, other in zip(branch.split("/"), other_branch.split("/"), strict=False):
         if part != other:
             return re.split("[~#]", part)[0] == re.split("[~#]", other)[0]
-    return branch == entry.origin.branch
+    return False
 
 
 def _format_branch(branch: str) -> str:
