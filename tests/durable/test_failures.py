@@ -120,8 +120,8 @@ def test_one_failed_branch_is_tried_again_and_the_others_are_not(stage, how):
 
     async def order(job: Job):
         async def one(name, function):
-            await job.step("first", function, name)
-            await job.step("second", stage.do, name, "again")
+            await job.step("first", function, name, item=name)
+            await job.step("second", stage.do, name, "again", item=name)
 
         limit, work = 1 if how == "limited" else None, [("a", flaky), ("b", slow), ("c", slow)]
         all_ = [job.spawn("one", one, name, function, item=name, limit=limit) for name, function in work]

@@ -560,16 +560,16 @@ def test_a_compensation_for_a_tool_is_refused_before_the_tool_runs():
 greeter = plain()
 
 
-def test_the_wrong_decorator_and_a_forgotten_run_agent_are_reported():
+def test_a_synchronous_handler_and_a_forgotten_run_agent_are_reported():
     @handler(next(_kinds))
-    async def undeclared(job: Job):
-        await run_agent(job, greeter.run("a"))
+    def synchronous(job: Job):
+        asyncio.run(run_agent(job, greeter.run("a")))
 
     @workflow(next(_kinds))
     async def forgetful(job: AsyncJob):
         await greeter.run("a")
 
-    assert "@workflow" in run(undeclared).error
+    assert "@workflow" in run(synchronous).error
     with pytest.raises(InvalidHandler, match=r"await run_agent\("):
         run(forgetful)
     with pytest.warns(WorkflowWarning, match=r"await run_agent\("):

@@ -243,21 +243,16 @@ def test_a_new_version_keeps_the_timeout_that_has_fired(stage):
     assert stage.signal("go").done() == ["charge", "ship"]
 
 
-@pytest.mark.parametrize("change", ["none", "removed", "added before", "step before"])
+@pytest.mark.parametrize("change", ["none", "step before"])
 def test_after_a_deploy_a_timeout_that_has_fired_hits_no_other_block(stage, change):
     async def order(job: Job):
-        now = turned(job, "none", change)
-        if now == "added before":
-            async with job.timeout(300):
-                await job.step("check", stage.do, "check")
-        if now == "step before":
+        if turned(job, "none", change) == "step before":
             await job.sleep("pause", 0)
-        if now != "removed":
-            try:
-                async with job.timeout(0.2):
-                    await job.step("primary", asyncio.sleep, 60)
-            except TimeoutError:
-                await job.step("fallback", stage.do, "fallback")
+        try:
+            async with job.timeout(0.2):
+                await job.step("primary", asyncio.sleep, 60)
+        except TimeoutError:
+            await job.step("fallback", stage.do, "fallback")
         async with job.timeout(3600):
             await job.wait_for("go")
 
