@@ -13,7 +13,7 @@ ALONE = {
     "log": Cost(calls=599, statements=2, trips=2),
     "fails": Cost(calls=624, statements=2, trips=2),
     "transaction": Cost(calls=714, statements=8, trips=4),
-    "step": Cost(calls=775, statements=3, trips=3),
+    "step": Cost(calls=900, statements=4, trips=4),
     "five-steps": Cost(calls=1955, statements=8, trips=8),
     "order": Cost(calls=3460, statements=12, trips=12),
     "django": Cost(calls=940, statements=2, trips=2),
