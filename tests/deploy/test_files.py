@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from manual.pages import address, all_pages, prose, targets
+from manual.pages import address, all_pages, anchors, prose
 from supervisor.parent.common import MAX_SHARED_LINKS
 from supervisor.settings import unknown_variables
 from tests.deploy import shipped
@@ -108,7 +108,7 @@ def test_links_of_a_page_lead_somewhere(page: Path) -> None:
     for path, anchor in re.findall(r"\]\((?!https?:)([^)#]*)(?:#([^)]*))?\)", prose(page.read_text(encoding="utf-8"))):
         target = page.parent / path if path else page
         assert target.exists(), path
-        assert not anchor or anchor in targets(target.read_text(encoding="utf-8")), f"{path}#{anchor}"
+        assert not anchor or anchor in anchors(target.read_text(encoding="utf-8")), f"{path}#{anchor}"
 
 
 def test_settings_that_the_pages_name_exist() -> None:
