@@ -51,7 +51,7 @@ from pathlib import Path
 from typing import Annotated, Any, Final
 from urllib.parse import urlsplit
 
-from psycopg import AsyncConnection, errors, sql
+from psycopg import AsyncConnection
 from pydantic import AfterValidator
 from pydantic_core import PydanticCustomError
 
@@ -96,10 +96,8 @@ HookUrl = Annotated[str, AfterValidator(check_url)]
 @handler("webhook.deliver", queue="webhooks", max_attempts=24, timeout=TOTAL_S + 10, backoff=Backoff(base=5, cap=21600))
 async def deliver(job: Job, url: HookUrl, event: str, data: dict[str, Any]) -> None:
     """Send *event* with *data* to *url*."""
-    # In a new application, replace the next two lines with `message_id = f"msg_{job.step_key('id')}"`, and delete
-    # _choose_id. Existing jobs need the step: they have recorded it, or have sent an id of an earlier form.
     has_database = job.services is not None and job.id != 0  # a unit test has none
-    message_id = await job.step_transaction("id", _choose_id, job) if has_database else f"job_{job.id}"
+    message_id = await job.step_transaction("id", _new_id, job) if has_database else f"job_{job.id}"
     try:
         async with asyncio.timeout(TOTAL_S):
             await _deliver(job, message_id, url, event, data)
@@ -107,15 +105,9 @@ async def deliver(job: Job, url: HookUrl, event: str, data: dict[str, Any]) -> N
         raise Retry(reason=f"{_host(url)} had not answered in full after {TOTAL_S:g} s") from None
 
 
-async def _choose_id(conn: AsyncConnection[Any], job: Job) -> str:
-    """The message's id. A job from before the upgrade to release 0.8 keeps the id that its receiver may have seen."""
-    is_older = job.attempt > 1  # an older worker has made the first attempt
-    table = sql.Identifier(os.environ.get("SUPERVISOR_SCHEMA") or "supervisor", "migration")
-    with contextlib.suppress(errors.UndefinedTable):  # the schema was given only as --schema
-        async with conn.transaction():
-            upgrade = sql.SQL("select from {} where name ~ 'published_roots' and applied_at > %s").format(table)
-            is_older |= (await conn.execute(upgrade, [job.created_at])).rowcount > 0
-    return f"job_{job.id}" if is_older else f"msg_{job.step_key()}"
+async def _new_id(conn: AsyncConnection[Any], job: Job) -> str:
+    """The message's id. It is recorded as a step, so every worker sends the same one during a deploy."""
+    return f"msg_{job.step_key()}"
 
 
 async def _deliver(job: Job, message_id: str, url: str, event: str, data: dict[str, Any]) -> None:

@@ -150,7 +150,7 @@ def _database_routes(dashboard: DashboardProtocol, view: DatabaseView) -> list[B
             "schedules",
             "/schedules",
             "/schedules.json",
-            lambda request: schedules.page(answers, request.query_params, data_only=wants_json(request)),
+            lambda request: schedules.page(answers, request.query_params),
         ),
         (
             "schedules",

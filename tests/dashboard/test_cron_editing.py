@@ -104,16 +104,9 @@ def test_the_pages_have_each_schedule_once(db, dashboard):
             after = pages[after]["next"]
         assert [name for data in pages.values() for name in names(data)] == [f"bill:{n:05}" for n in numbers]
         assert [data["previous"] for data in pages.values()] == [None, *pages][:-1]
-    assert page.json("/schedules")["left_out"] == 1_500 - MAX_SHOWN
+    assert page.json("/schedules")["next"] == f"bill:{MAX_SHOWN:05}"
     assert "starts with this text" in page.get("/schedules?prefix=ill").text
     assert page.get("/schedules?prefix=%00").status_code == 400
-
-
-def test_retired_schedules_do_not_crowd_others_out_of_the_plain_json(db, dashboard):
-    add_many(db, 1, 250)
-    db.execute("update supervisor.schedule set retired_at = now() where name <= 'bill:00060'")
-    data = dashboard().json("/schedules")
-    assert (names(data)[:190], data["left_out"]) == ([f"bill:{n:05}" for n in range(61, 251)], 50)
 
 
 def test_no_page_reads_more_rows_or_scans_more_often_with_more_schedules(db, dashboard, report):

@@ -17,8 +17,8 @@ from supervisor.db.queries import gates, tasks
 from supervisor.db.queries.last_statement import send_last_sync
 from supervisor.db.schema import roles as rights
 from supervisor.db.schema.migrate import migrate
-from supervisor.db.schema.rights import LOOKUPS
-from supervisor.db.schema.roles import FUNCTIONS, PURPOSES, SEQUENCES, TABLES, RolesRefused, names
+from supervisor.db.schema.rights import FUNCTIONS, LOOKUPS, PURPOSES, SEQUENCES, TABLES
+from supervisor.db.schema.roles import RolesRefused, names
 from supervisor.errors import InvalidJob, UniqueConflict
 from supervisor.features.forecast import queries as forecast
 from supervisor.model.new_job import NewJob

@@ -397,19 +397,17 @@ def resolve_to(monkeypatch: pytest.MonkeyPatch, *addresses: str) -> list[str]:
     return asked
 
 
-def test_the_id_survives_a_restore_and_older_jobs_keep_theirs(db, service, receiver):
-    def delivered_id(change):
+def test_a_job_that_gets_a_used_id_after_a_restore_has_another_message_id(db, service, receiver):
+    def delivered_id():
         conn, sent = db.connect(), len(receiver.requests)
         with conn.transaction():
             conn.execute("delete from supervisor.history; select setval('supervisor.job_id_seq', 40)")
             deliver.enqueue(conn, url=receiver.url, event="order.paid", data={})
-            conn.execute(f"update supervisor.job set {change}")
         db.wait_for("select count(*) from supervisor.history", 1, 60)
         return receiver.requests[sent][1]["webhook-id"]
 
     service(handlers="handlers.webhook", processes=1)
-    assert delivered_id("created_at = '2020-01-01'") == delivered_id("attempts = 1") == "job_41"
-    assert delivered_id("attempts = 0") != delivered_id("attempts = 0")
+    assert delivered_id() != delivered_id()
 
 
 def test_the_webhook_can_be_tested_without_a_database(receiver):

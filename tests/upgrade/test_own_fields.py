@@ -7,15 +7,14 @@ import sys
 import pytest
 from pydantic import BaseModel
 
-from supervisor import EndedStep, signal
+import supervisor
+from supervisor import EndedStep, needs, queues, schedules, signal
 from supervisor.db.schema.migrate import migrate
-from supervisor.durable.inferred.digests import digest_of
 from supervisor.durable.journal.arguments import as_recorded, digest_of_data
 from supervisor.durable.journal.own_fields import DIGESTED_FIELDS
 from tests.support.logins import OWNER
 from tests.support.service import ROOT, Service
 from tests.upgrade import releases
-from tests.upgrade.test_pickles import public_classes
 
 SETTINGS = {"handlers": "tests.upgrade.ended_handlers", "roles": OWNER, "processes": 1}
 FIELDS_OF_TUPLES = """
@@ -41,7 +40,7 @@ def test_a_failure_handler_continues_in_the_other_release(blank_db, release, sta
     if state != "begun before the migration":
         migrate(db.conninfo)
     with Service(db, root=first, **SETTINGS) as service:
-        db.execute("select supervisor.enqueue('order.strict'), supervisor.enqueue('order.inferred')")
+        db.execute("select supervisor.enqueue('order.strict'), supervisor.enqueue('order.handler')")
         db.wait_for("select count(*) from supervisor.jobs where waits_for = 'signal'", 2, 60)
         assert service.stop() == 0
 
@@ -50,23 +49,23 @@ def test_a_failure_handler_continues_in_the_other_release(blank_db, release, sta
     with Service(db, root=second, **SETTINGS):
         db.wait_for("select count(*) from supervisor.job", 0, 60)
 
-    ends = "select status, last_error from supervisor.jobs where kind in ('ended.strict', 'ended.inferred')"
+    ends = "select status, last_error from supervisor.jobs where kind in ('ended.strict', 'ended.handler')"
     assert db.rows(ends) == [("done", None)] * 2
 
 
-@pytest.mark.parametrize("digest", [digest_of_data, digest_of])
-def test_a_later_field_is_ignored_and_other_data_is_not(digest):
+def test_a_later_field_is_ignored_and_other_data_is_not():
     step = EndedStep(name="charge", value=1, ended_s=None)
-    recorded = digest(7, (step,), None)
+    recorded = digest_of_data(7, (step,), None)
     with_later_field, with_other_value = (step.model_copy(update={name: 2}) for name in ("later", "value"))
 
-    assert digest(7, (with_later_field,), None) == recorded
+    assert digest_of_data(7, (with_later_field,), None) == recorded
     for earlier in (recorded, recorded.in_0_7):
-        assert as_recorded(digest(7, (with_other_value,), None), earlier, None) != earlier
+        assert as_recorded(digest_of_data(7, (with_other_value,), None), earlier, None) != earlier
 
 
 def test_each_public_model_has_a_closed_list_of_fields():
-    assert {cls for cls in public_classes().values() if issubclass(cls, BaseModel)} <= DIGESTED_FIELDS.keys()
+    public = [getattr(module, name) for module in (supervisor, needs, queues, schedules) for name in module.__all__]
+    assert {one for one in public if isinstance(one, type) and issubclass(one, BaseModel)} <= DIGESTED_FIELDS.keys()
 
 
 def test_no_public_named_tuple_has_gained_a_field():

@@ -3,7 +3,7 @@
 Parameters of the address: prefix (of the names), after (the last name of the page before).
 
 Always true: the next runs are computed by the same code, and from the same row, as the supervisors use. A page reads
-only its own rows. The exception is the JSON without parameters, which counts the schedules that it leaves out.
+only its own rows.
 """
 
 from collections.abc import Mapping
@@ -14,7 +14,6 @@ from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.db.queries import status as status_sql
 from supervisor.features.cron import listing
-from supervisor.features.cron import queries as schedules_sql
 from supervisor.features.cron.api import format_missed, next_runs
 from supervisor.features.cron.queries import Schedule
 
@@ -27,24 +26,11 @@ def list_position(params: Mapping[str, str]) -> dict[str, str | None]:
     return {name: parameters.text(params, name, exact=True) for name in ("prefix", "after")}
 
 
-async def page(answers: SharedAnswers, params: Mapping[str, str], *, data_only: bool = False) -> Page:
+async def page(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
     """One page of the entries by name, with its retired ones last."""
     position = list_position(params)
     data = await answers.read_cached(f"schedules {position!r}", 1.0, lambda: _load_data(answers, position))
-    if data_only and data["next"] is not None and position.keys().isdisjoint(params):
-        first = await answers.read_cached("first schedules", 1.0, lambda: _load_first_of_all(answers))
-        data = {name: value for name, value in data.items() if name not in ("previous", "next")} | first
     return Page("schedules.html", "Schedules", data, refresh_s=5.0)
-
-
-async def _load_first_of_all(answers: SharedAnswers) -> dict[str, Any]:
-    """The answer for scripts that do not page: the first schedules, with retired ones only after all others."""
-    schedules = await answers.pool.run_read_only(schedules_sql.list_schedules, limit=MAX_SHOWN)
-    counts = await answers.pool.run_read_only(schedules_sql.counts_sync, late_s=0.0)
-    return {
-        "schedules": [describe_schedule(schedule) for schedule in schedules],
-        "left_out": max(0, sum(counts[:4]) - MAX_SHOWN),
-    }
 
 
 async def _load_data(answers: SharedAnswers, position: Mapping[str, str | None]) -> dict[str, Any]:

@@ -22,26 +22,9 @@ import psycopg
 from psycopg import errors, sql
 
 from supervisor.db.schema.citus import DISABLE_PROPAGATION_SQL
-from supervisor.db.schema.rights import FUNCTIONS, LOOKUPS, PURPOSES, SEQUENCES, TABLES, Access
+from supervisor.db.schema.rights import FUNCTIONS, LOOKUPS, PURPOSES, TABLES
 from supervisor.db.statements import check_schema
 from supervisor.errors import InvalidJob, SupervisorError
-
-# The names from rights.py are re-exported, because release 0.2.0 defined them here.
-__all__ = [
-    "FUNCTIONS",
-    "PURPOSES",
-    "SEQUENCES",
-    "TABLES",
-    "Access",
-    "RolesRefused",
-    "additive_grants",
-    "apply",
-    "check_prefix",
-    "creations",
-    "grants",
-    "names",
-    "script",
-]
 
 _PREFIX: Final = re.compile(r"(?!pg_)[a-z_][a-z0-9_]{0,53}")
 

@@ -82,10 +82,6 @@ def check_command(
         check_missed(missed)
 
 
-check_order = check_command
-"""Deprecated name of `check_command`."""
-
-
 def read_missed(text: str) -> int:
     """Parse the `missed` option from text: a word or a number. Raises the same errors as `check_missed`."""
     return check_missed(int(text) if text.isdecimal() and text.isascii() and len(text) < 10 else text)

@@ -290,22 +290,14 @@ async def counts(conn: AsyncConnection, schema: str, *, late_s: float) -> Counts
     return Counts(*row)
 
 
-def counts_sync(conn: SyncConn, schema: str, *, late_s: float) -> Counts:
-    """Synchronous version of `counts`."""
-    [row] = rows_sync(conn, schema, "schedule_counts", late_s=late_s)
-    return Counts(*row)
-
-
 def entries(schema: str, prefix: str | None = None, limit: int | None = None) -> Operation[list[Schedule]]:
     """List up to *limit* schedules whose names start with *prefix*, with retired ones last."""
     return read_schedules((yield from ask(schema, "schedules", prefix=prefix, most=limit)))
 
 
-def list_schedules(
-    conn: SyncConn, schema: str, *, prefix: str | None = None, limit: int | None = None
-) -> list[Schedule]:
-    """List up to *limit* schedules, as `entries` does, on one of our own connections."""
-    return PsycopgAdapter(conn).run(entries(schema, prefix, limit))
+def list_schedules(conn: SyncConn, schema: str, *, prefix: str | None = None) -> list[Schedule]:
+    """List the schedules, as `entries` does, on one of our own connections."""
+    return PsycopgAdapter(conn).run(entries(schema, prefix))
 
 
 def read_schedules(schedule_rows: Iterable[Sequence[Any]]) -> list[Schedule]:

@@ -1,1 +1,0 @@
-from supervisor.results import *
