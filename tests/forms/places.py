@@ -143,7 +143,7 @@ PLACES: Final = (
     Place("batch", _BATCH, "value: Batch[Item]", "list[$returns]", "[$result for _ in value]"),
     Place("step", _step("workflow", is_async=False)),
     *and_async(Place("step of an async workflow", _step("workflow", is_async=True))),
-    Place("step with inferred replay", _step("handler", is_async=False)),
+    Place("step of a handler", _step("handler", is_async=False)),
     Place("child job", _CHILD + _START),
     *and_async(Place("compensation", _COMPENSATION + _START)),
     Place("compensation of a child", _CHILD_COMPENSATION + _START),

@@ -1,6 +1,6 @@
 """Agents that both releases run. This may use only what the published release has. Calls go to the table `effects`."""
 
-import asyncio
+import os
 
 from pydantic_ai import Agent, RunContext
 from pydantic_ai.capabilities import HandleDeferredToolCalls, RetryOnModelErrors
@@ -8,12 +8,11 @@ from pydantic_ai.exceptions import ModelHTTPError, ModelUnavailableError
 from pydantic_ai.messages import ModelResponse, TextPart, ToolCallPart, ToolReturnPart
 from pydantic_ai.models.function import FunctionModel
 
-from supervisor import Job, Snooze, handler
-from supervisor.pydantic_ai import JobDurability, steps_of
-from supervisor.runtime import version
+from supervisor import Job, Snooze, workflow
+from supervisor.pydantic_ai import JobDurability, run_agent
 from tests.support.handlers import record
 
-IS_OLD = version.VERSION == "0.2.0"
+IS_OLD = "IS_OLD" in os.environ
 PLAN = (
     [ToolCallPart("weigh", {"parcel": 1}, tool_call_id="a"), ToolCallPart("weigh", {"parcel": 2}, tool_call_id="b")],
     [ToolCallPart("refund", {}, tool_call_id="r")],
@@ -69,13 +68,14 @@ def clerk(name: str) -> Agent:
 AGENTS = {name: clerk(name) for name in ("clerk", "boss")}
 
 
-@handler("up.agents", result_for=3600)
+@workflow("up.agents", result_for=3600)
 async def serve(job: Job, runs: dict[str, str], together: bool = False) -> list[str]:
     """*runs* has the agent for each customer."""
     jobs[str(job.id)] = job
 
     async def one(who: str) -> str:
-        return (await AGENTS[runs[who]].run(f"{job.id} {who}")).output
+        return (await run_agent(job, AGENTS[runs[who]].run(f"{job.id} {who}"))).output
 
-    with steps_of(job):
-        return await asyncio.gather(*map(one, sorted(runs))) if together else [await one(who) for who in sorted(runs)]
+    if together:
+        return await job.wait_all([job.spawn("one", one, who) for who in sorted(runs)])
+    return [await one(who) for who in sorted(runs)]

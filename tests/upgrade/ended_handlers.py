@@ -1,9 +1,8 @@
 """Failure handlers that pass this package's own objects to steps, and then wait. Each release can import them."""
 
-import asyncio
 from functools import partial
 
-from supervisor import Cancel, Ended, Job, SyncJob, handler, workflow
+from supervisor import Cancel, Ended, EndedStep, Job, SyncJob, handler, workflow
 
 
 def accept(*args: object, **kwargs: object) -> None: ...
@@ -17,9 +16,14 @@ def strict(job: SyncJob, ended: Ended) -> None:
     job.wait_for("taken over")
 
 
-@handler("ended.inferred")
-async def inferred(job: Job, ended: Ended) -> None:
-    await asyncio.gather(*(job.step("each", accept, step) for step in ended.steps))
+@handler("ended.handler")
+async def in_branches(job: Job, ended: Ended) -> None:
+    """Releases before 0.11 run this with inferred replay."""
+
+    async def each(step: EndedStep) -> None:
+        await job.step("each", accept, step, item=step.name)
+
+    await job.wait_all([job.spawn("each", each, step) for step in ended.steps])
     await job.wait_for("taken over")
 
 
@@ -36,4 +40,4 @@ def fail(job: SyncJob) -> None:
 
 
 workflow("order.strict", when_dead=strict)(fail)
-workflow("order.inferred", when_dead=inferred)(fail)
+workflow("order.handler", when_dead=in_branches)(fail)

@@ -1,8 +1,7 @@
-"""An order that each release from 0.2.0 on can run. Its provider ignores a call whose key it has seen."""
+"""An order that this tree and the last release can run. Its provider ignores a call whose key it has seen."""
 
 import asyncio
 import time
-from concurrent.futures import ThreadPoolExecutor
 
 from supervisor import Job, handler
 from tests.support.handlers import record
@@ -27,8 +26,14 @@ def call_in_thread(job: Job, what: str) -> str:
 
 @handler("roll.part", **PATIENT)
 def part(job: Job, calls: list[str]) -> list[str]:
-    with ThreadPoolExecutor(2) as pool:
-        return list(pool.map(lambda what: job.step(what, call_in_thread, job, what), calls))
+    def step(what: str) -> str:
+        return job.step(what, call_in_thread, job, what)
+
+    return job.wait_all([job.spawn("step", step, what) for what in calls])
+
+
+async def book(conn, order_id: int) -> None:
+    await conn.execute("insert into booked values (%s)", [order_id])
 
 
 @handler("roll.order", result_for=3600, **PATIENT)
@@ -40,10 +45,9 @@ async def order(job: Job) -> list[str]:
     if job.id % 3 == 0:
         done = [await step(*first)]
     elif job.id % 3 == 1:
-        done = await asyncio.gather(*map(step, first))
+        done = await job.wait_all([job.spawn("step", step, what) for what in first])
     else:
         [done] = await job.gather("parts", [part.new_job(first)])
-    async with job.step_transaction("book") as conn:
-        await conn.execute("insert into booked values (%s)", [job.id])
+    await job.step_transaction("book", book, job.id)
     await job.sleep("rest", 0.2)
     return [*done, await step(last)]

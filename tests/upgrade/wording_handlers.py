@@ -2,8 +2,9 @@
 
 from supervisor import Job, NewJob, handler
 from supervisor.errors import BranchCancelled, JobsFailed, MessageRefused
+from supervisor.runtime.version import VERSION
 
-STRICT = {"replay": "strict", "result_for": 3600}
+STRICT = {"result_for": 3600} | ({"replay": "strict"} if VERSION.startswith(("0.4.", "0.5.")) else {})
 
 
 def echo(text: str) -> str:
@@ -66,8 +67,9 @@ async def strict(job: Job, cause: str) -> bool:
     return first == text
 
 
-@handler("wording.inferred", replay="inferred")
+@handler("wording.inferred")
 async def inferred(job: Job, cause: str) -> None:
+    """The old releases begin this with inferred replay."""
     text = await CAUSES[cause](job)
 
     async def tell(whom):
