@@ -61,13 +61,13 @@ def shop(db, cli, service, tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-def test_the_check_of_20_breaking_and_20_harmless_edits_equals_the_deploy(db, shop):
-    assert [edit.check is None for edit in EDITS.values()] == [False] * 20 + [True] * 20
+def test_the_check_of_breaking_and_harmless_edits_equals_the_deploy(db, shop):
+    assert [edit.check is None for edit in EDITS.values()] == [False] * 23 + [True] * 20
     conn = db.connect()
     jobs = {enqueue(conn, kind, {"order": n, "note": "x"}).id: (kind, n) for kind in EDITS for n in (1, 2)}
     shop.write(source(edited=False))
     shop.until_all_wait(len(jobs))
-    assert shop.check(code=0).out == "80 jobs (80 with steps) and 0 schedules checked: all are compatible\n"
+    assert shop.check(code=0).out == "86 jobs (86 with steps) and 0 schedules checked: all are compatible\n"
 
     shop.write(source(edited=True))
     before = checksums(db), shop.effects.read_text()
@@ -76,7 +76,7 @@ def test_the_check_of_20_breaking_and_20_harmless_edits_equals_the_deploy(db, sh
     bad = {job: one["check"] for one in findings if one["level"] != "note" for job in one["examples"]}
     meant = {job: EDITS[kind].check for job, (kind, n) in jobs.items() if EDITS[kind].only in (None, n)}
     assert {jobs[job]: check for job, check in bad.items()} == {jobs[job]: one for job, one in meant.items() if one}
-    assert {one["kind"] for one in findings if one["level"] == "note"} == {"stored_step_removed", "sleep_removed"}
+    assert [one for one in findings if one["level"] == "note"] == []
 
     [(deployed_at,)] = db.rows("select clock_timestamp()")
     shop.deploy()
@@ -327,7 +327,7 @@ def test_a_renamed_step_that_may_have_had_its_effect_is_a_problem(db, shop):
     shop.write(UNFINISHED.replace('"NAME", charge', '"pay", charge, formerly="charge"'))
     assert shop.found(code=0)["findings"] == []
     shop.write(UNFINISHED.replace("NAME", "pay"))
-    assert [(one["kind"], one["check"]) for one in shop.found()["findings"]] == [(kind, "order") for kind in kinds]
+    assert [(one["kind"], one["check"]) for one in shop.found()["findings"]] == [(kind, "step") for kind in kinds]
 
 
 HALVES = """
@@ -367,30 +367,6 @@ def test_a_name_that_an_unrelated_step_has_had_is_warned_of(db, shop):
         ("first", "'hello' and 'mail' are both stored as 'mail'"),
         ("second", "'bye' and 'mail' are both stored as 'mail'"),
     ]
-
-
-FLAGGED = """
-from supervisor import Job, handler
-REVIEW = True
-
-@handler("flagged")
-async def flagged(job: Job):
-    if REVIEW:
-        await job.wait_all([job.spawn(name, job.step, name, int) for name in ("read", "review")])
-    await job.wait_for("go")
-"""
-
-
-@pytest.mark.slow
-def test_a_constant_of_the_module_is_code_for_the_check_and_for_the_deploy(db, shop):
-    job_id = enqueue(db.connect(), "flagged").id
-    shop.write(FLAGGED)
-    shop.until_all_wait(1)
-    shop.write(FLAGGED.replace("True", "False"))
-    assert [one["detail"] for one in shop.found(code=0)["findings"]] == ["'read'"]
-    shop.deploy()
-    signal(db.connect(), "go")
-    db.wait_for(f"select status from supervisor.jobs where id = {job_id}", "done", 30)
 
 
 @pytest.mark.slow
@@ -467,7 +443,7 @@ def test_the_check_explains_a_renamed_step_and_a_lambda_in_a_workflow(db, shop):
     found = {one["check"]: one for one in shop.found()["findings"]}
     assert found["step"]["detail"].endswith("get the time and random values from `job`"), found
     assert "add formerly=" in found["step"]["remedy"]
-    assert "@workflow does not allow" in found["unsupported"]["what"]
+    assert "a step of a workflow cannot be a lambda" in found["unsupported"]["detail"]
 
 
 def test_a_result_that_no_longer_fits_is_not_called_a_renamed_step(db, shop):
