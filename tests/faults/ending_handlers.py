@@ -28,7 +28,7 @@ async def work(job: Job, act: str) -> None:
     if act == "gives up":
         raise Cancel("no")
     if act == "segfaults":
-        await job.step("charge", os.kill, os.getpid(), signal.SIGSEGV)
+        await job.step("charge", lambda: os.kill(os.getpid(), signal.SIGSEGV))
     if act == "waits":
         await job.wait_for("never")
     if act == "hangs":
