@@ -90,10 +90,11 @@ def check(
     the code raises an exception while it replays the recorded steps. `workflow` means that a workflow would lose or
     repeat a side effect. `unsupported` means that a handler does something that cannot be replayed, such as calling a
     step in `asyncio.gather`. `unchecked` means that the code ended the checking process or exceeded --time-limit.
+    `held` means that a job would wait, because inferred replay began it and the new code cannot continue it.
 
     Warnings: `unknown` means that a job could not be checked, because code between its steps or in a start hook uses
     the network, changes a file or takes more than 30 s. `shared` means that a step uses a name that an unrelated step
-    once had.
+    once had. `thread_key` means that a task or thread takes a key that differs from its key on release 0.10.
 
     Notes: `skipped` means that a replay does not reach a recorded step. `former` means that a failure handler will see
     a renamed step under its old name.

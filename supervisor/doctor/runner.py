@@ -91,6 +91,7 @@ CHECKS: Final[tuple[Check, ...]] = (
     Check("kinds", Prerequisite.SCHEMA, jobs.kinds),
     Check("isolation", Prerequisite.SCHEMA, isolation.isolation),
     Check("stuck", Prerequisite.SCHEMA, stuck.stuck),
+    Check("held", Prerequisite.SCHEMA, stuck.held),
     Check("names", Prerequisite.SCHEMA, names.names),
     Check("queues", Prerequisite.SCHEMA, gates.queues),
     Check("served", Prerequisite.SCHEMA, jobs.served),

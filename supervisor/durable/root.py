@@ -1,6 +1,6 @@
 """Calls a handler as the root branch of its run and, if it used steps, finishes the run by the workflow rules.
 
-Always true: for a handler that calls no step, this module only registers its task or thread.
+Always true: in a job's first run, this module only registers the task or thread of a handler that calls no step.
 
 Elsewhere: the rules for finishing a run (branches/ending.py).
 """
@@ -10,15 +10,18 @@ from __future__ import annotations
 import asyncio
 import inspect
 import threading
+import time
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Final
 
-from supervisor.durable.branches import ending
+from supervisor.durable.branches import ending, holding
 from supervisor.durable.branches.conductor import Conductor
-from supervisor.durable.branches.tree import Branch, Tree, follow, running
+from supervisor.durable.branches.tree import Branch, Tree, current_branch, follow, running
 from supervisor.durable.calls.mistakes import Mistakes
 from supervisor.durable.calls.steps import WorkerSteps
-from supervisor.model.steps import COMPENSATED_STEPS_HEADER, inside_workflow
+from supervisor.durable.journal.adopted import is_of_task_or_thread
+from supervisor.durable.queries.steps import INFERRED, StoredStep
+from supervisor.model.steps import COMPENSATED_STEPS_HEADER, Waiting, inside_workflow
 
 if TYPE_CHECKING:
     from supervisor.durable.host import Host, HostedRun
@@ -30,12 +33,13 @@ _NO_THREAD: Final = 0  # no thread has this id
 class Root:
     """The entry point through which the host calls the handler for one run."""
 
-    __slots__ = ("_host", "_run", "_steps", "_tree", "mistakes")
+    __slots__ = ("_earlier", "_host", "_run", "_steps", "_tree", "mistakes")
 
     def __init__(self, run: HostedRun, host: Host) -> None:
         self._run = run
         self._host = host
         self._steps: WorkerSteps | None = None
+        self._earlier: tuple[list[StoredStep], float] | None = None  # the job's rows, and when they were read
         self._tree = Tree(run.job.id)
         self.mistakes: Mistakes | None = None
         """Only a `@workflow` has them."""
@@ -55,6 +59,16 @@ class Root:
         return COMPENSATED_STEPS_HEADER in job.headers or (
             job.token > 1 and handler is not None and (handler.version or 1) > 1
         )
+
+    @property
+    def _must_read_first(self) -> bool:
+        """Whether that is so, or inferred replay may have run the job. A call in any task must know that at once."""
+        job, handler = self._run.job, self._run.handler
+        if job.token == 1:
+            return COMPENSATED_STEPS_HEADER in job.headers
+        if self._must_load_first:
+            return True
+        return handler is not None and not handler.is_workflow and handler.batch is None and handler.steps is not False
 
     @property
     def _ended_without_loading(self) -> bool:
@@ -78,9 +92,12 @@ class Root:
 
     def _create_steps_once(self) -> WorkerSteps:
         with _steps_lock:
-            steps = self._steps = self._steps or WorkerSteps(
-                Conductor(self._run, self._tree, self._host.steps), self._host
-            )
+            if (steps := self._steps) is None:
+                conductor = Conductor(self._run, self._tree, self._host.steps)
+                if self._earlier is not None:
+                    conductor.open(self._earlier[0])
+                    conductor.journal.read_at = self._earlier[1]
+                steps = self._steps = WorkerSteps(conductor, self._host)
         return steps
 
     @property
@@ -101,11 +118,12 @@ class Root:
         task = tree.root_key = root.task = asyncio.current_task(loop)
         assert task is not None
         running[task] = root
+        current_branch.set(root)
         context_token = None if self.mistakes is None else inside_workflow.set(self.mistakes)
         try:
             try:
-                if self._must_load_first:
-                    await self.steps.conductor.load()
+                if self._must_read_first:
+                    await self._read_first(coroutine.close)
                 value = await follow(root, coroutine)
                 if self._may_leave_tasks:
                     await asyncio.sleep(0)  # so that its step is refused while that can still fail the job
@@ -143,14 +161,15 @@ class Root:
         tree, root = self._tree, self._tree.root
         key = tree.root_key = threading.get_ident()
         outer_branch, running[key] = running.get(key), root
+        current_branch.set(root)
         is_awaitable, context_token = False, None
         if self.mistakes is not None:
             self._host.watch_statements()
             context_token = inside_workflow.set(self.mistakes)
         try:
             try:
-                if self._must_load_first:
-                    self._wait_in_thread(self._load)
+                if self._must_read_first:
+                    self._wait_in_thread(self._read_first)
                 value = call()
             except BaseException as error:
                 if isinstance(error, Exception) and self._ended_without_loading:
@@ -182,12 +201,30 @@ class Root:
             else:
                 running[key] = outer_branch
 
+    async def _read_first(self, on_error: Callable[[], None] = lambda: None) -> None:
+        """Read what earlier runs have recorded. Usually the run still counts as plain until it makes a call."""
+        run = self._run
+        try:
+            if self._steps is not None or self._must_load_first:
+                await self._load()
+            elif self._earlier is None:
+                rows = await self._host.steps.load(run)
+                self._earlier = rows, time.monotonic()
+                if any(map(is_of_task_or_thread, rows)):  # the handler must not return without that task
+                    await self._load()
+                elif [row.kind for row in rows] == [INFERRED] and (outcome := holding.held_before(run.job)):
+                    run.suspend_outcome = outcome
+                    raise Waiting
+        except BaseException:
+            on_error()
+            raise
+
     async def _load(self) -> None:
         await self.steps.conductor.load()
 
     def _wait_in_thread(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         if asyncio._get_running_loop() is None:
-            self.steps.conductor.finish(work())
+            self._host.steps.finish(work())
 
     def let_go(self) -> bool:
         """Break the run's reference cycles, once it has ended and its middleware and error hooks have returned.

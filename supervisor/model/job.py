@@ -606,6 +606,9 @@ class Job:
         Inside a step's function, omit `name` to get the key of that step. Elsewhere, this returns the key of the next
         step with the given name: the next one for `item` if you pass it, and otherwise the next one in this branch.
 
+        A task or thread that `job.spawn` did not start, such as that of `sync_to_async`, gets the key of the code that
+        started it. If a second one asks for the same name without `item`, the job becomes dead.
+
         Without `item`, the key depends on the step's name and on how many times that name has been used, but not on the
         step's arguments. Adding an `item` to an existing step changes its key, so make that change under a new
         `version`. This is safe because a job records its version before its first step runs.

@@ -91,6 +91,17 @@ RULES: Final = {
         "if you renamed the step, add formerly= with its old name. Otherwise keep the old code until these jobs are "
         "done",
     ),
+    "held": Rule(
+        "problem",
+        "would wait, because this release cannot continue what an earlier one began",
+        "let these jobs finish before the upgrade, or port the handler "
+        "(docs/upgrades.md#jobs-that-inferred-replay-began)",
+    ),
+    "thread_key": Rule(
+        "warning",
+        "would get another idempotency key than on release 0.10",
+        "stop the old supervisors before you start the new ones, so that no job has attempts on both",
+    ),
     "order": Rule(
         "problem",
         "would run a new step before, or instead of, a recorded step",

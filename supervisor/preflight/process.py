@@ -27,7 +27,8 @@ from supervisor import adapters
 from supervisor.db.queries import operator as operator_sql
 from supervisor.db.queries import preflight as preflight_sql
 from supervisor.durable.calls.gather import result_codec
-from supervisor.durable.queries.steps import read_step
+from supervisor.durable.journal.adopted import is_adopted
+from supervisor.durable.queries.steps import StoredStep, read_step
 from supervisor.errors import CannotDecrypt, HandlersFailed, PayloadInvalid, SupervisorError
 from supervisor.inline.mistakes import mistakes_in, warnings_in
 from supervisor.model.finders import find_handler, settings_checks
@@ -38,7 +39,7 @@ from supervisor.preflight.findings import Findings, Incompatibility
 from supervisor.preflight.former_names import step_name_conflict_of
 from supervisor.preflight.replay import MAX_REPLAY_S, Replay
 from supervisor.preflight.signatures import check_signatures
-from supervisor.preflight.strictness import why_not_strict
+from supervisor.preflight.strictness import keys_in_threads, why_not_strict
 from supervisor.rehearsal.file_changes import refuse_file_changes
 from supervisor.rehearsal.outside_calls import CannotRefuse, refuse_outside_calls
 from supervisor.rehearsal.process import read_only
@@ -108,7 +109,12 @@ def _check(request: dict[str, Any], output: IO[str]) -> None:
         logging.disable()
         gc.freeze()  # what is imported would be walked again for each page
         if share.number == 0:
-            _write_message(output, _check_handlers(fork_obstacles).document())
+            _write_message(
+                output,
+                _check_handlers(
+                    fork_obstacles, may_infer=preflight_sql.inferred_replay_until(conn, schema)[1]
+                ).document(),
+            )
             _write_message(output, _check_schedules(preflight_sql.added_schedules(conn, schema, share)).document())
             _write_message(output, check_signatures(preflight_sql.declared_parameters(conn, schema), share).document())
         # Django gives each thread a connection of its own, so its handlers run one at a time, in this thread.
@@ -116,7 +122,7 @@ def _check(request: dict[str, Any], output: IO[str]) -> None:
             if runner is not None:
                 runner.get_loop().set_default_executor(threads)
             for page in preflight_sql.pages(conn, schema, share):
-                if cannot_replay is not None and any(steps for _, steps in page):
+                if cannot_replay is not None and any(steps for _, steps, _ in page):
                     raise cannot_replay
                 child_results = preflight_sql.results_of_open_gathers(conn, schema, page)
                 _write_message(output, _check_child_results(page, child_results).document())
@@ -135,11 +141,13 @@ def _import(modules: Sequence[str], *, can_reconnect: bool) -> list[str]:
     return describe_hazards(sharing.blocking_hazards()) if has_celery() and has_proc() else []
 
 
-def _check_handlers(fork_obstacles: list[str]) -> Findings:
+def _check_handlers(fork_obstacles: list[str], *, may_infer: bool) -> Findings:
     findings = Findings()
     for handler in dict.fromkeys(registry().values()):
         for reason in why_not_strict(handler):
             findings.add("handlers", handler.kind, Incompatibility("unsupported", reason), [])
+        for place in keys_in_threads(handler) if may_infer and not handler.is_workflow else ():
+            findings.add("handlers", handler.kind, Incompatibility("thread_key", place), [])
         for mistake in mistakes_in(handler):
             findings.add("handlers", handler.kind, Incompatibility("workflow", mistake), [])
         for file, line, advice in warnings_in(handler):
@@ -176,7 +184,7 @@ def _check_payload(kind: str, payload: str, headers: str = "{}") -> Incompatibil
 
 def _check_jobs(page: Sequence[StoredJob], runner: asyncio.Runner | None) -> Findings:
     findings, replays = Findings(jobs=len(page)), []
-    for job, steps in page:
+    for job, steps, may_be_inferred in page:
         misfit = _check_payload(job.kind, job.payload, job.headers)
         if misfit is not None and misfit.rule == "call":  # the job may run, so its steps are checked too
             findings.add("jobs", job.kind, misfit, [job.id])
@@ -188,6 +196,8 @@ def _check_jobs(page: Sequence[StoredJob], runner: asyncio.Runner | None) -> Fin
                 replays.append(Replay(job, [read_step(step) for step in steps]))
             except CannotDecrypt as error:
                 misfit = Incompatibility("key", str(error))
+        if misfit is None and may_be_inferred:
+            misfit = _held_by_source(job.kind, [read_step(step) for step in steps])
         if misfit is not None:
             findings.add("jobs", job.kind, misfit, [job.id])
     findings.replayed = len(replays)
@@ -202,9 +212,18 @@ def _check_jobs(page: Sequence[StoredJob], runner: asyncio.Runner | None) -> Fin
     return findings
 
 
+def _held_by_source(kind: str, steps: Sequence[StoredStep]) -> Incompatibility | None:
+    """Why a job that inferred replay may have run would be held, at a line that a replay of *steps* misses."""
+    handler = registry().get(kind)
+    if handler is None or not (any(map(is_adopted, steps)) if steps else not handler.is_workflow):
+        return None
+    lines = keys_in_threads(handler) or ([] if steps else why_not_strict(handler))
+    return Incompatibility("held", lines[0]) if lines else None
+
+
 def _check_child_results(page: Sequence[StoredJob], results: Iterable[tuple[Any, ...]]) -> Findings:
     findings, handlers = Findings(), registry()
-    unreported = {job.id: job.kind for job, _ in page}
+    unreported = {job.id: job.kind for job, *_ in page}
     for job_id, step, kind, text in results:
         if job_id in unreported and kind in handlers:
             try:

@@ -139,21 +139,20 @@ class Replay(InlineRun):
             return Incompatibility(
                 "version", f"started under version {recorded_version}, and this code has version {handler_version}"
             )
+        if (conductor := self._conductor) is not None and conductor.is_adopted and conductor.rejection is not None:
+            return Incompatibility("held", self._describe(conductor.rejection))
         if self._order_misfit is not None:
             return self._order_misfit
         if self.store.needs_results:
             return Incompatibility("unknown", "the results of a gather are too large to be read here")
         if isinstance(error, InvalidStep):
-            # The job has not failed yet, so leave out the last sentence if it says how to retry it.
-            reason = re.sub(r"\. [^.]*: supervisor jobs retry \d+$", "", error.reason)
-            return Incompatibility("step", self._generalize(f"step {_without_number(error.step)!r}: {reason}"))
+            return Incompatibility("step", self._describe(error))
         if isinstance(error, CannotDecrypt):
             return Incompatibility("key", self._generalize(str(error)))
         if not (left_out := self._unreached_steps()):
             return self._former_name()
         if self.run.outcome is None or self.run.stop_reason is not None:
             return Incompatibility("unknown", f"the code between its steps took more than {MAX_REPLAY_S:g} s")
-        conductor = self._conductor
         if error is not None and not is_wait(error):
             if conductor is not None and any(call.name == TIMER and call.handled for call in conductor.failed):
                 return Incompatibility(
@@ -164,6 +163,11 @@ class Replay(InlineRun):
         if conductor is not None and conductor.loaded and conductor.pending.ready and conductor.journal.wanted:
             return None  # a step that has failed runs first, and may lead to the others
         return Incompatibility("skipped", repr(left_out[0].name))
+
+    def _describe(self, error: InvalidStep) -> str:
+        # The job has not failed yet, so leave out the last sentence if it says how to retry it.
+        reason = re.sub(r"\. [^.]*: supervisor jobs retry \d+$", "", error.reason)
+        return self._generalize(f"step {_without_number(error.step)!r}: {reason}")
 
     def _former_name(self) -> Incompatibility | None:
         conductor, handler = self._conductor, self.run.handler

@@ -4,7 +4,8 @@ Always true: this only advises. A run refuses such a call itself, when it comes 
 """
 
 import ast
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from functools import cache, partial
 from typing import Final
 
 from supervisor.model.django_task import DjangoTask
@@ -13,7 +14,7 @@ from supervisor.model.sources import JOB_TYPES, name_of, sources_of
 
 _JOB_METHODS: Final = {
     *("step", "step_transaction", "undo", "sleep", "sleep_until", "wait_for", "wait_for_first", "receive"),
-    *("receive_until", "gather", "spawn", "wait_all", "wait_first", "now", "uuid", "random"),
+    *("receive_until", "gather", "spawn", "wait_all", "wait_first", "now"),
 }
 _BRANCHING_FUNCTIONS: Final = {
     *("gather", "create_task", "ensure_future", "as_completed", "shield", "start_soon", "to_thread", "run_sync"),
@@ -30,22 +31,64 @@ def why_not_strict(handler: Handler[...] | DjangoTask[...]) -> list[str]:
     """
     if isinstance(handler, DjangoTask):
         handler = handler._as_handler()
-    if not handler.expects_steps:
-        return []
-    sources = list(sources_of(handler.written))
-    steps = _StepFinder([node for _, tree in sources for node in ast.walk(tree)])
+    return list(_why_not_strict(handler))
+
+
+@cache
+def _why_not_strict(handler: Handler[...]) -> list[str]:
+    return _lines(handler, _is_step, partial(_findings, is_workflow=handler.is_workflow)) + _lines(
+        handler, _is_key_with_fixed_name, _shared_keys
+    )
+
+
+@cache
+def keys_in_threads(handler: Handler[...]) -> list[str]:
+    """Return the lines at which *handler* starts a task or thread that calls `job.step_key(name)` without an item."""
+    return _lines(handler, _is_key_with_name, _own_keys)
+
+
+def _lines(
+    handler: Handler[...],
+    counts: Callable[[str, ast.Call | None], bool],
+    find: Callable[[ast.AST, "_StepFinder"], Iterable[tuple[int, str]]],
+) -> list[str]:
+    sources = list(sources_of(handler.written)) if handler.expects_steps else []
+    steps = _StepFinder([node for _, tree in sources for node in ast.walk(tree)], counts)
     findings = {
         (function.__code__.co_filename, line, advice)
         for function, tree in sources
-        for line, advice in _findings(tree, steps, handler.is_workflow)
+        for line, advice in find(tree, steps)
     }
     return [f"{path}:{line}: {advice}" for path, line, advice in sorted(findings)]
 
 
-class _StepFinder:
-    """Which names among *nodes* are jobs, and which lead to a call of one."""
+def _is_step(method: str, call: ast.Call | None) -> bool:
+    """Whether only a branch may use this *method* of a job. *call* is None if the method is passed on."""
+    if method in ("uuid", "random"):
+        return call is None or not _has_item(call)
+    return method in _JOB_METHODS
 
-    def __init__(self, nodes: list[ast.AST]) -> None:
+
+def _is_key_with_name(method: str, call: ast.Call | None) -> bool:
+    return method == "step_key" and (call is None or (bool(call.args or call.keywords) and not _has_item(call)))
+
+
+def _is_key_with_fixed_name(method: str, call: ast.Call | None) -> bool:
+    return (
+        _is_key_with_name(method, call) and call is not None and isinstance(next(iter(call.args), None), ast.Constant)
+    )
+
+
+def _has_item(call: ast.Call) -> bool:
+    return any(keyword.arg in ("item", None) for keyword in call.keywords)
+
+
+class _StepFinder:
+    """Which names among *nodes* are jobs, and which lead to a use of a job's method that *counts*."""
+
+    def __init__(self, nodes: list[ast.AST], counts: Callable[[str, ast.Call | None], bool]) -> None:
+        self._counts = counts
+        self._calls = {node.func: node for node in nodes if isinstance(node, ast.Call)}
         self._job_names = {"job", "_job"} | {
             node.arg for node in nodes if isinstance(node, ast.arg) and name_of(node.annotation) in JOB_TYPES
         }
@@ -72,15 +115,73 @@ class _StepFinder:
         return name_of(call.func) == "step_transaction" and not has_function
 
     def has_steps_in(self, trees: Iterable[ast.AST]) -> bool:
-        nodes = (node for tree in trees for node in ast.walk(tree))
-        return any(name_of(node) in (_JOB_METHODS if self.is_job_attribute(node) else self._names) for node in nodes)
+        return any(self._is_use(node) for tree in trees for node in _walk_outside_steps(tree, self))
+
+    def _is_use(self, node: ast.AST) -> bool:
+        if isinstance(node, ast.Attribute) and self.is_job_attribute(node):
+            return self._counts(node.attr, self._calls.get(node))
+        return name_of(node) in self._names
+
+    def starts_task_with_steps(self, call: ast.Call) -> bool:
+        """Whether *call* runs a use in another task or thread. An argument such as `job.uuid()` is the caller's."""
+        name = name_of(call.func)
+        if name not in _BRANCHING_FUNCTIONS or self.is_job_attribute(call.func):
+            return False
+        if name == "map" and isinstance(call.func, ast.Name):
+            return False
+        return any(self._is_use(node) for part in (*call.args, *call.keywords) for node in self._passed_on(part))
+
+    def _passed_on(self, node: ast.AST) -> Iterator[ast.AST]:
+        """Yield the parts of the argument *node*, except those whose values the caller computes."""
+        match node:
+            case ast.Await():
+                return
+            case ast.Lambda():
+                yield from _walk_outside_steps(node, self)
+            case ast.Call(ast.Attribute(_, "uuid" | "random" | "step_key") as method) if self.is_job_attribute(method):
+                return
+            case _:
+                yield node
+                for child in _children_outside_steps(node, self):
+                    yield from self._passed_on(child)
+
+
+def _walk_outside_steps(node: ast.AST, steps: _StepFinder) -> Iterator[ast.AST]:
+    yield node
+    for child in _children_outside_steps(node, steps):
+        yield from _walk_outside_steps(child, steps)
+
+
+def _children_outside_steps(node: ast.AST, steps: _StepFinder) -> Iterable[ast.AST]:
+    """The children of *node*, but not the function that it gives to `job.step` or `job.spawn`."""
+    if isinstance(node, ast.Call) and steps.is_job_attribute(node.func) and name_of(node.func) in _JOB_METHODS:
+        return [node.func]
+    return ast.iter_child_nodes(node)
+
+
+def _own_keys(tree: ast.AST, keys: _StepFinder) -> Iterator[tuple[int, str]]:
+    for call in ast.walk(tree):
+        if isinstance(call, ast.Call) and keys.starts_task_with_steps(call):
+            yield call.lineno, f"{name_of(call.func)} calls job.step_key in another task or thread"
+
+
+def _shared_keys(tree: ast.AST, keys: _StepFinder) -> Iterator[tuple[int, str]]:
+    for call in ast.walk(tree):
+        if isinstance(call, ast.Call) and keys.starts_task_with_steps(call):
+            name = name_of(call.func)
+            if name == "map" or any(_is_unpacked_loop(argument) for argument in call.args):
+                yield call.lineno, f"{name} takes the same job.step_key in several tasks or threads: pass item="
+
+
+def _is_unpacked_loop(node: ast.AST) -> bool:
+    return isinstance(node, ast.Starred) and isinstance(node.value, ast.GeneratorExp | ast.ListComp)
 
 
 def _has_lambda(call: ast.Call) -> bool:
     return any(isinstance(argument, ast.Lambda) for argument in call.args[1:2])
 
 
-def _findings(tree: ast.AST, steps: _StepFinder, is_workflow: bool) -> Iterator[tuple[int, str]]:
+def _findings(tree: ast.AST, steps: _StepFinder, *, is_workflow: bool) -> Iterator[tuple[int, str]]:
     blocks = [node for node in ast.walk(tree) if isinstance(node, ast.With | ast.AsyncWith)]
     bodies = {item.context_expr: block.body for block in blocks for item in block.items}
     for call in ast.walk(tree):
@@ -94,9 +195,9 @@ def _findings(tree: ast.AST, steps: _StepFinder, is_workflow: bool) -> Iterator[
             )
         elif is_workflow and steps.is_job_attribute(call.func) and name.startswith("step") and _has_lambda(call):
             yield call.lineno, "a step of a workflow cannot be a lambda: write functools.partial(function, ...)"
-        elif steps.is_job_attribute(call.func) or (name == "map" and isinstance(call.func, ast.Name)):
+        elif steps.is_job_attribute(call.func):
             continue
-        elif name in _BRANCHING_FUNCTIONS and steps.has_steps_in([*call.args, *call.keywords]):
+        elif steps.starts_task_with_steps(call):
             yield call.lineno, f"{name} runs steps in another task or thread: write job.spawn and job.wait_all"
         elif name in _TIMEOUT_FUNCTIONS and steps.has_steps_in([*call.args, *bodies.get(call, ())]):
             yield call.lineno, f"{name} puts a timeout on steps or waits: write job.timeout"

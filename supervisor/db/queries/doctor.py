@@ -418,6 +418,10 @@ class DoctorQueries:
         """The running jobs that seem to be stuck."""
         return stuck_sql.from_rows(await self._rows("silent_jobs", **stuck_sql.PARAMETERS))
 
+    async def held_jobs(self) -> list[tuple[Any, ...]]:
+        """For each kind with held jobs: its name, their number, and the id and error of one."""
+        return list(await self._rows("doctor_held"))
+
     async def celery_kinds(self) -> set[str]:
         """The kinds that running supervisors have as Celery tasks."""
         return {kind for [kind] in await self._rows("celery_kinds")}

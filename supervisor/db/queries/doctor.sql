@@ -399,3 +399,21 @@ select t.pubname::text, bool_or(t.tablename not in ('history', 'outbox_sent')), 
 
 -- doctor_read_only_source: where the default of default_transaction_read_only comes from, as in pg_settings.
 select s.source from pg_catalog.pg_settings s where s.name = 'default_transaction_read_only'
+
+
+-- doctor_held: find the jobs that wait because the engine cannot replay them (durable/branches/holding.py).
+--
+-- Returns  kind, the number of jobs, the lowest id, and that job's error.
+-- Locks    none.
+-- Index    job_lane: in each lane, the jobs that are due within the minute after which a held job is tried again.
+select x.kind, count(*), min(x.id), (array_agg(x.last_error order by x.id))[1]
+  from {schema}.lane l
+ cross join lateral (
+       select j.id, j.kind, j.claims, j.errors, j.last_error from {schema}.job j
+        where j.queue = l.queue and j.priority = l.priority and j.lease is null
+          and j.run_at > pg_catalog.statement_timestamp() - interval '1 minute'
+          and j.run_at <= pg_catalog.statement_timestamp() + interval '1 minute'
+        order by j.run_at desc limit 10000) x
+ where x.errors -> -1 ->> 'error' ^@ {held_prefix} and x.errors -> -1 ->> 'claims' = x.claims::text
+ group by x.kind
+ order by x.kind

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
+from datetime import datetime
 from typing import Any, Final, NamedTuple
 
 from psycopg import Connection
@@ -23,7 +24,7 @@ _COLUMNS: Final = """
 select a.attname::text from pg_catalog.pg_attribute a
  where a.attrelid = to_regclass(format('%%I.%%I', {schema_literal}, %(table)s::text)) and not a.attisdropped
 """
-_JOB_COLUMNS: Final = "id, claims, kind, queue, payload, headers, attempts, max_attempts, crashes, created_at"
+_JOB_COLUMNS: Final = "id, claims, kind, queue, payload, headers, attempts, max_attempts, crashes, created_at, errors"
 _ALL_JOBS: Final = (
     f"(select {_JOB_COLUMNS} from {{schema}}.job"
     f" union all select {_JOB_COLUMNS} from {{schema}}.dead_letter where %(dead)s)"
@@ -36,6 +37,11 @@ select x.id, x.claims + 1, x.kind, x.queue, 0, x.payload::text, x.headers::text,
   from {_ALL_JOBS} x
  where x.id > %(after)s and x.id <= %(last_id)s and (hashint8(x.id) & 1023) %% %(of)s = %(number)s and {_JOB_FILTER}
  order by x.id limit {_PAGE_SIZE}
+"""
+_INFERRED_UNTIL: Final = "select until, until > now() from {schema}.past_release where release = '0.10'"
+_INFERRED: Final = f"""
+select x.id from {_ALL_JOBS} x, (select coalesce(%(until)s::timestamptz, 'infinity') as until) p
+ where x.id = any (%(ids)s) and x.claims > 0 and {{may_be_inferred}}
 """
 # As read_journals, but no wait has ended.
 _STEPS: Final = """
@@ -91,10 +97,15 @@ class Share(NamedTuple):
 
 
 class StoredJob(NamedTuple):
-    """A job as its next run would get it, and the rows of its steps, for `read_step`."""
+    """A job as its next run would get it, and the rows of its steps, for `read_step`.
+
+    Attributes:
+        may_be_inferred: Whether a supervisor with inferred replay may have run the job.
+    """
 
     job: ClaimedJob
     steps: list[list[Any]]
+    may_be_inferred: bool
 
 
 def _rows(conn: Connection, schema: str, text: str, **parameters: object) -> list[tuple[Any, ...]]:
@@ -111,10 +122,16 @@ def job_count_and_last_id(conn: Connection, schema: str, selection: JobSelection
     return count, last_id
 
 
+def inferred_replay_until(conn: Connection, schema: str) -> tuple[datetime | None, bool]:
+    """Until when supervisors with inferred replay may have run, and whether they still may. None before the upgrade."""
+    rows = _rows(conn, schema, _INFERRED_UNTIL) if _columns(conn, schema, "past_release") else []
+    return rows[0] if rows else (None, True)
+
+
 def pages(conn: Connection, schema: str, share: Share) -> Iterator[list[StoredJob]]:
     """The jobs of *share*. Each page is read in one short snapshot."""
     columns = _columns(conn, schema, "step")
-    after_id = 0
+    after_id, (until, _) = 0, inferred_replay_until(conn, schema)
     missing = (f", null::{type_} as {name}" for name, type_ in _LATER_COLUMNS.items() if name not in columns)
     text = _STEPS.replace("$journal", "".join(missing))
     while True:
@@ -122,18 +139,22 @@ def pages(conn: Connection, schema: str, share: Share) -> Iterator[list[StoredJo
         with conn.transaction():
             conn.execute("set transaction isolation level repeatable read, read only")
             jobs = [ClaimedJob(*row) for row in _rows(conn, schema, _JOBS, after=after_id, **share._asdict())]
-            for job_id, *row in _rows(conn, schema, text, ids=[job.id for job in jobs]) if jobs and columns else ():
+            ids = [job.id for job in jobs]
+            inferred = {job_id for [job_id] in _rows(conn, schema, _INFERRED, ids=ids, until=until, dead=share.dead)}
+            for job_id, *row in _rows(conn, schema, text, ids=ids) if jobs and columns else ():
                 steps[job_id].append(row)
         if not jobs:
             return
-        yield [StoredJob(job, steps[job.id]) for job in jobs]
+        yield [StoredJob(job, steps[job.id], job.id in inferred) for job in jobs]
         after_id = jobs[-1].id
 
 
 def results_of_open_gathers(conn: Connection, schema: str, page: Sequence[StoredJob]) -> Iterator[tuple[Any, ...]]:
     """The workflow's id, the gather's name, the child's kind and the JSON text of each result not yet received."""
     ids = [
-        job.id for job, steps in page if any(kind == "jobs" and state != "done" for _, _, _, kind, state, *_ in steps)
+        job.id
+        for job, steps, _ in page
+        if any(kind == "jobs" and state != "done" for _, _, _, kind, state, *_ in steps)
     ]
     if not ids or "owed_by" not in (columns := _columns(conn, schema, "result")):
         return

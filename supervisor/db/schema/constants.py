@@ -23,6 +23,7 @@ from supervisor.model.steps import (
     EXACT_RESULT_SEPARATOR,
     FOLLOW_UP_HEADER,
     FOLLOW_UP_SOURCE_JOB_HEADER,
+    HELD_PREFIX,
     INHERITED_HEADER,
     MAX_FOLLOW_UP_PAYLOAD_BYTES,
     MAX_MESSAGES,
@@ -232,6 +233,11 @@ PLACEHOLDERS: Final = {
     "resolve_child_step": f"'{RESOLVE_CHILD_STEP}'",
     "cancel_header": f"'{CANCEL_HEADER}'",
     "exact_separator": f"chr({ord(EXACT_RESULT_SEPARATOR)})",
+    "held_prefix": f"'{HELD_PREFIX}'",
+    # Of a job x that has been claimed: whether inferred replay may have had one of its runs. p.until: see note_release.
+    "may_be_inferred": """x.created_at < p.until and not exists (
+        select from jsonb_array_elements(x.errors) e
+         where e.value ->> 'claims' = '1' and (e.value ->> 'began')::timestamptz > p.until)""",
     "begun_by_header": f"'{BEGUN_BY_RELEASE_HEADER}'",
     "step_columns": "job_id, name, number, place, kind, state, value, failures, last_error, began_at, ended_at, jobs, "
     "origin, seen, identity, item",

@@ -1,10 +1,11 @@
-"""The check for running jobs that seem to be stuck. The rule is in db/queries/stuck.py."""
+"""The checks for jobs that are stuck: while they run (db/queries/stuck.py has the rule), or since an upgrade."""
 
 from collections.abc import Iterable
 from typing import Final
 
 from supervisor.doctor.context import Context
-from supervisor.doctor.report import Verdict, ok, warning
+from supervisor.doctor.report import Verdict, ok, problem, warning
+from supervisor.model.steps import HELD_PREFIX
 from supervisor.runtime.formatting import count
 
 _MAX_LISTED: Final = 5
@@ -28,3 +29,14 @@ async def stuck(context: Context) -> Iterable[Verdict]:
         message = f"more jobs may be stuck: {count(len(stuck_jobs) - _MAX_LISTED)}"
         verdicts.append(warning(message, "list the running jobs: `supervisor jobs list --status running`"))
     return verdicts or [ok("no running job seems to be stuck")]
+
+
+async def held(context: Context) -> Iterable[Verdict]:
+    """Finds jobs that inferred replay began, and that their handlers cannot continue."""
+    return [
+        problem(
+            f"jobs of the kind {kind} are held since the upgrade: {count(jobs)}, such as job {job_id}",
+            error.removeprefix(HELD_PREFIX).strip(),
+        )
+        for kind, jobs, job_id, error in await context.db.held_jobs()
+    ] or [ok("no job is held since an upgrade")]

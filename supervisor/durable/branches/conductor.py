@@ -25,7 +25,7 @@ from collections.abc import Awaitable, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from supervisor.durable.branches import kept_work, sequential
+from supervisor.durable.branches import holding, kept_work, sequential
 from supervisor.durable.branches.cancellation import Unwinding
 from supervisor.durable.branches.pending import Pending
 from supervisor.durable.branches.progress import Closed, NewWorkPhase
@@ -33,12 +33,13 @@ from supervisor.durable.branches.replay import CatchUp
 from supervisor.durable.branches.rest import Rest
 from supervisor.durable.branches.waits import Waits
 from supervisor.durable.host import Store, finish_on
+from supervisor.durable.journal.adopted import is_adopted
 from supervisor.durable.journal.call import CANCELLED, Call, Hold, OrderedEvent, Timer, Unsure
 from supervisor.durable.journal.journal import Journal
 from supervisor.durable.journal.keys import Keys
 from supervisor.durable.journal.notes import Notes
 from supervisor.durable.journal.versions import code_of_version, version_of
-from supervisor.durable.queries.steps import PAST
+from supervisor.durable.queries.steps import INFERRED, PAST
 from supervisor.errors import InvalidStep
 from supervisor.features.needs.call_sites import StepCalls
 from supervisor.model.outcome import Outcome
@@ -72,6 +73,10 @@ class Conductor:
     loaded = False
     begun_by: int | None = None
     """The version of the handler that started the job, if it differs from the current version."""
+    is_adopted = False
+    """Whether inferred replay has recorded steps of the job, or may have run it without recording any."""
+    rejection: InvalidStep | None = None
+    """Why the engine cannot replay the handler, if that has halted the run."""
     halted: BaseException | None = None
     """The exception that halted the run. Once this is set, nothing new starts."""
     closing = False
@@ -120,16 +125,21 @@ class Conductor:
         steps: list[StoredStep] = []
         past: list[StoredStep] = []
         for row in rows:
-            (past if row.kind == PAST else steps).append(row)
+            if row.kind != INFERRED:
+                (past if row.kind == PAST else steps).append(row)
         assert self.run.handler is not None
         handler_version = self.run.handler.version or 1
         journal = self.journal = Journal(self.tree, steps, code_of_version(handler_version))
         if rows:
+            self.is_adopted = any(map(is_adopted, [*steps, *past] or rows))
             self.keys.load(steps, past)
             journal.past = past
             journal.count = max([journal.count, *(step.place for step in past)])
         self.loaded = True
         self.calls.replayed = bool(steps)
+        if self.is_adopted and (rejection := self.rejection) is not None:
+            self.halted = None
+            self.reject(rejection)
         recorded_version = (version_of(steps) or handler_version) if steps else handler_version
         if recorded_version != handler_version:
             self.begun_by = recorded_version
@@ -299,9 +309,25 @@ class Conductor:
 
     def halt(self, cause: BaseException, outcome: Outcome | None = None) -> None:
         """Stop starting new work. The run ends with *cause* or, if that is `Waiting`, with *outcome*."""
+        if isinstance(cause, Unsure):
+            self.reject(cause.for_job(self.run.job, is_held=self.is_adopted))
+        elif self.halted is None:
+            self.halted, self.run.suspend_outcome = cause, outcome
+
+    def reject(self, error: InvalidStep) -> BaseException:
+        """Halt the run, because the engine cannot replay the handler. Return what to raise in the handler's code."""
         if self.halted is None:
-            self.halted = cause.for_job(self.run.job) if isinstance(cause, Unsure) else cause
-            self.run.suspend_outcome = outcome
+            self.rejection = error
+            if self.is_adopted:
+                self.leave(holding.hold(self.run.job, error, has_steps=bool(self.journal.size)))
+            else:
+                self.halt(error)
+        return Waiting() if self.is_adopted else error
+
+    def unwind_now(self) -> None:
+        """Terminate the branches of a halted run before they can act on the exception of another task or thread."""
+        if self.halted is not None and not (self.running or self.unwinding.begun or self.tree.over or self.closing):
+            self.unwinding.cancel_all(self.halted)
 
     def leave(self, outcome: Outcome) -> bool:
         """Make the job release its worker. Always returns True, which tells the caller that progress was made."""

@@ -64,9 +64,9 @@ async def end(steps: WorkerSteps, error: BaseException | None, mistakes: Mistake
         conductor.cancels_steps = not isinstance(error, Exception) and conductor.halted is None
         conductor.halt(error)
     await _wait_until_quiescent(conductor)
-    final_error = conductor.halted
     if mistakes is not None and not (conductor.loaded or conductor.cancels_steps or run.stop_reason or run.finished):
         await conductor.load()  # it has ended before its first step, but earlier runs may have recorded some
+    final_error = conductor.halted
     if (
         isinstance(final_error, Closed)
         and (unread_error := steps.unread_error()) is not None

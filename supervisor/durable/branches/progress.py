@@ -11,7 +11,8 @@ from itertools import filterfalse
 from typing import TYPE_CHECKING, Final
 
 from supervisor.durable.branches.tree import upwards
-from supervisor.durable.journal.call import OrderedEvent
+from supervisor.durable.journal.adopted import is_adopted
+from supervisor.durable.journal.call import OrderedEvent, Unsure
 from supervisor.model.outcome import Outcome
 from supervisor.model.steps import Waiting
 from supervisor.model.transitions import JobEvent
@@ -121,6 +122,12 @@ class NewWorkPhase:
                 conductor.cancel(call)
             conductor.halt(Closed())
         elif conductor.pending.dropped:
+            if not waits.timers and is_adopted(step := conductor.pending.dropped[0].stored):
+                raise Unsure(
+                    step,
+                    "asyncio cancelled this step, and a replay cannot reproduce that cancellation. Use "
+                    "`async with job.timeout(seconds):` or `branch.cancel()` instead",
+                )
             conductor.pending.resume_dropped()
         elif await waits.ensure_stored():
             conductor.leave(waits.outcome())

@@ -1,6 +1,7 @@
 """Handles a stuck replay: all branches are idle, but none has called the next recorded step.
 
     a branch that is about to finish may lead to the step            let it finish
+    the step is a running `asyncio.timeout` of inferred replay       hold the job
     the step only ordered events, or was cancelled                   skip it
     the handler had acted on an error that is about to be retried    deliver the error again
     an older step has to run first                                   run that step
@@ -22,6 +23,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import unquote
 
 from supervisor.durable.branches.tree import lineages_of
+from supervisor.durable.journal import adopted
 from supervisor.durable.journal.call import CANCELLED, VALIDATOR_HINT, Call, Unsure
 from supervisor.durable.journal.origin import Origin
 
@@ -48,6 +50,12 @@ class CatchUp:
             return False
         if await self._end_branches("" if wanted.had_effect else wanted.origin.branch):
             return True
+        if adopted.is_running_timeout(wanted.step):
+            raise Unsure(
+                wanted.step,
+                "the job waits under a timeout of asyncio, which would never fire. Write "
+                "`async with job.timeout(seconds):` instead, which keeps the deadline",
+            )
         if not wanted.had_effect:
             conductor.journal.pass_over()
             return True

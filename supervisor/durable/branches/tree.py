@@ -15,6 +15,7 @@ import re
 import threading
 from collections import defaultdict
 from collections.abc import Callable, Coroutine, Generator, Iterator
+from contextvars import ContextVar
 from hashlib import blake2b
 from types import coroutine
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -28,6 +29,8 @@ _MAX_NAME_LENGTH: Final = 120
 
 running: Final[dict[asyncio.Task[Any] | int, Branch]] = {}
 """The branches of all runs in this process, by their task or the id of their thread."""
+current_branch: Final[ContextVar[Branch | None]] = ContextVar("branch", default=None)
+"""The branch that runs in this context, or that has started the task or thread to which it was copied."""
 
 
 def here() -> asyncio.Task[Any] | int:
@@ -171,6 +174,11 @@ class Tree:
         Steps that once shared a name form a *family*, which takes the current name of its first step.
         """
         return self.renames.get(name, name) if self.renames else name
+
+    def inherited_branch(self) -> Branch | None:
+        """The branch whose context the caller has. None in a thread that was started without one."""
+        branch = current_branch.get()
+        return branch if branch is not None and branch.tree is self else None
 
     def holder(self, name: str) -> Branch | None:
         """The living branch that has the lineage *name*."""

@@ -6,9 +6,8 @@ Elsewhere: their implementation (spawn.py, timeout.py).
 import math
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Any
+from typing import Any, NoReturn
 
-from supervisor.durable.branches.tree import Branch
 from supervisor.durable.calls.caller import StepCaller
 from supervisor.durable.calls.spawn import SpawnedBranch, SpawnedBranches, WaitAll, WaitAllWithErrors, WaitFirst
 from supervisor.durable.calls.timeout import TimeoutBlock
@@ -55,7 +54,7 @@ class Branching(StepCaller):
         checked_item = self._check_item("timeout", item)
         return TimeoutBlock(self.spawns, seconds, checked_item, self._count_use(TIMER, checked_item))
 
-    def _stranger(self, name: str, key: object) -> Branch:
+    def _stranger(self, name: str) -> NoReturn:
         if self._spawns is not None and any(spawned.name == name for spawned in self._spawns.all):
             remedy = "write `job.wait_all(branches)` or `job.wait_first(branches)` in the handler or in a branch"
             self.refuse(
@@ -63,7 +62,7 @@ class Branching(StepCaller):
                 "this branch is awaited by a task that `job.spawn` did not start, as in `asyncio.gather`. Instead, "
                 f"{remedy}",
             )
-        return super()._stranger(name, key)
+        super()._stranger(name)
 
     def forget_values(self) -> None:
         super().forget_values()

@@ -15,7 +15,7 @@ import re
 import threading
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from functools import lru_cache, partial
+from functools import cached_property, lru_cache, partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn, ParamSpec, TypeVar, cast
 
 from supervisor.adapters.operation import drive, drive_async
@@ -23,6 +23,8 @@ from supervisor.durable.branches import sequential
 from supervisor.durable.branches.conductor import Conductor
 from supervisor.durable.branches.tree import Branch, here, running, upwards
 from supervisor.durable.calls.missing_await import UnawaitedCalls
+from supervisor.durable.calls.thread_keys import ThreadKeys
+from supervisor.durable.journal.adopted import branch_name_of
 from supervisor.durable.journal.arguments import digest_of_data
 from supervisor.durable.journal.call import BRANCH_END, TIMER, Call, Procedure
 from supervisor.durable.journal.journal import item_text
@@ -124,27 +126,54 @@ class StepCaller:
 
     def key(self, name: str | None, item: Item | None = None) -> str:
         """Return the idempotency key of the running step, or of the next step with this name and item."""
-        running_step = inside_step.get()
         checked_item = self._check_item(name or "step_key", item)
-        if (
-            isinstance(running_step, Call)
-            and name in (None, running_step.name)
-            and checked_item in (None, running_step.item)
-        ):
-            return self.key_of(running_step)
+        running_step, own_branch = inside_step.get(), self._own_branch()
+        candidates = [running_step] if isinstance(running_step, Call) else self._steps_around_thread()
+        matching = [call for call in candidates if name in (None, call.name) and checked_item in (None, call.item)]
+        if len(matching) == 1:
+            return self.key_of(matching[0])
         if name is None:
             self.refuse(
                 "step_key",
                 "job.step_key() was called outside a step. Call it in the step's function, or pass the name of the "
                 "next step",
             )
-        branch = running_step.branch if isinstance(running_step, Call) else self._branch(name)
+        if isinstance(running_step, Call):
+            own_branch = running_step.branch
+        branch = own_branch or self._tree.inherited_branch() or self._tree.root
         family = self._tree.family_of(name)
         number = self._uses.get((family, item_text(checked_item)), 0) + 1
         turn = branch.lineage.uses.get(family, 0) + 1
         key = self._keys.upcoming_key(Use(name, number, checked_item, branch.lineage.name, turn))
+        if own_branch is None and checked_item is None:
+            self._check_key_in_thread(name, key)
         branch.keys = {**(branch.keys or {}), name if checked_item is None else f"{name}\0{checked_item}": key}
         return key
+
+    def _steps_around_thread(self) -> list[Call]:
+        """Return the running steps if the caller is a thread without a context, which any of them may have started."""
+        if self._own_branch() is not None or self._tree.inherited_branch() is not None:
+            return []
+        return list(self.conductor.running)
+
+    @cached_property
+    def _thread_keys(self) -> ThreadKeys:
+        return vars(self).setdefault("_thread_keys", ThreadKeys(self._tree))  # type: ignore[no-any-return]
+
+    def _check_key_in_thread(self, name: str, key: str) -> None:
+        """Reject a *key* for a task or thread that is no branch, if it could repeat or drop a request."""
+        if self.conductor.is_adopted:
+            self.refuse(
+                name,
+                "job.step_key() was called in a task or thread, which had a key of its own in an earlier attempt, on "
+                "release 0.10 or before. This release would give it another key, and could repeat its request",
+            )
+        if not self._thread_keys.take(key):
+            self.refuse(
+                name,
+                "job.step_key() was called with this name in two tasks or threads, and their requests would have the "
+                "same key. Pass `item=` to tell them apart. For one request, take the key once and pass it on",
+            )
 
     def key_of(self, call: Call) -> str:
         """Return the idempotency key of *call*, which must already have its step."""
@@ -239,6 +268,8 @@ class StepCaller:
         if args or function is not None:
             call.digest = digest_of_data(self.run.job.id, args, key)
             call.key = key
+            if self.conductor.is_adopted or not self.conductor.loaded:
+                call.args = args
         return call
 
     def _check_keys_above(self, branch: Branch, name: str, item: int | str | None) -> None:
@@ -286,19 +317,24 @@ class StepCaller:
     def _branch(self, name: str) -> Branch:
         """Return the branch that is calling the step *name*."""
         tree = self._tree
-        key = (threading.get_ident() == tree.loop_thread and asyncio.current_task(tree.loop)) or here()
-        if key is tree.root.task:
+        if threading.get_ident() == tree.loop_thread and asyncio.current_task(tree.loop) is tree.root.task is not None:
             return tree.root
+        return self._own_branch() or self._stranger(name)
+
+    def _own_branch(self) -> Branch | None:
+        """Return the branch that the caller's task or thread executes, or None if `job.spawn` did not start it."""
+        tree, key = self._tree, here()
         branch = running.get(key) or running.get(threading.get_ident())
         if branch is not None and branch.tree is tree:
             return branch
-        if tree.root_key in (None, key):  # middleware, before or after the handler
-            return tree.root
-        return self._stranger(name, key)
+        return tree.root if tree.root_key in (None, key) else None  # middleware, before or after the handler
 
-    def _stranger(self, name: str, key: object) -> Branch:
-        """Handle a call from the task or thread *key*, which is not a known branch of the run."""
-        example = f"job.wait_all([job.spawn({name!r}, function, item) for item in items])"
+    def _stranger(self, name: str) -> NoReturn:
+        """Reject a call from a task or thread that is not a branch of the run."""
+        recorded = [entry.step for entry in self.conductor.journal.to_come()] if self.conductor.is_adopted else []
+        example = (
+            f"job.wait_all([job.spawn({branch_name_of(name, recorded) or name!r}, function, item) for item in items])"
+        )
         is_async = self._tree.loop is not None
         self.refuse(
             name,
@@ -313,11 +349,16 @@ class StepCaller:
             self._cancelled_by_asyncio = call.label
 
     def refuse(self, name: str, reason: str, *, is_step: bool = True) -> NoReturn:
-        """Halt the run, and raise InvalidStep. Unless *is_step*, *name* is a method of Job."""
+        """Halt the run, and raise InvalidStep or hold the job. Unless *is_step*, *name* is a method of Job."""
         error = InvalidStep(self.run.job.kind, name, reason)
         error._is_step = is_step
-        self.conductor.halt(error)
-        raise error
+        if inside_step.get() is not None or self._steps_around_thread():  # a held job would repeat that function
+            self.conductor.halt(error)
+            raise error
+        exception = self.conductor.reject(error)
+        if exception is not error and (loop := self._tree.loop) is not None and self._own_branch() is None:
+            loop.call_soon_threadsafe(self.conductor.unwind_now)
+        raise exception
 
     def _checked(self, name: str, check: Callable[P, Any], *args: P.args, **options: P.kwargs) -> Any:
         try:

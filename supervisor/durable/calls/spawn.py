@@ -23,7 +23,7 @@ from typing import Any
 from urllib.parse import quote
 
 from supervisor.durable.branches.interruptions import Interrupted, Interruption
-from supervisor.durable.branches.tree import Branch, follow, running
+from supervisor.durable.branches.tree import Branch, current_branch, follow, running
 from supervisor.durable.calls.caller import StepCaller
 from supervisor.durable.journal.call import BRANCH_END, Call, Hold, OrderedEvent, Procedure
 from supervisor.durable.journal.wordings import message_varies_by_release
@@ -68,6 +68,7 @@ class SpawnedBranch:
         self.item = item
         self._work = work
         self._context = copy_context()
+        self._context.run(current_branch.set, branch)
         self._is_task = spawns.steps.is_on_loop()
 
     def __repr__(self) -> str:

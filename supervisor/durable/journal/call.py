@@ -120,6 +120,8 @@ class Call:
     pause_s: float | None = None
 
     # A step:
+    args: tuple[Any, ...] = ()
+    """Its arguments, if they may have to be compared with those of an adopted step (adopted.py)."""
     key: str | None = None
     """The idempotency key, if the branch took it before calling the step."""
     find_after: float | None = None
@@ -280,7 +282,7 @@ class Unsure(Exception):
         self.step = label_of(step)
         self.reason = reason
 
-    def for_job(self, job: ClaimedJob) -> InvalidStep:
-        """Return the error with which *job* fails."""
+    def for_job(self, job: ClaimedJob, *, is_held: bool) -> InvalidStep:
+        """Return the error with which *job* fails, or is held."""
         remedy = f"After you have fixed the handler, continue the job with: supervisor jobs retry {job.id}"
-        return InvalidStep(job.kind, self.step, f"{self.reason}. {remedy}")
+        return InvalidStep(job.kind, self.step, self.reason if is_held else f"{self.reason}. {remedy}")

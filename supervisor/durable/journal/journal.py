@@ -19,8 +19,10 @@ import time
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from itertools import product
+from typing import Final
 
 from supervisor.durable.branches.tree import Tree
+from supervisor.durable.journal import adopted
 from supervisor.durable.journal.arguments import DigestWithFields, as_recorded
 from supervisor.durable.journal.call import CANCELLED, TIMER, VALIDATOR_HINT, Call, Unsure, label_of, step_of
 from supervisor.durable.journal.child_jobs import set_job_digests
@@ -34,12 +36,14 @@ from supervisor.durable.journal.origin import (
     positions_in,
 )
 from supervisor.durable.journal.outdated import has_other_arguments, is_shared, may_depend_on
-from supervisor.durable.journal.versions import is_version
+from supervisor.durable.journal.versions import is_version, version_in
 from supervisor.durable.journal.wordings import may_differ_by_error_message
 from supervisor.durable.queries.steps import Identity, StoredStep
 from supervisor.model.items import item_prefixes
 from supervisor.model.new_job import NewJob
 from supervisor.runtime.log import get_logger
+
+_WITH_FUNCTION: Final = ("step", "transaction")
 
 log = get_logger("worker")
 
@@ -75,6 +79,11 @@ class Entry:
     def is_out_of_turn(self) -> bool:
         """Whether new steps may run before this one, because an earlier step was compensated or skipped."""
         return self.origin.code.endswith(OUT_OF_TURN)
+
+    @property
+    def is_adopted(self) -> bool:
+        """Whether inferred replay or release 0.2.0 recorded the step."""
+        return not self.origin.code.startswith("s")
 
     @property
     def is_model_call(self) -> bool:
@@ -161,7 +170,10 @@ class Journal:
         if self._tree.renames is not None and len(self._tree.renames) > self._applied_renames:
             self._rename(dict(self._tree.renames))
         entry = self.entry_of(call)
-        if entry is not None and (call.bound_args_digest or call.digest != entry.origin.digest):
+        if entry is not None and call.kind in _WITH_FUNCTION and entry.is_adopted:
+            if not adopted.has_other_data(call, entry.origin.digest):
+                call.digest = entry.origin.digest
+        elif entry is not None and (call.bound_args_digest or call.digest != entry.origin.digest):
             identity = entry.step.identity or {}
             if call.jobs and "jobs" in identity:
                 set_job_digests(call, call.salt, identity["jobs"])
@@ -281,7 +293,7 @@ class Journal:
         is_retried = step.state == "failed" and step.again == "next"
         bound = call.bound_args_digest and (step.identity or {}).get("bound", call.bound_args_digest)
         differs = origin.digest != call.digest or bound != call.bound_args_digest
-        if differs and call.is_action and origin.code == self._code and not is_retried:
+        if differs and call.is_action and self._is_of_this_version(call, entry) and not is_retried:
             if self._accepts_wording(call, step):
                 return True
             raise Unsure(
@@ -292,6 +304,13 @@ class Journal:
                 f"`--dry-run --from`{VALIDATOR_HINT if self.wanted and self.wanted.is_model_call else ''}",
             )
         return True
+
+    def _is_of_this_version(self, call: Call, entry: Entry) -> bool:
+        """Whether the handler's present version recorded *entry*, so that its arguments must be those of *call*."""
+        code = entry.origin.code
+        if not entry.is_adopted or entry.is_out_of_turn:
+            return code == self._code
+        return call.kind in _WITH_FUNCTION and version_in(code) == version_in(self._code)
 
     def _accepts_wording(self, call: Call, step: StoredStep) -> bool:
         """Return whether *call* may have other arguments than *step*, because of the message of an error."""

@@ -24,9 +24,10 @@ def is_version(code: str) -> bool:
 
 def version_of(steps: Iterable[StoredStep]) -> int | None:
     """Return the oldest version that recorded one of *steps*, or None if there are only forgotten steps."""
-    return min({_version_in(Origin.of(step).code) for step in steps if step.origin != FORGOTTEN}, default=None)
+    return min({version_in(Origin.of(step).code) for step in steps if step.origin != FORGOTTEN}, default=None)
 
 
 @lru_cache(1024)
-def _version_in(code: str) -> int:
+def version_in(code: str) -> int:
+    """Return the version that an origin's *code* stands for."""
     return int(match[1]) if (match := _VERSION.match(code)) else 1

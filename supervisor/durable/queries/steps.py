@@ -21,6 +21,8 @@ from supervisor.runtime.encryption import keyring, seal, unseal
 
 PAST: Final = "past"
 """The kind of journal rows that no longer represent steps (see `read_journals`)."""
+INFERRED: Final = "inferred"
+"""The kind of the row which says that a supervisor with inferred replay may have run the job."""
 
 _ARGUMENT_DIGEST: Final = re.compile(r"[0-9a-f]{12}")
 _BRANCH_DIGEST: Final = re.compile(r"(?<=~)[0-9a-f]{8,}|(?<=^/)[0-9a-f]{16}")

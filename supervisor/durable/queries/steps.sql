@@ -12,8 +12,16 @@ select * from {schema}.store_steps(
 -- journal_of: the steps that jobs have begun, for each job in their order. See durable/sql/journal.sql.
 --
 -- Params   ids: ascending.
+-- Returns  also a row of the kind `inferred` for each job that a supervisor with inferred replay may have run.
 select id, name, number, place, kind, state, value, failures, origin, seen, again, took_s, left_s, ends, ago_s, last_error, identity
   from {schema}.read_journals(%(ids)s::bigint[])
+ where state <> '0.2'  -- only release 0.10 reads that row
+ union all
+select x.id, '', 0, 0, 'inferred', '', null, 0, null, null, null, null, null, null, null, null, null
+  from unnest(%(ids)s::bigint[]) as i (id)
+ cross join lateral (select j.id, j.created_at, j.errors from {schema}.job j where j.id = i.id offset 0) x
+  join {schema}.past_release p on p.release = '0.10'
+ where {may_be_inferred}
 
 
 -- await_steps: say in which steps running jobs wait, and learn which waits are over. See durable/sql/journal.sql.

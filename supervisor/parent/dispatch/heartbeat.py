@@ -159,7 +159,6 @@ class Heartbeat:
                         "processes": settings.processes,
                         "slots": self._slots.count,
                         "slots_set": self._slots_set,
-                        "journal": "0.4",  # the step format that its workers read (`journal_release` in SQL)
                         "keys": ring.ids if (ring := keyring()) else (),
                         "handlers": self._handlers_digest,
                         "queues": [queue.name for queue in settings.queues],

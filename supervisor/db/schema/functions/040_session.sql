@@ -15,17 +15,19 @@ language sql as $fn$
      where s.closed_at is null
 $fn$;
 
--- note_release: record until when supervisors of 0.2.0 may be running, because their own rows get deleted. Internal.
+-- note_release: record until when supervisors with inferred replay may be running, because their own rows get deleted.
+-- Internal.
 --
+-- Only those report a `journal`. A job that they may have run is held if it cannot be replayed.
 -- Rights   those of its owner.
 create or replace function {schema}.note_release() returns void
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 declare
-    v_until constant timestamptz := (select max(p.expires_at) from {schema}.parent p where {schema}.journal_release(p.version, p.detail) = '0.2');
+    v_until constant timestamptz := (select max(p.expires_at) from {schema}.parent p where p.detail ? 'journal');
 begin
     if v_until is not null then
         update {schema}.past_release r set until = v_until
-         where r.release = (select x.release from {schema}.past_release x where x.release = '0.2' and x.until < v_until for update skip locked);
+         where r.release = (select x.release from {schema}.past_release x where x.release = '0.10' and x.until < v_until for update skip locked);
     end if;
 end
 $fn$;

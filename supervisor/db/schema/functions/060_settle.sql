@@ -5,6 +5,7 @@
 -- append_event: append an entry to a job's event history (job.errors), keeping the last ten. Internal.
 --
 -- Consecutive 'unknown' or 'unavailable' entries collapse into the latest, so they do not push out earlier failures.
+-- So do those of a job that is held.
 -- The last three edits (083_edit_job.sql) are never pushed out.
 -- Params   p_entry: an object with "at", "event" and other fields. Events of move_jobs that had an error add "attempt",
 --          "claims" and "error". Operator commands add "by", the database role: retried, cancelled (a running job was
@@ -14,6 +15,7 @@ create or replace function {schema}.append_event(p_errors jsonb, p_entry jsonb) 
 language sql stable as $fn$
     select case when jsonb_typeof(p_errors) <> 'array' then '[]'
                 when p_entry ->> 'event' in ('unknown', 'unavailable') and p_errors -> -1 ->> 'event' = p_entry ->> 'event' then p_errors - -1
+                when p_entry ->> 'error' ^@ {held_prefix} and p_errors -> -1 ->> 'error' ^@ {held_prefix} then p_errors - -1
                 when jsonb_array_length(p_errors) >= 10 then p_errors - case
                     when p_errors -> 0 ->> 'event' <> 'corrected' then 0 when p_errors -> 1 ->> 'event' <> 'corrected' then 1
                     when p_errors -> 2 ->> 'event' <> 'corrected' then 2 when p_errors -> 3 ->> 'event' <> 'corrected' then 3 else 0 end
