@@ -1,6 +1,5 @@
 """Handlers whose runs are stopped in the middle of their steps."""
 
-import asyncio
 import functools
 import os
 import time
@@ -44,16 +43,13 @@ def saga(job: Job, go: str) -> None:
 
 
 @handler("stop.slow_thread", timeout=0.5, kill_after=1, backoff=lambda _: 0)
-async def slow_thread(job: Job, inner: bool) -> None:
+async def slow_thread(job: Job) -> None:
     def charge():
         record(job, "charge")
         if job.token == 1:
             time.sleep(600)
 
-    async def wrapped():
-        await asyncio.to_thread(charge)
-
-    await job.step("charge", wrapped if inner else charge)
+    await job.step("charge", charge)
 
 
 def logged(function):

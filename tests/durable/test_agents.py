@@ -170,11 +170,12 @@ def test_runs_side_by_side_survive_a_death_at_each_point(db):
 
 
 @pytest.mark.slow
-def test_a_run_stores_no_row_for_the_tasks_of_pydantic_ai(conn):
+def test_a_run_stores_branches_only_for_its_tool_calls(conn):
     job = serving(Shop(), shops.in_turn, shops.by_stream, customers=["bob", "ann!"]).enqueue(conn)
     runs(conn)
-    kinds = conn.execute("select distinct kind from supervisor.step where job_id = %s", [job.id]).fetchall()
-    assert sorted(kinds) == [("signal",), ("step",)]
+    rows = conn.execute("select kind, origin from supervisor.step where job_id = %s", [job.id]).fetchall()
+    assert {kind for kind, _ in rows} == {"branch", "signal", "step"}
+    assert ["/agent.call~" in origin for kind, origin in rows if kind == "branch"] == [True, True]
 
 
 @pytest.mark.slow
@@ -438,7 +439,8 @@ def then_a_sleep(agent, way=shops.by_run, together=shops.in_turn):
 def test_replays_take_the_fallback_again_and_call_nothing(conn, how, way):
     models = Models("first")
     job = then_a_sleep(models.agent(how), way).enqueue(conn)
-    assert [ran.event for ran in drain(conn)] == ["waiting"]
+    pauses = 2 * (how == "both")
+    assert [ran.event for ran in drain(conn, ahead=10)] == ["waiting"] * (pauses + 1)
     models.down, models.calls = set(), []
     assert [ran.event for ran in to_the_end(conn)] == ["done"]
     assert (result_of(conn, job.id), models.calls) == ("spare", [])
@@ -447,25 +449,33 @@ def test_replays_take_the_fallback_again_and_call_nothing(conn, how, way):
 @pytest.mark.slow
 @pytest.mark.parametrize("together", [shops.in_turn, shops.in_branches])
 @pytest.mark.parametrize("way", [shops.by_run, shops.by_stream])
-@pytest.mark.parametrize(
-    ("how", "tries"),
-    [
-        ("retry", ["first"] * 3),
-        ("fallback", ["first", "spare"]),
-        ("both", ["first"] * 3 + ["spare"] * 3),
-        ("model", ["first", "spare"]),
-    ],
-)
-def test_each_job_attempt_repeats_all_step_attempts_while_the_models_are_down(conn, how, tries, way, together):
+@pytest.mark.parametrize("how", ["fallback", "model"])
+def test_each_job_attempt_tries_all_models_while_they_are_down(conn, how, way, together):
     models = Models("first", "spare")
     job = then_a_sleep(models.agent(how), way, together).enqueue(conn)
     for attempt in (1, 2, 3):
         [ran] = runs(conn)
-        assert (ran.event, ran.attempt, models.calls) == ("failed", attempt, tries), ran.error
+        assert (ran.event, ran.attempt, models.calls) == ("failed", attempt, ["first", "spare"]), ran.error
         models.calls.clear()
     models.down = {"spare"}
     assert [ran.event for ran in to_the_end(conn)] == ["waiting", "done"]
     assert (result_of(conn, job.id), models.calls) == ("first", ["first"])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("together", [shops.in_turn, shops.in_branches])
+@pytest.mark.parametrize("way", [shops.by_run, shops.by_stream])
+@pytest.mark.parametrize(("how", "tries"), [("retry", ["first"] * 3), ("both", ["first"] * 3 + ["spare"] * 3)])
+def test_a_later_job_attempt_repeats_only_the_request_after_the_last_pause(conn, how, tries, way, together):
+    models = Models("first", "spare")
+    job = then_a_sleep(models.agent(how), way, together).enqueue(conn)
+    ran = []
+    while not ran or ran[-1].event == "waiting":
+        ran += runs(conn)
+    assert (ran[-1].event, ran[-1].attempt, models.calls) == ("failed", 1, tries), ran[-1].error
+    models.down, models.calls = set(), []
+    assert [ran.event for ran in to_the_end(conn)] == ["waiting", "done"]
+    assert (result_of(conn, job.id), models.calls) == (tries[-1], tries[-1:])
 
 
 @pytest.mark.slow
@@ -495,19 +505,13 @@ def test_a_long_wait_of_one_run_does_not_hold_up_another(conn):
 
 
 @pytest.mark.slow
-def test_a_replay_does_not_pause_again_between_stored_attempts(conn, monkeypatch):
-    models, pauses, sleep = Models("first"), [], asyncio.sleep
-
-    async def noted(seconds):
-        if seconds > 5:
-            pauses.append(seconds)
-            models.down.clear()
-        await sleep(0 if seconds > 5 else seconds)
-
-    monkeypatch.setattr(asyncio, "sleep", noted)
-    retry = RetryOnModelErrors(retry_on=ModelHTTPError, initial_delay=20)
+def test_a_replay_does_not_pause_again_between_stored_attempts(conn):
+    models = Models("first")
+    retry = RetryOnModelErrors(retry_on=ModelHTTPError, initial_delay=100, max_delay=100)
     then_a_sleep(Agent(models["first"], name="asker", capabilities=[retry, JobDurability()])).enqueue(conn)
-    assert ([ran.event for ran in to_the_end(conn)], len(pauses)) == (["waiting", "done"], 1)
+    assert [ran.event for ran in drain(conn)] == ["waiting"]
+    models.down.clear()
+    assert ([ran.event for ran in to_the_end(conn)], models.calls) == (["waiting", "done"], ["first"] * 2)
 
 
 @pytest.mark.slow
@@ -523,7 +527,7 @@ def test_a_handler_that_has_acted_on_the_error_of_a_model_is_not_retried(conn):
             raise
 
     as_workflow(work).enqueue(conn)
-    assert [(ran.status, ran.reason) for ran in to_the_end(conn)] == [("dead", "handled")]
+    assert [(ran.status, ran.reason) for ran in to_the_end(conn) if ran.event != "waiting"] == [("dead", "handled")]
     assert models.calls == ["first"] * 3 + ["apology"]
 
 

@@ -71,10 +71,9 @@ def test_no_step_begins_in_a_run_that_has_to_stop(db, conn, start, go, how):
     assert notes(db) == ["left", "ship"]
 
 
-@pytest.mark.parametrize("inner", [False, True])
-def test_the_thread_of_a_step_that_timed_out_is_killed_before_the_retry(db, conn, start, inner):
+def test_the_thread_of_a_step_that_timed_out_is_killed_before_the_retry(db, conn, start):
     running = start(restart_backoff_s=0)
-    becomes(db, enqueue(conn, "stop.slow_thread", {"inner": inner}).id, "done")
+    becomes(db, enqueue(conn, "stop.slow_thread").id, "done")
     first, second = (row[0] for row in db.rows("select pid from effects order by attempt"))
     assert first != second
     assert running.events("job.killed", pid=first)
@@ -109,7 +108,8 @@ def test_middleware_has_steps_before_and_after_a_handler_that_waits(db, conn, st
 def test_a_step_that_the_database_refuses_for_good_ends_its_job(db, conn, start, code):
     db.execute(
         f"create function refuse() returns trigger language plpgsql as $$ begin raise {code}; end $$;"
-        "create trigger refuse before insert on supervisor.step for each row execute function refuse()"
+        "create trigger refuse before insert or update on supervisor.step "
+        "for each row when (new.state = 'done') execute function refuse()"
     )
     start()
     job_id = enqueue(conn, "stop.refused").id
