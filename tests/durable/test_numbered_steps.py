@@ -6,6 +6,7 @@ from contextlib import suppress
 import pytest
 
 from supervisor import Job
+from supervisor.model.steps import HELD_PREFIX
 from tests.db.shared import shares_db
 from tests.durable.stage import db, shared_dbs, stage  # noqa: F401
 
@@ -33,21 +34,28 @@ def handed_over(stage, function, *steps):
         )
     conn.execute("update supervisor.step set ended_at = null")
     conn.execute("update supervisor.job set run_at = now()")
-    return stage.go().finish()
+    return stage.go()
+
+
+def why_held(stage):
+    status, error = stage.conn.execute("select status, last_error from supervisor.jobs").fetchone()
+    assert (status, stage.events) == ("queued", ["waiting", "snoozed"]), error
+    assert error.startswith(HELD_PREFIX)
+    return error
 
 
 def test_an_error_that_has_ended_the_attempt_is_tried_again(stage):
     async def order(job):
         return await job.step("ship", stage.do, "ship")
 
-    assert handed_over(stage, order, ("ship", 1, "step", ValueError("no courier"))).result == "ship"
+    assert handed_over(stage, order, ("ship", 1, "step", ValueError("no courier"))).finish().result == "ship"
 
 
-def test_a_transaction_that_was_rolled_back_before_one_that_committed_stops_the_job(stage):
+def test_a_transaction_that_was_rolled_back_before_one_that_committed_holds_the_job(stage):
     async def order(job):
         await job.step_transaction("debit", lambda conn: stage.do("debit"))
 
-    assert "'debit#2'" in handed_over(stage, order, ("debit", 2, "transaction", None)).error("step")
+    assert "'debit#2'" in why_held(handed_over(stage, order, ("debit", 2, "transaction", None)))
     assert stage.effects == []
 
 
@@ -58,7 +66,7 @@ def test_a_loop_goes_on_after_its_stored_steps(stage, items):
         await job.sleep("rest", 60)
         return values
 
-    handed_over(stage, order, ("ship", 1, "step", "a"), ("ship", 2, "step", ValueError("no")))
+    handed_over(stage, order, ("ship", 1, "step", "a"), ("ship", 2, "step", ValueError("no"))).finish()
     assert (stage.result, stage.effects) == (["a", "1", "2"], ["1", "2"])
 
 
@@ -69,5 +77,5 @@ def test_a_caught_error_is_not_guessed_from_its_text(stage):
         await job.step("refund", stage.do, "refund")
 
     handed_over(stage, order, ("ship", 1, "step", ValueError("no")), ("refund", 1, "step", "r"))
-    assert "recorded only the text" in stage.error("step")
+    assert "recorded only the text" in why_held(stage)
     assert stage.effects == []

@@ -288,7 +288,7 @@ class Journal:
             raise Unsure(
                 step,
                 "the handler went on after this step's error, of which release 0.2.0 recorded only the text. A replay "
-                "cannot raise that error again. Let a supervisor of 0.10.0 finish the job",
+                "cannot raise that error again",
             )
         is_retried = step.state == "failed" and step.again == "next"
         bound = call.bound_args_digest and (step.identity or {}).get("bound", call.bound_args_digest)
