@@ -16,7 +16,10 @@ from tests.support.service import Service
 
 ORDERS = ("before", "import", "hook")
 """When the library is loaded: at the start of each Python, with the handlers, or in a start hook."""
-PIECES = {"plain": ("threads", "pools", "programs", "logs"), "async": ("tasks", "beside_the_loop")}
+PIECES = {
+    "plain": ("threads", "pools", "branches", "programs", "logs"),
+    "async": ("tasks", "async_branches", "beside_the_loop"),
+}
 FORMS = ("bare", "job", "steps")
 
 

@@ -28,9 +28,9 @@ async def bare_async(piece: str) -> None:
 
 @handler("plain.job")
 def with_job(job: Job, piece: str, form: str) -> None:
-    work.do(piece, form, job.step if form == "steps" else work.call)
+    work.do(piece, form, job if form == "steps" else work.NO_JOB)
 
 
 @handler("async.job")
 async def with_job_async(job: Job, piece: str, form: str) -> None:
-    await work.do_async(piece, form, job.step if form == "steps" else work.call)
+    await work.do_async(piece, form, job if form == "steps" else work.NO_JOB)

@@ -1,4 +1,4 @@
-"""Small pieces of work. Each calls its functions through *step*, and returns its effects. Run this for plain Python."""
+"""Small pieces of work. Each calls its functions through *job*, and returns its effects. Run this for plain Python."""
 
 import asyncio
 import json
@@ -20,15 +20,19 @@ async def seen_later(value):
     return seen(value)
 
 
-def threads(step):
+def threads(job):
+    return job.step("threads", in_threads)
+
+
+def in_threads():
     found = []
 
     class Own(threading.Thread):
         def run(self):
-            found.append(step("own", seen, self.name))
+            found.append(seen(self.name))
 
     def add(first, second):
-        found.append(step(f"add {first}", seen, first + second))
+        found.append(seen(first + second))
 
     given = threading.Thread(target=add, args=[1], kwargs={"second": 2})
     for thread in (given, Own(name="own"), threading.Timer(0, add, [3, 4])):
@@ -37,30 +41,49 @@ def threads(step):
     return found
 
 
-def pools(step):
+def pools(job):
+    return job.step("pool", in_pool)
+
+
+def in_pool():
     with ThreadPoolExecutor(2) as pool:
         failed = pool.submit(int, "x", base=10)
-        return [*pool.map(lambda n: step(f"item {n}", seen, n), range(3)), repr(failed.exception())]
+        return [*pool.map(seen, range(3)), repr(failed.exception())]
 
 
-def programs(step):
-    said = step("echo", lambda: subprocess.check_output(["cat"], input="hello", text=True))
-    return [said, step("exit", os.system, "exit 3"), subprocess.call(["false"])]
+def branches(job):
+    return job.wait_all([job.spawn("one", lambda n: job.step("see", seen, n), n) for n in range(3)])
 
 
-def logs(step):
+def programs(job):
+    said = job.step("echo", lambda: subprocess.check_output(["cat"], input="hello", text=True))
+    return [said, job.step("exit", os.system, "exit 3"), subprocess.call(["false"])]
+
+
+def logs(job):
     lines.clear()
     loaded().log("outside")
-    step("log", lambda: loaded().log("inside"))
+    job.step("log", lambda: loaded().log("inside"))
     return lines
 
 
-async def tasks(step):
+async def async_branches(job):
+    async def one(n):
+        return await job.step("see", seen_later, n)
+
+    return await job.wait_all([job.spawn("one", one, n) for n in range(3)])
+
+
+async def tasks(job):
+    return await job.step("tasks", in_tasks)
+
+
+async def in_tasks():
     order = []
 
     async def one(n):
         order.append(n)
-        return await step(f"task {n}", seen_later, n)
+        return await seen_later(n)
 
     async with asyncio.TaskGroup() as group:
         first = group.create_task(one(1), name="first")
@@ -70,33 +93,44 @@ async def tasks(step):
     return [order, first.get_name(), first.result(), repr(ends), never.cancelled()]
 
 
-async def beside_the_loop(step):
+async def beside_the_loop(job):
     async def echo():
         child = await asyncio.create_subprocess_exec("echo", "hello", stdout=subprocess.PIPE)
         return (await child.communicate())[0].decode()
 
     in_pool = await asyncio.get_running_loop().run_in_executor(None, abs, -1)
-    return [in_pool, await loaded().to_thread(seen), await step("echo", echo)]
+    return [in_pool, await loaded().to_thread(seen), await job.step("echo", echo)]
 
 
-PLAIN = {one.__name__: one for one in (threads, pools, programs, logs)}
-ASYNC = {one.__name__: one for one in (tasks, beside_the_loop)}
+PLAIN = {one.__name__: one for one in (threads, pools, branches, programs, logs)}
+ASYNC = {one.__name__: one for one in (tasks, async_branches, beside_the_loop)}
 
 
-def call(_name, function, *arguments):
-    return function(*arguments)
+class NoJob:
+    """Does in plain Python what a job does with steps and branches."""
+
+    def step(self, _name, function, *arguments):
+        return function(*arguments)
+
+    spawn = step
+
+    def wait_all(self, branches):
+        return asyncio.gather(*branches) if asyncio.iscoroutine(branches[0]) else branches
 
 
-def do(piece, form, step=call):
+NO_JOB = NoJob()
+
+
+def do(piece, form, job=NO_JOB):
     with loaded().around():
-        Path(os.environ["EFFECTS"], f"{piece}.{form}").write_text(json.dumps(PLAIN[piece](step)))
+        Path(os.environ["EFFECTS"], f"{piece}.{form}").write_text(json.dumps(PLAIN[piece](job)))
 
 
-async def do_async(piece, form, step=call):
+async def do_async(piece, form, job=NO_JOB):
     if os.environ["LOADED"] == "import":
         loaded().on_loop()
     with loaded().around():
-        Path(os.environ["EFFECTS"], f"{piece}.{form}").write_text(json.dumps(await ASYNC[piece](step)))
+        Path(os.environ["EFFECTS"], f"{piece}.{form}").write_text(json.dumps(await ASYNC[piece](job)))
 
 
 async def main():
