@@ -57,7 +57,7 @@ class BeatLease:
         store.publish(self._entries_key, json.dumps({self._holder: sorted(names)}))
 
     def entries_of_holder(self) -> list[str] | None:
-        """What the present holder has published. None if it has not, as with release 0.6."""
+        """What the present holder has published. None if it has not yet."""
         values = dict(store.read([self._key, self._entries_key]))
         entries_by_holder: dict[str, list[str]] = json.loads(values.get(self._entries_key, "{}"))
         return entries_by_holder.get(values.get(self._key, ""))

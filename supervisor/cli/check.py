@@ -86,7 +86,7 @@ def check(
 
     Problems: `kind` means that the new code has no handler for a job. `payload` means that the handler does not accept
     the job's arguments. `key` means that an encryption key is missing. `step` means that a recorded step cannot be read
-    or matched. `order` means that a recorded step was renamed, or a new step was inserted before it. `error` means that
+    or matched, as after a rename. `order` means that a new step would run before a recorded one. `error` means that
     the code raises an exception while it replays the recorded steps. `workflow` means that a workflow would lose or
     repeat a side effect. `unsupported` means that a handler does something that cannot be replayed, such as calling a
     step in `asyncio.gather`. `unchecked` means that the code ended the checking process or exceeded --time-limit.

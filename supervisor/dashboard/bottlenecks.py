@@ -4,7 +4,7 @@
     most of the workers that serve it report the same bottleneck       --> processor, slots or connections
     the workers have room, and the queue has a limit                   --> that limit
 
-Always true: if the evidence does not single out a cause, none is named. Workers of earlier releases report nothing.
+Always true: if the evidence does not single out a cause, none is named.
 
 Elsewhere: how a worker knows its bottleneck (worker/lifecycle/bottleneck.py); its report
 (parent/dispatch/heartbeat.py).

@@ -85,8 +85,7 @@ class Cron:
             also work. A step that exceeds its field's range (`*/90`) or a trailing year field causes a warning rather
             than an error, so that the supervisor still starts.
         every: A fixed interval to use instead of `expression`, as whole seconds or a `timedelta`, up to 366 days. Jobs
-            run at multiples of the interval since 1970 in UTC, so `tz` has no effect and causes a warning. Supervisors
-            older than 0.4 do not run interval schedules.
+            run at multiples of the interval since 1970 in UTC, so `tz` has no effect and causes a warning.
         jitter: Delay the jobs by up to this long, to spread out schedules that fire at the same time. The delay is
             derived from the schedule's name, so its jobs stay evenly spaced. Each job is still enqueued at the
             scheduled time. If the jobs have a unique key, keep the jitter shorter than the time between two runs.

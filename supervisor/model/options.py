@@ -399,7 +399,7 @@ class JobOptions(ScheduledOptions, total=False):
             a crash that it may have caused.
         timeout: The maximum duration of one run.
         progress_timeout: The maximum time between calls to `job.progress()`. It is stored in the
-            `supervisor-progress-timeout` header. Workers older than 0.4 ignore it.
+            `supervisor-progress-timeout` header.
         headers: A mapping of metadata to store with the job. The handler reads it as `job.headers`.
         tags: Labels for finding the job in lists and commands. They are added to the handler's tags, up to 32 in total.
             In Django, tags from the backend, `@task` and `using` are combined. A tag is case-sensitive and has 1 to 100

@@ -47,14 +47,7 @@ def _changes(old: Mapping[str, Any], new: Mapping[str, Any]) -> Iterator[tuple[s
         before, after = ({name: entry["required"] for name, entry in side.items()} for side in (old, new))
     elif "call" in old_task:
         before, after = old_task["call"]["parameters"], new_task["call"]["parameters"]
-    else:  # release 0.9.0 declares only the positional parameters, and not which of them have a default
-        before = dict.fromkeys(_positional(old_task), True)
-        names, positions = new_task["call"]["parameters"], _positional(new_task)
-        after = {name: name in positions and names.get(name, False) for name in {*names, *positions}}
+    else:  # a supervisor older than 0.10, which must be stopped before the upgrade
+        return
     yield from (("removed", name) for name in before if name not in after)
     yield from (("required", name) for name, is_required in after.items() if is_required and not before.get(name))
-
-
-def _positional(task: Mapping[str, Any]) -> set[str]:
-    """Behind a decorator that may shift the arguments, only `required` has their names."""
-    return {*task["task"]["positions"], *task["task"]["required"]}

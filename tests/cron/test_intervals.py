@@ -14,7 +14,7 @@ from supervisor.features.cron.parent import _parts
 from supervisor.features.cron.timetable import DueTicks, misleading_step
 from supervisor.runtime.advice import redirected
 from supervisor.schedules import add_schedule, next_ticks, schedules, set_schedule, unset_schedule
-from tests.cron.test_sql import declare, due_now, fire, look, plan, row
+from tests.cron.test_sql import declare, due_now, fire, look
 from tests.db.shared import shares_db
 from tests.support.advice import advised
 
@@ -89,12 +89,6 @@ def test_the_jobs_of_one_schedule_are_later_by_the_same_time(db):
     found = due_now(db)
     fire(db, found, DueTicks((found.next_at - timedelta(seconds=1), found.next_at), 0, None))
     assert db.value("select max(run_at) - min(run_at) from supervisor.job") == timedelta(seconds=1)
-
-
-def test_an_earlier_release_does_not_mark_an_interval_as_broken(db):
-    add_schedule(db.connect(), "k", "k", every=60)
-    plan(db, look(db)["k"], None, "cron: has 2 fields, must have 5 or 6")
-    assert row(db)["problem"] is None
 
 
 def test_python_and_sql_find_the_same_misleading_steps(db):

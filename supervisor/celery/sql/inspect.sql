@@ -6,25 +6,20 @@
 -- celery_nodes: the running supervisors that have Celery tasks.
 --
 -- Returns  queues: their names, or `*`. tasks: the name of each task with its usual queue.
--- Releases Supervisors of release 0.4.0 report neither their handlers nor their queues. They are assumed to have the
---          handlers that no other supervisor reports, and to work on all queues.
 create or replace function {schema}.celery_nodes()
 returns table (id bigint, name text, host text, pid integer, state text, uptime_s float8, detail jsonb, queues jsonb, tasks jsonb)
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 begin
     return query
-    with running as materialized (select p.* from {schema}.parent p where p.expires_at > clock_timestamp())
     select p.id, p.name, p.host, p.pid, p.state, extract(epoch from clock_timestamp() - p.started_at)::float8, p.detail,
-           coalesce(p.detail -> 'queues', '["*"]'), t.tasks
-      from running p
+           p.detail -> 'queues', t.tasks
+      from {schema}.parent p
      cross join lateral (
            select jsonb_object_agg(k.kind, substr(k.options #>> '{when_dead,job,kind}', length('celery.ended.') + 1)) as tasks
              from {schema}.handler_version v cross join lateral jsonb_each(v.kinds) as k (kind, options)
-            where case when p.detail ? 'handlers' then v.digest = p.detail ->> 'handlers'
-                       else v.expires_at > clock_timestamp()
-                            and not exists (select from running o where o.detail ->> 'handlers' = v.digest) end
+            where v.digest = p.detail ->> 'handlers'
               and starts_with(k.options #>> '{when_dead,job,kind}', 'celery.ended.')) t
-     where t.tasks is not null
+     where p.expires_at > clock_timestamp() and t.tasks is not null
      order by p.name, p.started_at desc;
 end
 $fn$;

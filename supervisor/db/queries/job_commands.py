@@ -115,7 +115,7 @@ def affected_steps(schema: str, command: str, ids: Sequence[int], **options: obj
         "consequences",
         command=command,
         ids=numbers(ids),
-        options=json.dumps({**options, "all": True, "family": True}),
+        options=json.dumps(options),
     )
 
 

@@ -249,28 +249,24 @@ class StepCaller:
         if self.unawaited.discarded_call is not None and (missing_await := self.unawaited.error()) is not None:
             self.refuse(missing_await.step, missing_await.reason)
         branch = self._branch(name)
-        return self._call_of(branch, name, kind, args, function, None if item is None else self._check_item(name, item))
-
-    def _check_name(self, name: str) -> None:
-        self._checked(str(name)[:100], check_key, "its name", name, MAX_STEP_NAME_BYTES)
-        if name in (TIMER, BRANCH_END):
-            self.refuse(name, "this name is reserved for internal use. Choose a different name")
-
-    def _call_of(
-        self, branch: Branch, name: str, kind: str, args: tuple[Any, ...], function: Any, item: int | str | None
-    ) -> Call:
-        key = branch.keys.pop(f"{name}\0{item}", None) or branch.keys.pop(name, None) if branch.keys else None
+        checked_item = None if item is None else self._check_item(name, item)
+        key = branch.keys.pop(f"{name}\0{checked_item}", None) or branch.keys.pop(name, None) if branch.keys else None
         if key is None and function is not None and self._keys.requested_before_step:
-            self._check_keys_above(branch, name, item)
+            self._check_keys_above(branch, name, checked_item)
         call = Call(branch, name, kind)
-        if item is not None:  # otherwise only its turn matters
-            call.item, call.use_number = item, self._count_use(call.family, item)
+        if checked_item is not None:  # otherwise only its turn matters
+            call.item, call.use_number = checked_item, self._count_use(call.family, checked_item)
         if args or function is not None:
             call.digest = digest_of_data(self.run.job.id, args, key)
             call.key = key
             if self.conductor.is_adopted or not self.conductor.loaded:
                 call.args = args
         return call
+
+    def _check_name(self, name: str) -> None:
+        self._checked(str(name)[:100], check_key, "its name", name, MAX_STEP_NAME_BYTES)
+        if name in (TIMER, BRANCH_END):
+            self.refuse(name, "this name is reserved for internal use. Choose a different name")
 
     def _check_keys_above(self, branch: Branch, name: str, item: int | str | None) -> None:
         """Reject a step whose key an ancestor branch took. Without an item, that key would not be this step's."""

@@ -128,7 +128,6 @@ class Journal:
         self._by_origin: dict[tuple[str, str, int], Entry] = {}
         self._with_other_arguments: dict[tuple[str, str | None, str], StoredStep] = {}
         self._item_numbers: dict[tuple[str, ...], str] = {}
-        self._in_clear = False  # see `Identity.in_clear`
         self._time = 0.0
         for step in steps:
             self._add_recorded_step(step)
@@ -154,8 +153,6 @@ class Journal:
             entry = Entry(step)
             self._entries.append(entry)
             self._by_origin[entry.origin.branch, entry.name, entry.origin.turn] = entry
-            if step.origin and step.identity is None:
-                self._in_clear = True
         if identity := step.identity:
             self._time = max(self._time, identity.get("at", 0.0))
             if "item" in identity:
@@ -398,7 +395,7 @@ class Journal:
         if call.is_action:
             self.last_place = call.branch.last_place = self.count
         origin = f"{call.turn} {call.digest} {self._code} {lineage.name}"
-        identity: Identity = {"in_clear": True} if self._in_clear else {}
+        identity: Identity = {}
         if call.item is not None:
             while (call.family, str(call.item), call.use_number) in self._item_uses:
                 call.use_number += 1

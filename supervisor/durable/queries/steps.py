@@ -46,7 +46,6 @@ class Identity(TypedDict, total=False):
         jobs: For a gather, a digest of each of its jobs.
         result: The job result that its function set, as JSON text.
         hidden: The digest and branch of its origin, whose argument-derived parts are masked by asterisks in the row.
-        in_clear: Nothing is masked, because release 0.3.0 has stored steps of the job and may have to resume it.
         worded: Its arguments can only contain the current texts of errors (journal/wordings.py).
     """
 
@@ -66,7 +65,6 @@ class Identity(TypedDict, total=False):
     jobs: list[str]
     result: str
     hidden: list[str]
-    in_clear: bool
     worded: bool
 
 
@@ -212,7 +210,7 @@ def _encrypt_identity(origin: str | None, identity: Identity | None) -> tuple[st
     """Encrypt *identity* together with the digests in *origin*, which would let a reader verify a guessed argument."""
     if identity is None:
         return origin, None
-    if origin is not None and "in_clear" not in identity:
+    if origin is not None:
         turn, digest, code, branch = origin.split(" ", 3)
         identity = identity | {"hidden": [digest, branch]}
         origin = f"{turn} {_ARGUMENT_DIGEST.sub('*', digest)} {code} {_BRANCH_DIGEST.sub('*', branch)}"

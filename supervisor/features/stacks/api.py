@@ -140,7 +140,6 @@ def as_job_stack(job_id: int, lookup: stacks_sql.StackLookup) -> JobStack:
     else:
         note = (
             f"Its supervisor (release {lookup.version}) has not answered yet. No answer comes while the job is waiting "
-            "for a slot, if the supervisor is older than 0.3.0, or if it receives no notifications and this connection "
-            "is read-only."
+            "for a slot, or if the supervisor receives no notifications and this connection is read-only."
         )
     return JobStack(job_id, lookup.status, lookup.worker, None, None, (), note)

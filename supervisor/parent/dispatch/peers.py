@@ -4,7 +4,7 @@ Only a stream of single jobs causes a read: one for ten jobs at most, and one in
 nothing.
 
 Always true: the list only saves claims, and may be wrong. Without a recent list there are no peers, so the supervisor
-claims every job at once. Supervisors of earlier releases do not report `has_room`, so nobody waits for them.
+claims every job at once.
 
 Elsewhere: each supervisor's row (heartbeat.py); what the list is for (peer_order.py).
 """

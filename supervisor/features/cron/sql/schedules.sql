@@ -121,9 +121,6 @@ begin
        set next_at = coalesce(s.next_at, p_next_at), problem = p_problem, updated_at = clock_timestamp(),
            plan_from = case when p_next_at is null then s.plan_from end
      where s.name = p_name and s.revision = p_revision and (s.next_at is null or p_problem is not null)
-       -- Supervisors before release 0.4 cannot parse an interval. Ignore their error, and leave the schedule to newer
-       -- ones.
-       and (coalesce(s.set_cron, s.cron) like 'every %' and p_problem like 'cron: has 2 fields%') is not true
        and (s.next_at is null and p_next_at is not null or s.problem is distinct from p_problem);
     return found;
 end

@@ -373,16 +373,11 @@ begin
 end
 $fn$;
 
--- command_effects: the rows of all_effects for which the caller has words. Internal.
---
--- Params   as in all_effects. Release 0.7.0 fails on an effect that it does not know, and does not pass the option `all`.
---          Release 0.8.0 does not pass `family`.
+-- command_effects: the rows of all_effects and family_effects, with the rights of its owner. Internal.
 create or replace function {schema}.command_effects(p_command text, p_ids bigint[], p_options jsonb)
 returns table (id bigint, step text, place integer, effect text)
 language sql stable security definer set search_path = pg_catalog, pg_temp as $fn$
-    select * from {schema}.all_effects(p_command, p_ids, p_options) e
-     where p_options ? 'all' or e.effect not in ('orphan', 'duplicate', 'cancel_recorded', 'cancelled_instead', 'past_deadline',
-                                                 'deadline_compensated', 'message_again', 'child_message_again')
+    select * from {schema}.all_effects(p_command, p_ids, p_options)
      union all
-    select * from {schema}.family_effects(p_command, p_ids) where p_options ? 'family'
+    select * from {schema}.family_effects(p_command, p_ids)
 $fn$;

@@ -288,7 +288,7 @@ language sql as $fn$
      where n.stage_at > clock_timestamp() or n.noted_at < clock_timestamp() - interval '10 seconds'
 $fn$;
 
--- need_works: record successful calls to dependencies. Called by need_seen, and by workers of release 0.2.0.
+-- need_works: record successful calls to dependencies. Internal.
 --
 -- Params   parallel arrays: the names, and how many seconds ago the latest successful run of each began.
 -- Returns  the names that were recorded or no longer have a row. The others were locked, and the caller must resend
