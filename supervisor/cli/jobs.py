@@ -132,11 +132,11 @@ def show(db: DatabaseOptions, job_id: JobId, decrypt: Decrypt = False, as_json: 
         set_aside = set_aside_sql.of_job(conn, db.schema, row, (step["signal"] for step in steps if step["signal"]))
         has_children = any(step["jobs"] for step in steps)
         children = PsycopgAdapter(conn).run(child_counts(db.schema, job_id)) if has_children else []
-        notices = list(lost_calls.early_lines(job_id, steps))
+        notices: list[NoticeLine] = []
         if steps and row["follow_up"] is not None and not as_json:
             follow_up = describe(conn, db.schema, row["follow_up"], max_bytes=0, max_chars=_MAX_VALUE_CHARS)
             if follow_up is not None:
-                notices += lost_calls.workflow_lines(row["follow_up"], follow_up.row["status"], follow_up.steps)
+                notices = [*lost_calls.workflow_lines(row["follow_up"], follow_up.row["status"], follow_up.steps)]
     if decrypt:
         _decrypt(row, steps, mailbox)
     if as_json:

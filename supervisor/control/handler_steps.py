@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from supervisor.model.steps import CALL_WAIT_PREFIX, EARLY_COMPENSATION_PREFIX
+from supervisor.model.steps import CALL_WAIT_PREFIX
 from supervisor.runtime import encryption
 from supervisor.runtime.formatting import clean, first_line
 
@@ -177,7 +177,7 @@ def _handler_step(row: Mapping[str, Any], step: Mapping[str, Any]) -> HandlerSte
 def step_error(step: Mapping[str, Any]) -> str | None:
     """The error of the step's last failed attempt. The same column may instead have a note about a compensation."""
     error: str | None = step["last_error"]
-    return None if error and error.startswith((CALL_WAIT_PREFIX, EARLY_COMPENSATION_PREFIX)) else error
+    return None if error and error.startswith(CALL_WAIT_PREFIX) else error
 
 
 def call_wait_text(step: Mapping[str, Any]) -> str | None:

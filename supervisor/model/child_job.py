@@ -86,7 +86,6 @@ class ChildRecord(BaseModel):
         is_wanted: Whether the compensation took a `ChildJob` before the compensation job first ran.
         stopped_s: When a failed job and its own child jobs had ended, in seconds since 1970.
         is_rejected: Whether the job raised `Reject`, and none of its attempts or steps was lost before that.
-        was_idle: Whether the job was cancelled while it waited, in a step or for a retry after an ordinary error.
         steps: The name and the identity of each recorded step of a failed job.
     """
 
@@ -98,7 +97,6 @@ class ChildRecord(BaseModel):
     is_wanted: bool = False
     stopped_s: float | None = None
     is_rejected: bool = False
-    was_idle: bool = False
     steps: list[tuple[str, dict[str, Any]]] = Field(default_factory=list, repr=False)
 
     @field_validator("payload", mode="before")

@@ -1,6 +1,6 @@
 """A call of a failed workflow that has no result, and so may still take effect.
 
-Elsewhere: which compensations get one (rollback.py); the wait and the warning (durable/calls/lost_calls.py).
+Elsewhere: which compensations get one (rollback.py); the wait (durable/calls/lost_calls.py).
 """
 
 from __future__ import annotations
@@ -14,13 +14,11 @@ class LostCall(NamedTuple):
     Attributes:
         subject: What messages call it, such as "step 'charge'".
         ended_s: When it ended at the latest, by the database's clock. None if an earlier release did not record that.
-        interrupted: Whether a crash, a cancellation or a timeout ended it.
-        wait_s: The workflow's `compensate_after`, or None if it has none.
+        wait_s: The workflow's `compensate_after`, or None for the default.
     """
 
     subject: str
     ended_s: float | None
-    interrupted: bool
     wait_s: float | None
 
 
@@ -30,9 +28,7 @@ class StepEnd(NamedTuple):
     Attributes:
         ended_s: As in `LostCall`.
         is_rejected: Whether its only attempt raised `Reject`.
-        was_idle: Whether it had raised an error, and was waiting for its next attempt.
     """
 
     ended_s: float | None
     is_rejected: bool
-    was_idle: bool

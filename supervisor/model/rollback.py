@@ -125,12 +125,12 @@ class _Rollback:
 
     def _compensate_unfinished(self, step: EndedStep) -> Any:
         steps, call = self._job._steps(), self._call(step, step.value)
-        ended_s, is_rejected, was_idle = steps.lost_calls().end_of_step(step.name, step.number)
-        lost = LostCall(f"step {step.label!r}", ended_s, step.interrupted and not was_idle, self._wait_s)
+        ended_s, is_rejected = steps.lost_calls().end_of_step(step.name, step.number)
+        lost = LostCall(f"step {step.label!r}", ended_s, self._wait_s)
         return steps.undo(step, lambda name: self._step_for_lost(name, lost, call, is_rejected=is_rejected))
 
     def _step_for_lost(self, name: str, lost: LostCall, call: tuple[Any, ...], *, is_rejected: bool) -> Any:
-        if is_rejected or lost.wait_s == 0:
+        if is_rejected:
             return self._job.step(name, *call)
         return self._job._steps().lost_calls().step(name, lost, *call)
 
@@ -149,12 +149,7 @@ class _Rollback:
                 self._resolved_ids.add(job_id)
                 self._reversed_ids.add(job_id)
                 if compensation.accepts_missing_result:
-                    lost = LostCall(
-                        f"child job {job_id} of step {gather.label!r}",
-                        last_end_s if self._wait_s else record.stopped_s,
-                        record.failure == "interrupted" and not record.was_idle,
-                        self._wait_s,
-                    )
+                    lost = LostCall(f"child job {job_id} of step {gather.label!r}", last_end_s, self._wait_s)
                     call = self._call(gather, None, self._child(job_id))
                     yield self._step_for_lost(
                         f"{RESOLVE_CHILD_STEP}{job_id}", lost, call, is_rejected=record.is_rejected

@@ -29,6 +29,8 @@ MAX_MESSAGES: Final = 100_000
 """How many messages may wait for one job."""
 FIND_AFTER_S: Final = 30.0
 """The default of `find_after`: how long a call whose response was lost may still be in progress."""
+COMPENSATE_AFTER_S: Final = 60.0
+"""The default of `compensate_after`."""
 ROUND_HEADER: Final = "supervisor-round"
 """The header that counts a job's calls of `job.restart`."""
 INHERITED_HEADER: Final = "supervisor-inherited"
@@ -64,8 +66,6 @@ SKIPPED_PREFIX: Final = "skipped:"
 """Begins the stored error of the first recorded step that the last replay of a workflow did not reach."""
 CALL_WAIT_PREFIX: Final = "compensate_after:"
 """Begins the stored error of a compensation's step that waits, or has waited, for a call without a result."""
-EARLY_COMPENSATION_PREFIX: Final = "compensated early:"
-"""Begins the stored error of a compensation's step that got None a moment after its call was interrupted."""
 FROM_TEXT: Final = "_supervisor_text"
 """Release 0.2.0 stored only the text of a step's error. The class generated for it keeps the text in this attribute."""
 MAX_FOLLOW_UP_PAYLOAD_BYTES: Final = 32 * 1024 * 1024

@@ -52,8 +52,7 @@ def workflow(
         compensate_after: How long a call without a result may still take effect at the other system. A compensation
             that would get `None` for a step or a child job waits until this time has passed since the call ended,
             unless the call's only attempt raised `Reject`. The compensations behind it wait too, and no worker is
-            occupied. By default nothing waits, and a warning is logged if a compensation gets `None` within 30 seconds
-            of an interruption. With 0, nothing waits or warns.
+            occupied. The default is 60 seconds, which the helpers of `supervisor.testing` skip. With 0, nothing waits.
         keep_payload: Whether the job history keeps the arguments and step results after the workflow has finished. This
             overrides `SUPERVISOR_KEEP_PAYLOAD`.
         pass_on_priority: Give each job's priority to its child jobs (`job.gather`), and to its compensation or

@@ -233,7 +233,7 @@ def test_a_trip_with_a_bug_is_dead_and_reverses_a_booking_whose_reply_was_lost(s
     book_all = declared("sagas.md", "fail_fast", tmp_path, **names)["book_all"]
     fast_trip = workflow("trip.fast", compensate={"legs": names["cancel_leg"]})(book_all)
     trip = (fast_trip if fails_fast else names["book_trip"]).enqueue(conn).id
-    drain(conn, ahead=60)  # the example's compensate_after
+    drain(conn)
     assert (get_job(conn, trip).status, sorted(cancelled)) == ("dead", ["flight", "hotel"])
 
 

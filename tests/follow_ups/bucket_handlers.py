@@ -26,7 +26,7 @@ def remove(job: Job, name: str | None, started: ChildJob) -> None:
     _call(f"remove {started.payload['name']}", started.step_key("create"))
 
 
-@workflow("storage", compensate={"buckets": remove})
+@workflow("storage", compensate={"buckets": remove}, compensate_after=0.5)
 async def storage(job: AsyncJob) -> None:
     await job.gather("buckets", [bucket.new_job("logs")])
 

@@ -31,7 +31,7 @@ def parcel(job: SyncJob) -> None:
     job.wait_for("shipped")
 
 
-@workflow("order.fulfil", compensate={"charge": undo}, on_failure=alert)
+@workflow("order.fulfil", compensate={"charge": undo}, compensate_after=0, on_failure=alert)
 def order(job: SyncJob, charge: str) -> None:
     job.step("charge", note, charge)
     job.gather("parcels", [parcel.new_job()])

@@ -1,4 +1,4 @@
-"""With `compensate_after`, a compensation waits for a call that may still take effect. Without it, it warns."""
+"""A compensation waits for a call that may still take effect, for 60 seconds or for `compensate_after`."""
 
 import asyncio
 import json
@@ -24,6 +24,7 @@ from supervisor import (
     workflow,
 )
 from supervisor.errors import InvalidHandler, JobsFailed
+from supervisor.inline.job_services import ConnectionStore
 from supervisor.runtime import encryption
 from supervisor.testing import drain, survives
 from tests.dashboard.conftest import dashboard  # noqa: F401
@@ -245,90 +246,42 @@ def test_nobody_is_asked_about_a_step_whose_compensation_waits(db, cli, dashboar
     assert is_asked() == (True, True)
 
 
+@pytest.fixture
+def as_in_a_worker(monkeypatch):
+    monkeypatch.setattr(ConnectionStore, "skips_time", False)
+
+
+@pytest.mark.usefixtures("as_in_a_worker")
+@pytest.mark.parametrize("fate", ["hangs", "raises"])
 @pytest.mark.parametrize("form", FORMS)
-def test_without_the_option_the_log_and_the_pages_warn_after_an_interruption(db, cli, dashboard, form):
-    order, page = Order(db, form, "hangs"), dashboard()
-    with capture_logs() as logs:
-        ran = [ran.status for ran in order.start() if ran.kind == "lost.order.compensate"]
-    assert (ran, order.undone) == (["done"], [None, "box"])
-    assert [line["event"] for line in logs].count("compensation.early") == 1
-    for id_ in (order.id, order.compensation):
-        for text in (cli("jobs", "show", str(id_), COLUMNS="400").out, page.get(f"/jobs/{id_}").text):
-            assert "after that call was interrupted" in text
-            assert "compensate_after=" in text
-
-
-@pytest.mark.parametrize("case", ["raised", "long ago", "zero"])
-def test_other_compensations_neither_wait_nor_warn(db, case):
-    fates = ["raises"] if case == "raised" else ["hangs", "hangs"]
-    order = Order(db, "sync step", *fates, **({"compensate_after": 0} if case == "zero" else {}))
-    with capture_logs() as logs:
-        order.start()
-        if case == "long ago":
-            db.execute("update supervisor.step set ended_at = ended_at - interval '30 s'")
-        cancel_jobs(order.conn, order.id)
-        drain(order.conn)
+def test_by_default_a_compensation_waits_for_a_minute(db, form, fate):
+    order = Order(db, form, fate)
+    last = order.start()[-1]
+    assert (last.kind, last.status, order.undone) == ("lost.order.compensate", "queued", [])
+    assert 30 < last.due_in_s <= 60
+    drain(order.conn, ahead=60)
     assert order.undone == [None, "box"]
-    assert not [line for line in logs if line["event"].startswith("compensation.")]
 
 
-@pytest.mark.parametrize("form", ["sync step", "async child"])
-def test_a_call_that_only_waits_for_its_retry_is_not_called_interrupted(db, form):
-    async def charge() -> str:
-        raise Retry(after=WAIT_S)
-
-    undone, pay = [], handler("lost.pay")(charge)
-
-    def refund(payment: str | None, child: ChildJob | None) -> None:
-        undone.append(payment)
-
-    @workflow("lost.sleeps")
-    def sleeps(job: SyncJob) -> str:
-        job.sleep("nap", WAIT_S)
-        return "payment"
-
-    @workflow("lost.order", compensate={"charges": refund, "charge": refund})
-    def order(job: SyncJob) -> None:
-        if "child" in form:
-            job.gather("charges", [pay.new_job(), sleeps.new_job()])
-        job.step("charge", charge, attempts=3)
-
-    conn = db.connect()
-    order_id = order.enqueue(conn).id
-    drain(conn)
-    cancel_jobs(conn, order_id)
-    with capture_logs() as logs:
-        drain(conn)
-    assert undone == [None] * (2 if "child" in form else 1)
-    assert not [line for line in logs if line["event"].startswith("compensation.")]
+@pytest.mark.usefixtures("as_in_a_worker")
+@pytest.mark.parametrize(
+    ("fate", "options", "result"),
+    [("succeeds", {}, "payment"), ("rejected", {}, None), ("hangs", {"compensate_after": 0}, None)],
+)
+def test_other_compensations_do_not_wait(db, fate, options, result):
+    order = Order(db, "sync step", fate, **options)
+    assert (order.start()[-1].status, order.undone) == ("done", [result, "box"])
 
 
-def test_a_child_whose_own_timeout_has_interrupted_a_step_gets_the_warning(db):
-    async def charge() -> str:
-        await asyncio.Event().wait()
-
-    @workflow("lost.pay")
-    async def pay(job: AsyncJob) -> str:
-        async with job.timeout(0.2):
-            return await job.step("charge", charge)
-
-    def refund(payment: str | None, child: ChildJob) -> None: ...
-
-    @workflow("lost.order", compensate={"charges": refund})
-    def order(job: SyncJob) -> None:
-        job.gather("charges", [pay.new_job()])
-
-    conn = db.connect()
-    order_id = order.enqueue(conn).id
-    with capture_logs() as logs:
-        drain(conn)
-        cancel_jobs(conn, order_id)
-        drain(conn)
-    assert [line["event"] for line in logs].count("compensation.early") == 1
+@pytest.mark.parametrize("form", FORMS)
+def test_drain_skips_the_default_wait(db, form):
+    order = Order(db, form, "hangs")
+    ran = [ran.status for ran in order.start() if ran.kind == "lost.order.compensate"]
+    assert (ran, order.undone) == (["done"], [None, "box"])
 
 
 @pytest.mark.parametrize("errors", [[], [ValueError("the bank said 503")]])
-def test_the_warning_is_not_an_error_of_the_step(db, cli, errors):
+def test_the_wait_is_not_an_error_of_the_step(db, cli, errors):
     async def charge() -> str:
         await asyncio.Event().wait()
 
@@ -336,7 +289,7 @@ def test_the_warning_is_not_an_error_of_the_step(db, cli, errors):
         if remaining:
             raise remaining.pop()
 
-    @workflow("lost.order", compensate={"charge": refund}, max_attempts=1)
+    @workflow("lost.order", compensate={"charge": refund}, max_attempts=1, compensate_after=WAIT_S)
     async def order(job: AsyncJob) -> None:
         await job.step("charge", charge, timeout=0.05)
 
@@ -344,8 +297,9 @@ def test_the_warning_is_not_an_error_of_the_step(db, cli, errors):
     order.enqueue(conn)
     with capture_logs() as logs:
         compensation = drain(conn)[-1].id
+        drain(conn, ahead=WAIT_S)
         drain(conn, ahead=20)
-    assert [line["event"] for line in logs].count("compensation.early") == 1
+    assert [line["event"] for line in logs].count("compensation.delayed") == 1
     step = get_job(conn, compensation).steps[0]
     shown = json.loads(cli("jobs", "show", str(compensation), "--json").out)["steps"][0]
     assert step.last_error == shown["last_error"]

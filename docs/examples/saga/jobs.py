@@ -25,7 +25,7 @@ def refund(job: Job, payment: bank.Payment | None, order_id: int) -> None:
         bank.book(bank.Payment(order_id, -amount), idempotency_key=job.step_key())
 
 
-@workflow("order.fulfil", version=2, compensate={"reserve": release, "charge": refund}, compensate_after=60)
+@workflow("order.fulfil", version=2, compensate={"reserve": release, "charge": refund})
 async def fulfil(job: AsyncJob, order_id: int) -> None:
     reservation = await job.step("reserve", reserve, job, order_id)
     if job.version >= 2:  # orders that started under version 1 skip this step

@@ -249,7 +249,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "max_runs": logs_sql.MAX_LOGGED_RUNS,
             "events": run_events,
             "chart": chart,
-            "notice_lines": [*lines_of(job.notices), *compensation_lines, *lost_calls.early_lines(job_id, step_rows)],
+            "notice_lines": [*lines_of(job.notices), *compensation_lines],
             "is_family_cut": any(member.counts is None for member in descendants),
             "cancel_recorded": CANCEL_HEADER in headers,
             "caught_timeouts": caught_timeouts,

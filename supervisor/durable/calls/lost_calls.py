@@ -1,7 +1,6 @@
 """Runs a compensation that gets None, while the call that it reverses may still be under way at the other system.
 
-    with `compensate_after`   its step pauses before the first attempt, as for `find_after`
-    without it                it runs at once, with a warning if the call was interrupted a moment ago
+Its step pauses before the first attempt, as for `find_after`. Tests skip the default wait.
 
 Always true: the pause adds no step, so every release can continue the job. Times are those of the database. A pause
 that a test or an operator has ended counts as elapsed, also for the compensations behind it.
@@ -18,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from supervisor.model.ended import decrypt_value
 from supervisor.model.lost_call import StepEnd
-from supervisor.model.steps import CALL_WAIT_PREFIX, EARLY_COMPENSATION_PREFIX, FIND_AFTER_S
+from supervisor.model.steps import CALL_WAIT_PREFIX, COMPENSATE_AFTER_S
 from supervisor.runtime.encryption import unseal
 from supervisor.runtime.log import get_logger
 
@@ -47,30 +46,26 @@ class LostCalls:
         step = self._unfinished.get((name, number), {})
         identity = decrypt_value(step.get("identity")) or {}
         is_rejected = identity.get("rejected", False) and not step.get("interrupted")
-        return StepEnd(step.get("stopped_s"), is_rejected, step.get("was_idle", False))
+        return StepEnd(step.get("stopped_s"), is_rejected)
 
     def step(self, name: str, lost: LostCall, function: Callable[..., Any], *args: Any) -> Any:
         """Run the compensation *function* of *lost* as the step *name*."""
+        default_s = 0.0 if self._steps.host.steps.skips_time else COMPENSATE_AFTER_S
+        wait_s = default_s if lost.wait_s is None else lost.wait_s
 
         def prepare(call: Call) -> Any:
             self._note_wait_of(self._previous)
-            self._previous, call.pauses_off_worker = call, bool(lost.wait_s)
-            return lambda: self._pause_or_warn(call, lost)
+            self._previous, call.pauses_off_worker = call, True
+            return lambda: self._pause(call, lost, wait_s)
 
-        return self._steps.step(name, function, args, None, 1, None, 0, None, prepare=prepare)
+        return self._steps.step(name, function, args, None, 1, None, 0, None, prepare=prepare if wait_s else None)
 
     def _note_wait_of(self, call: Call | None) -> None:
         if call is not None and call.step is not None:
             self._waited_until_s = max(self._waited_until_s, (call.step.identity or {}).get("waited_until", 0.0))
 
-    async def _pause_or_warn(self, call: Call, lost: LostCall) -> None:
-        self._note_wait_of(call)
-        if lost.wait_s is not None:
-            await self._pause(call, lost, lost.wait_s)
-        elif lost.interrupted and lost.ended_s is not None and not call.stored.failures:  # keep a real error
-            await self._warn(call, lost.subject, lost.ended_s)
-
     async def _pause(self, call: Call, lost: LostCall, wait_s: float) -> None:
+        self._note_wait_of(call)
         if lost.ended_s is not None:
             until_s = lost.ended_s + wait_s
         elif self._waited_until_s:  # every call had ended before the first pause began
@@ -86,18 +81,6 @@ class LostCalls:
             call.error_text = f"{CALL_WAIT_PREFIX} {lost.subject}"
             log.info("compensation.delayed", call=lost.subject, wait_s=round(left_s, 1))
             await self._steps.conductor.pause(call, left_s)
-
-    async def _warn(self, call: Call, subject: str, ended_s: float) -> None:
-        if self._now_s - ended_s >= FIND_AFTER_S or (ago_s := await self._read_clock(call) - ended_s) >= FIND_AFTER_S:
-            return
-        reason = (
-            f"the compensation of {subject} got None {max(0.0, ago_s):.1f} s after that call was interrupted, so the "
-            "call may have taken effect after its compensation"
-        )
-        remedy = "check its effect by hand. To make compensations wait, set `compensate_after=` on the workflow"
-        log.warning("compensation.early", reason=reason, remedy=remedy)
-        call.error_text = f"{EARLY_COMPENSATION_PREFIX} {reason}: {remedy}"
-        await self._steps.conductor.pause(call, 0.0)  # stores the note before the function runs
 
     async def _read_clock(self, call: Call) -> float:
         conductor = self._steps.conductor

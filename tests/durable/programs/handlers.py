@@ -60,7 +60,7 @@ for ways in product(*((None, way) for way in _OF_HANDLER[:-1])):
         when_dead=undo_one if "undone" in ways else None,
         version=int(os.environ.get(VERSION, "1")) if "versioned" in ways else None,
     )
-_declare(("workflow", "compensated"), supervisor.workflow, compensate=COMPENSATE)
+_declare(("workflow", "compensated"), supervisor.workflow, compensate=COMPENSATE, compensate_after=0)
 
 
 @handler("program.heir", max_crashes=1000)

@@ -100,8 +100,7 @@ begin
                 'unfinished', coalesce(jsonb_agg(n.fields || jsonb_build_object('interrupted',
                                            {durable.was_interrupted(s)})
                                        || case when v_is_compensation then jsonb_build_object('stopped_s', extract(epoch from coalesce(
-                                                   s.ended_at, (select d.finished_at from {schema}.dead_letter d where d.id = p_id))),
-                                                   'was_idle', (s.until > statement_timestamp() and not s.last_error ^@ 'StepTimeout:') is true)
+                                                   s.ended_at, (select d.finished_at from {schema}.dead_letter d where d.id = p_id))))
                                                else '{}' end order by s.place)
                                        filter (where s.state <> 'done' and s.kind = 'step'), '[]'),
                 'gathers', coalesce(jsonb_agg(n.fields || case when v_is_compensation and s.origin is distinct from {forgotten_origin}

@@ -76,11 +76,6 @@ begin
                                           and not exists (select from {schema}.step s
                                                            where s.job_id = d.id and s.state <> 'done'
                                                              and (s.failures > 0 or s.kind = 'jobs' or {durable.was_interrupted(s)}) offset 0),
-                           'was_idle', (m.is_wanted and d.errors -> -1 ? 'by' and (  -- a run that is cancelled adds a later entry
-                                           d.errors -> -2 @> jsonb_build_object('event', 'failed', 'claims', d.claims)
-                                               and not d.last_error ^@ any (array[{timeout_prefix}, 'StepTimeout:', 'TimeoutError:', 'memory limit:', {recycled_prefix}])
-                                           or (select bool_and(s.state in ('waiting', 'woken') and s.kind <> 'jobs') from {schema}.step s
-                                                where s.job_id = d.id and s.state <> 'done'))) is true,
                            'steps', (select jsonb_agg(jsonb_build_array(s.name, s.identity) order by s.place) from {schema}.step s
                                       where m.is_wanted and s.job_id = d.id and s.kind in ('step', 'transaction') and s.identity is not null))
                   from {schema}.dead_letter d where d.id = m.id),
