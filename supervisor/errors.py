@@ -516,7 +516,7 @@ class JobFailed(SupervisorError):
     in `supervisor jobs show`:
 
     * `attempts`: the job failed `max_attempts` times.
-    * `crashes`: the job crashed its worker `max_crashes` times.
+    * `crashes`: the job crashed its worker `max_crashes` times, or it was interrupted and allows no retry.
     * `cancel`: the handler raised `Cancel`.
     * `no_retry`: the handler raised an exception that `retry_on` maps to `None`.
     * `payload`: the payload does not match the handler's parameters.

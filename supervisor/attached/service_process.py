@@ -165,7 +165,6 @@ class AttachedProcess:
         self._request_stop(hurry=True)
 
     def _request_stop(self, *, hurry: bool) -> None:
-        """A platform may signal the service as well as its owner. Another signal would then count as a second stop."""
         if self._is_ready:
             with contextlib.suppress(OSError):  # it has exited
                 self._pipe.send(hurry)

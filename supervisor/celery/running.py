@@ -221,7 +221,10 @@ def announce_dead_or_cancelled(app: Any, job: Job, ended: Ended) -> None:
         elif error.startswith(TIMEOUT_PREFIX):
             internals.announce_failure(task, request, TimeLimitExceeded(request["timelimit"][0] or hard_limit(task)))
         else:
-            internals.announce_failure(task, request, WorkerLostError(error.partition("\n")[0]))
+            cause = error.partition("\n")[0]
+            if ended.reason == "crashes" and not task.acks_late:
+                cause += ". The task has no acks_late, so it does not run again"
+            internals.announce_failure(task, request, WorkerLostError(cause))
 
 
 @contextmanager

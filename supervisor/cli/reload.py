@@ -56,11 +56,11 @@ def run_reloading(settings: Settings, database_url: str) -> int:
     events, event_writer = Pipe(duplex=False)
     service = _Service(ServiceSpec(settings, database_url, os.getcwd()), events)
 
-    signals, is_first = StopSignals(settings.stop_signal_window_s), True
+    signals, is_first = StopSignals(), True
 
-    def stop(*_: object) -> None:
+    def stop(signum: int, _frame: object) -> None:
         nonlocal is_first
-        if signals.note_signal() or is_first:
+        if signals.note_signal(signum) or is_first:
             is_first = False
             event_writer.send_bytes(_STOP)
 
@@ -122,7 +122,7 @@ class _Service:
         return _Event.IMPORT_ERROR
 
     def _stop_process(self, process: AttachedProcess) -> int:
-        """Stop *process*. Another signal ends its wait for running jobs."""
+        """Stop *process*. A second SIGINT ends its wait for running jobs."""
 
         def cut_drain_short() -> None:
             while self._events.recv_bytes() != _STOP:

@@ -372,7 +372,7 @@ def _final_events(row: Mapping[str, Any]) -> Iterator[Step]:
         reason = row["reason"] or ""
         sentence = _DEAD_TEXTS.get(reason, "dead: {reason}")
         if reason == "crashes" and not row["max_crashes"]:
-            sentence = "dead: a worker that may have been running it crashed, and max_crashes=0 allows no restart"
+            sentence = "dead: a crash or a stop may have interrupted its run, and max_crashes=0 allows no restart"
         elif reason == "attempts" and row["max_attempts"] == 1:
             sentence = "dead: its only attempt failed"
         yield Step(at, "dead", sentence.format_map(row))

@@ -105,7 +105,7 @@ async def serve(
         )
     )
     address = f"http://{_host(sock, settings)}:{sock.getsockname()[1]}{settings.dashboard_root_path}/"
-    async with _stopped_by(server, until or asyncio.Event(), StopSignals(settings.stop_signal_window_s)):
+    async with _stopped_by(server, until or asyncio.Event()):
         log.info("dashboard.serving", address=address, read_only=settings.dashboard_read_only)
         if on_serving is not None:
             on_serving(address)
@@ -114,16 +114,16 @@ async def serve(
 
 
 @contextlib.asynccontextmanager
-async def _stopped_by(server: uvicorn.Server, until: asyncio.Event, signals: StopSignals) -> AsyncIterator[None]:
-    loop = asyncio.get_running_loop()
+async def _stopped_by(server: uvicorn.Server, until: asyncio.Event) -> AsyncIterator[None]:
+    loop, signals = asyncio.get_running_loop(), StopSignals()
 
-    def stop() -> None:
-        server.force_exit = signals.note_signal()  # a second signal stops the server at once
+    def stop(signum: int) -> None:
+        server.force_exit |= signals.note_signal(signum)
         server.should_exit = True
 
     async def wait() -> None:
         await until.wait()
-        stop()
+        server.should_exit = True
 
     stop_task = loop.create_task(wait())
     try:

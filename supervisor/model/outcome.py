@@ -76,6 +76,7 @@ MAX_NEED_BYTES: Final = 200
 TIMEOUT_PREFIX: Final = "timeout:"
 CANCELLED_PREFIX: Final = "cancelled:"
 RECYCLED_PREFIX: Final = "interrupted (recycle):"  # read by `move_jobs` in SQL
+NOT_BEGUN_PREFIX: Final = "interrupted: its function had not begun"  # likewise
 CLASS_PREFIX: Final = "  class: "
 CAUSE_PREFIX: Final = "  caused by "
 TRACEBACK_HEADER: Final = "Traceback (most recent call last):"

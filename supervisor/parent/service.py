@@ -70,7 +70,7 @@ class Parent:
         """The error that prevented this supervisor from running jobs, if it stopped for that reason."""
         self._groups_started = False
         self._background = BackgroundTasks()
-        self._shutdown = ShutdownSignals(settings.drain_timeout_s, settings.stop_signal_window_s)
+        self._shutdown = ShutdownSignals(settings.drain_timeout_s)
         self._cleanup = ShutdownCleanup(settings.lease_s)
         self._state_changed = asyncio.Event()
         self._shutdown.on_drain.add(self._on_drain_requested)
@@ -97,7 +97,7 @@ class Parent:
         )
 
     def request_shutdown(self, reason: str, *, hurry: bool = False) -> None:
-        """Drain, then exit, as after SIGTERM. With *hurry*, act as after a second one."""
+        """Drain, then exit, as after SIGTERM. With *hurry*, act as after a second SIGINT."""
         self._shutdown.drain_and_exit(reason)
         if hurry:
             self._shutdown.hurry(reason=reason)

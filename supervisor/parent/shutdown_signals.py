@@ -1,14 +1,14 @@
 """Handles signals and other requests to drain or exit.
 
-    SIGTERM, SIGINT    drain, then exit; a second signal moves the drain deadline to now
+    SIGTERM, SIGINT    drain, then exit; a second SIGINT moves the drain deadline to now
     SIGUSR1            drain and stay, so that a preStop hook can wait for the drain
     SIGHUP             exit if a terminal was closed; otherwise ignored
     drain_and_exit     as SIGTERM: the supervisor has nothing left to do, or the process that owns it is gone
     no worker can run  exit with the code for this failure
 
-Always true: a request cannot be withdrawn. One signal never moves the deadline, even if a drain has already begun.
+Always true: a request cannot be withdrawn. SIGTERM never moves the deadline, however often it arrives.
 
-Elsewhere: which signals are only copies of the first (runtime/stop_signals.py).
+Elsewhere: which SIGINT is only a copy of the first (runtime/stop_signals.py).
 """
 
 import asyncio
@@ -28,13 +28,11 @@ class ShutdownSignals:
 
     Args:
         drain_timeout_s: How long running jobs have to finish.
-        window_s: As for `StopSignals`.
     """
 
-    def __init__(self, drain_timeout_s: float, window_s: float | None = None) -> None:
+    def __init__(self, drain_timeout_s: float) -> None:
         self._drain_timeout_s = drain_timeout_s
-        self._window_s = window_s
-        self._signals = StopSignals(window_s)
+        self._signals = StopSignals()
         self._log_throttle = LogThrottle()
         self.drain = asyncio.Event()
         self.exit = asyncio.Event()
@@ -73,11 +71,11 @@ class ShutdownSignals:
 
     def _stop(self, signum: int) -> None:
         name = signal.Signals(signum).name
-        if self._signals.note_signal():
+        if self._signals.note_signal(signum):
             self.hurry(signal=name)
         elif self.exit.is_set():
-            when = f", at least {self._window_s:g} s after the first signal" if self._window_s else ""
-            log.info("supervisor.still_stopping", signal=name, remedy=f"to interrupt running jobs, send it again{when}")
+            remedy = "send SIGINT (Ctrl-C) " + ("again" if signum == signal.SIGINT else "twice")
+            log.info("supervisor.still_stopping", signal=name, remedy=f"to interrupt running jobs, {remedy}")
         else:
             log.info("supervisor.stopping", signal=name, drain_timeout_s=self._drain_timeout_s)
             self._begin_drain()

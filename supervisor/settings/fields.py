@@ -323,13 +323,6 @@ class Fields(BaseSettings):
         None,
         default_text="not known",
     )
-    stop_signal_window_s: SecondsOrZero | None = _setting(
-        "Time after the first SIGTERM or SIGINT in which another one is ignored as a copy, instead of interrupting the "
-        "running jobs. If your platform may repeat its signal, set this to the platform's grace period. The default "
-        "depends on [how the supervisor was started](supervisor.md#signals).",
-        None,
-        default_text="0, 0.5 or 5",
-    )
     restart_backoff_s: SecondsOrZero = _setting(
         "Delay before restarting a crashed worker once `SUPERVISOR_RESTART_BUDGET` is exhausted. The delay doubles "
         "with each further crash.",

@@ -121,7 +121,7 @@ def test_the_stop_is_announced_at_once_and_a_receiver_cannot_hold_it_up(db, serv
     running.send(signal.SIGTERM)
     wait_until(lambda: noted(db, "worker_shutting_down"), PATIENCE_S)
     assert (result.state, noted(db, "worker_shutdown")) == ("NAPPING", 0)
-    running.stop()  # the second signal ends the wait for the task
+    running.hurry()
     assert (noted(db, "worker_shutdown"), len(running.events("companion.killed"))) == (1, 1)
 
 

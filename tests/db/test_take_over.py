@@ -9,7 +9,7 @@ from supervisor import cancel_jobs
 from supervisor.db.connections.service_connection import ServiceConnection
 from supervisor.db.queries import worker as worker_sql
 from supervisor.model.claims import Lane, Mark
-from supervisor.model.outcome import RECYCLED
+from supervisor.model.outcome import NOT_BEGUN_PREFIX, RECYCLED
 from tests.db.shared import shares_db
 from tests.support.jobs import job
 from tests.support.queue import Holder, close_session, enqueue
@@ -72,11 +72,14 @@ async def test_a_closed_session_takes_nothing(db):
         ("interrupted", {"reason": "killed", "error": "interrupted (deadline): ..."}, True),
         ("interrupted", {"reason": "interrupted", "error": RECYCLED}, True),
         ("released", {"reason": "result_lost"}, True),
-        ("interrupted", {"reason": "interrupted", "error": "interrupted (drain): ..."}, False),
+        ("interrupted", {"reason": "interrupted", "error": "interrupted (drain): ..."}, True),
+        ("interrupted", {"reason": "lease_lost"}, True),
+        ("interrupted", {"reason": "interrupted", "error": f"{NOT_BEGUN_PREFIX}, because ..."}, False),
+        ("interrupted", {"reason": "need", "error": "Unavailable: mail"}, False),
         ("released", {"reason": "neighbour_died"}, False),
     ],
 )
-def test_an_at_most_once_job_is_not_repeated_because_of_another(db, event, options, is_dead):
+def test_an_at_most_once_job_is_not_repeated_after_an_interruption(db, event, options, is_dead):
     [once] = enqueue(db.connect(), max_attempts=1, max_crashes=0)
     others = enqueue(db.connect(), max_attempts=2, max_crashes=0) + enqueue(db.connect(), max_attempts=1)
     holder = Holder(db)

@@ -42,4 +42,3 @@ def test_the_first_release_migrates_and_the_worker_stops_within_the_grace_period
 
     assert worker.returncode == 0, log
     assert "grace.short" not in log
-    assert "SUPERVISOR_STOP_SIGNAL_WINDOW_S=30" in commands["worker"].split()

@@ -170,12 +170,19 @@ def test_at_the_deadline_an_unresponsive_worker_is_killed(kind: str, db: Databas
     assert len(one.events("worker.killed")) == 1
 
 
-def test_a_shutdown_requeues_even_an_at_most_once_job(db: Database, service: Start) -> None:
-    enqueue(db, "t.sleep", {"seconds": 600}, max_attempts=1, max_crashes=0)
-    one = service(processes=1, drain_timeout_s=0.2)
-    db.wait_for("select count(*)::int from effects where note = 'start'", 1)
+@pytest.mark.parametrize("kind", ["t.sleep", "f.slow"])
+def test_a_shutdown_requeues_no_job_that_has_turned_off_both_retries(db: Database, service: Start, kind: str) -> None:
+    for max_attempts, max_crashes in [(1, 0), (2, 0), (1, 1)]:
+        enqueue(db, kind, {"seconds": 600}, max_attempts=max_attempts, max_crashes=max_crashes)
+    one = service(handlers=MODULES, processes=1, drain_timeout_s=0.2)
+    db.wait_for("select count(*)::int from effects where note = 'start'", 3)
     one.stop(deadline_s=CUT_S)
-    assert db.rows("select lease, attempts, crashes from supervisor.job") == [(None, 0, 0)]
+    assert db.rows("select status, reason, attempts, crashes from supervisor.jobs order by id") == [
+        ("dead", "crashes", 0, 1),
+        ("queued", None, 0, 0),
+        ("queued", None, 0, 0),
+    ]
+    assert [line["reason"] for line in one.events("job.dead")] == ["crashes"]
 
 
 def test_a_handler_that_stops_when_cancelled_is_queued_again_uncharged(db: Database, service: Start) -> None:
@@ -192,14 +199,14 @@ def test_a_handler_that_stops_when_cancelled_is_queued_again_uncharged(db: Datab
     assert db.effects("stopped") == {job_id: 1}
 
 
-def test_a_second_sigterm_moves_the_deadline_to_now(db: Database, service: Start) -> None:
+def test_a_second_sigint_moves_the_deadline_to_now(db: Database, service: Start) -> None:
     [job_id] = enqueue(db, "t.sleep", {"seconds": 60})
     one = service(processes=1, drain_timeout_s=50)
     db.wait_for("select count(*)::int from effects where note = 'start'", 1)
     one.send(signal.SIGTERM)
     one.wait_event("worker.draining")
     assert one.alive
-    assert one.stop(deadline_s=CUT_S) == exit_codes.CUT
+    assert one.hurry(CUT_S) == exit_codes.CUT
     assert one.events("supervisor.hurried")
     assert (len(one.events("worker.drained", interrupted=1)), one.events("worker.killed")) == (1, [])
     assert (job(db, job_id)["status"], job(db, job_id)["attempts"]) == ("queued", 0)
@@ -276,7 +283,7 @@ def test_workers_of_a_killed_parent_finish_or_release_and_leave(db: Database, se
     assert all(count == 1 for count in db.effects("done").values())
     other.send(signal.SIGTERM)
     other.wait_event("worker.draining")
-    assert other.stop() == exit_codes.CUT
+    assert other.hurry() == exit_codes.CUT
 
 
 def test_a_stopped_worker_of_a_killed_parent_loses_its_lease(db: Database, service: Start, tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""One stop is one drain, even if it arrives both directly and through a launcher. A second stop ends the wait."""
+"""One stop is one drain, even if it arrives directly and through a launcher. Only a second SIGINT ends the wait."""
 
 import os
 import signal
@@ -44,7 +44,7 @@ BETWEEN_STOPS_S = 1.0
         pytest.param("tini", "command", signal.SIGINT, marks=pytest.mark.slow),
     ],
 )
-def test_only_a_second_stop_interrupts_jobs(db, service, tmp_path, launcher, entry, stop):
+def test_only_a_second_sigint_interrupts_jobs(db, service, tmp_path, launcher, entry, stop):
     if launcher == "tini":
         require("tini", "tini")
     options = {"under": LAUNCHERS[launcher], "arguments": ["--reload"] * (entry == "reload")}
@@ -68,13 +68,13 @@ def test_only_a_second_stop_interrupts_jobs(db, service, tmp_path, launcher, ent
 
     assert supervisor.events("supervisor.hurried") == []
     db.wait_for("select status from supervisor.jobs where id = %s", "done", DEADLINE_S, [short])
-    assert supervisor.stop(stop) == exit_codes.CUT
+    assert supervisor.hurry() == exit_codes.CUT
     assert job(db, endless)["status"] == "queued"
 
 
 @pytest.mark.parametrize("arguments", [[], pytest.param(["--reload"], marks=pytest.mark.slow)], ids=["run", "reload"])
-def test_signals_within_the_configured_window_interrupt_no_job(db, service, tmp_path, arguments):
-    supervisor = service(processes=1, drain_timeout_s=600, stop_signal_window_s=600, arguments=arguments)
+def test_a_repeated_sigterm_interrupts_no_job(db, service, tmp_path, arguments):
+    supervisor = service(processes=1, drain_timeout_s=600, arguments=arguments)
     [running] = enqueue(db, "t.wait", {"file": str(tmp_path / "end")})
     wait_started(db, [running])
     service_pid = supervisor.wait_event("supervisor.ready")["pid"]
@@ -84,22 +84,20 @@ def test_signals_within_the_configured_window_interrupt_no_job(db, service, tmp_
             os.kill(pid, signal.SIGTERM)
         supervisor.wait_event("supervisor.stopping")
         time.sleep(BETWEEN_STOPS_S)
-    assert "600 s after the first signal" in supervisor.wait_event("supervisor.still_stopping")["remedy"]
+    assert "send SIGINT (Ctrl-C) twice" in supervisor.wait_event("supervisor.still_stopping")["remedy"]
     (tmp_path / "end").touch()
 
     db.wait_for("select status from supervisor.jobs where id = %s", "done", DEADLINE_S, [running])
     assert supervisor.events("supervisor.hurried") == []
 
 
-@pytest.mark.parametrize(
-    ("window_s", "pid", "session", "first_repeat_s"),
-    [(None, 7, 7, 0), (None, 7, 6, 0.5), (None, 1, 1, 5), (30, 7, 7, 30), (2, 1, 1, 2), (0, 7, 6, 0)],
-)
-def test_a_signal_is_a_second_stop_once_the_window_has_passed(monkeypatch, window_s, pid, session, first_repeat_s):
-    times = [0, 0.25, 0.5, 2, 4.9, 5, 29, 30]
-    monkeypatch.setattr(stop_signals, "time", SimpleNamespace(monotonic=iter([0, *times]).__next__))
-    monkeypatch.setattr(stop_signals, "os", SimpleNamespace(getpid=lambda: pid, getsid=lambda _: session))
-    signals = stop_signals.StopSignals(window_s)
+def test_a_sigint_hurries_from_half_a_second_after_the_first_sigint(monkeypatch):
+    clock, signals = SimpleNamespace(), stop_signals.StopSignals()
+    monkeypatch.setattr(stop_signals, "time", clock)
 
-    assert not signals.note_signal()
-    assert [signals.note_signal() for _ in times] == [at >= first_repeat_s for at in times]
+    def hurries(at, name):
+        clock.monotonic = lambda: at
+        return signals.note_signal(signal.Signals[name])
+
+    arrivals = {0: "SIGTERM", 9: "SIGTERM", 10: "SIGINT", 10.25: "SIGINT", 10.5: "SIGINT", 20: "SIGTERM", 21: "SIGHUP"}
+    assert [at for at, name in arrivals.items() if hurries(at, name)] == [10.5]

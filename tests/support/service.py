@@ -156,6 +156,13 @@ class Service:
         self.send(sig)
         return self.wait_exit(deadline_s)
 
+    def hurry(self, deadline_s: float = STOP_DEADLINE_S) -> int:
+        """Press Ctrl-C until the parent stops waiting for its jobs, and return its exit code."""
+        while self.alive and not self.events("supervisor.hurried"):
+            self.send(signal.SIGINT)
+            time.sleep(0.3)
+        return self.wait_exit(deadline_s)
+
     def wait_exit(self, deadline_s: float = STOP_DEADLINE_S) -> int:
         """Return the parent's exit code, when it has exited by itself; its log is complete then."""
         process = self._running_process()

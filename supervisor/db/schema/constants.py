@@ -10,7 +10,7 @@ from supervisor.model import options
 from supervisor.model.backoff import JITTER
 from supervisor.model.claims import CLAIM_BYTES, SUSPECTS
 from supervisor.model.job_options import MAX_DELAY_S, MAX_PREREQUISITES
-from supervisor.model.outcome import DIVERGED_PREFIX, MAX_NEED_BYTES, RECYCLED_PREFIX, TIMEOUT_PREFIX
+from supervisor.model.outcome import DIVERGED_PREFIX, MAX_NEED_BYTES, NOT_BEGUN_PREFIX, RECYCLED_PREFIX, TIMEOUT_PREFIX
 from supervisor.model.payload import MAX_DEPTH, MAX_HEADERS_BYTES, MAX_KEY_BYTES, MAX_NAME_BYTES, MAX_PAYLOAD_BYTES
 from supervisor.model.progress_timeout import PROGRESS_HEADER
 from supervisor.model.steps import (
@@ -201,6 +201,7 @@ PLACEHOLDERS: Final = {
     "encrypted_code": "'encrypted_payload'",
     "diverged_prefix": f"'{DIVERGED_PREFIX}'",
     "timeout_prefix": f"'{TIMEOUT_PREFIX}'",
+    "not_begun_prefix": f"'{NOT_BEGUN_PREFIX}'",
     "recycled_prefix": f"'{RECYCLED_PREFIX}'",
     **{f"{name}_prefix": f"'{prefix}'" for name, prefix in STEP_TIMER_PREFIXES.items()},
     "suspects": str(SUSPECTS),

@@ -56,14 +56,15 @@ def watches_sockets(loop: asyncio.AbstractEventLoop) -> bool:
 
 
 @contextlib.contextmanager
-def on_stop_signals(stop: Callable[[], object]) -> Iterator[None]:
-    """Let the running loop call *stop* for each SIGTERM and SIGINT during the block."""
+def on_stop_signals(stop: Callable[[int], object]) -> Iterator[None]:
+    """Let the running loop call *stop* with the number of each SIGTERM and SIGINT during the block."""
     loop = asyncio.get_running_loop()
     with contextlib.ExitStack() as undo:
         for signum in _STOP_SIGNALS:
             if is_windows():
-                undo.callback(signal.signal, signum, signal.signal(signum, lambda *_: loop.call_soon_threadsafe(stop)))
+                previous = signal.signal(signum, lambda number, _: loop.call_soon_threadsafe(stop, number))
+                undo.callback(signal.signal, signum, previous)
             else:
-                loop.add_signal_handler(signum, stop)
+                loop.add_signal_handler(signum, stop, signum)
                 undo.callback(loop.remove_signal_handler, signum)
         yield

@@ -79,6 +79,8 @@ class OutcomeLog:
                 fields["note"] = RECEIVER_FAILED_NOTE
         if settled_job.status == "dead":
             dead_reason = None if outcome.reason == "no_key" else RUN_ENDS[outcome.event].dead_reason
+            if outcome.event in (JobEvent.INTERRUPTED, JobEvent.SUSPECT) and run.stop_reason != "recycle":
+                dead_reason = "crashes"  # the job has turned off both kinds of retry
             # A run that was cancelled or claimed too late can only leave its job dead because of a deadline.
             stopped = (run.stop_reason if run.started else outcome.reason) == "cancel"
             fields["reason"] = "deadline" if stopped or too_late else dead_reason or outcome.reason

@@ -36,7 +36,7 @@ from supervisor.model.claims import ClaimedJob
 from supervisor.model.handler import Handler, Job
 from supervisor.model.hooks import hooks
 from supervisor.model.job_timeout import effective_timeout
-from supervisor.model.outcome import RECYCLED, REJECTED, WORKER_FROZEN_ERROR, Outcome
+from supervisor.model.outcome import NOT_BEGUN_PREFIX, RECYCLED, REJECTED, WORKER_FROZEN_ERROR, Outcome
 from supervisor.model.retry_on import apply_retry_rules
 from supervisor.model.run_services import RunServices
 from supervisor.model.steps import FOLLOW_UP_SOURCE_JOB_HEADER, INHERITED_HEADER, is_wait
@@ -57,9 +57,7 @@ if TYPE_CHECKING:
     from supervisor.worker.running.django_thread import DjangoThread
 
 _ENQUEUE_HOOKS: Final = hooks().enqueues
-_NO_THREAD_ERROR: Final = (
-    "interrupted: its function had not begun, because another job occupied Django's thread for async code"
-)
+_NO_THREAD_ERROR: Final = f"{NOT_BEGUN_PREFIX}, because another job occupied Django's thread for async code"
 
 
 def job_of(job: ClaimedJob, deadline: float | None, services: RunServices) -> Job:

@@ -146,16 +146,19 @@ begin
                    case when w.diverged then substr(m.reason, length({diverged_prefix}) + 1) else m.reason end as reason,
                    coalesce({seam.deadline_error(j, m.event, m.error, o.overdue)}, left(m.error, 10000),
                             case when o.at_most_once and m.reason = 'result_lost'
-                                 then 'its handler finished, but its worker died before the result was stored' end
+                                 then 'its handler finished, but its worker died before the result was stored'
+                                 when o.at_most_once and m.reason = 'lease_lost'
+                                 then 'interrupted: it lost its lease, so its transaction was rolled back' end
                    ) as error,
                    j.attempts - (j.lease is not null)::integer as uncharged,
                    -- The worker died while running a job with max_crashes = 0. After a finished step, the event is
-                   -- 'interrupted'. A job that also has one attempt is not repeated because of another job either.
+                   -- 'interrupted'. A job that also has one attempt is not repeated after any interruption. The reason
+                   -- 'need' is that of a handler that had raised Unavailable before its worker died.
                    j.max_crashes = 0 and (m.event = 'suspect' and m.reason is distinct from 'killed'
                                           or m.event = 'interrupted' and m.reason = 'progress')
                    or o.at_most_once and (m.event = 'released' and m.reason = 'result_lost'
-                                  or m.event in ('interrupted', 'suspect')
-                                     and (m.reason = 'killed' or starts_with(m.error, {recycled_prefix}))) as is_fatal_crash,
+                                  or m.event in ('interrupted', 'suspect') and j.cancel_at is null
+                                     and m.reason is distinct from 'need' and m.error ^@ {not_begun_prefix} is not true) as is_fatal_crash,
                    case when m.event = 'unavailable' then {seam.fails_alone(j.id, j.started_at, m.reason)}
                         -- Its worker was recycled during this run and the previous two, and no step finished meanwhile.
                         when m.event = 'interrupted' and starts_with(m.error, {recycled_prefix})

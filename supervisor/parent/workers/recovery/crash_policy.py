@@ -25,8 +25,8 @@ exceeds the limit by itself fails with the reason "memory", which keeps its retr
 Suspects become due a millisecond apart, the latest start first. That job is the likeliest cause, and the jobs that have
 run longest are the likeliest to keep the others waiting.
 
-If another job caused the kill, the reason of the interruption is "killed". The database then makes a job with
-`max_attempts=1, max_crashes=0` dead instead of repeating it.
+If another job caused the kill, the reason of the interruption is "killed". Whatever the cause, the database makes an
+interrupted job with `max_attempts=1, max_crashes=0` dead instead of repeating it.
 
 A run has made *progress* if it has recorded a completed step. The next run resumes after that step, so a repeated crash
 at the same place is still detected: that run dies without progress. A job with progress therefore needs no backoff, and
