@@ -43,14 +43,21 @@ SUPPORTED: Final = (
 )
 
 
-def of(conn: object, error_class: Callable[[str, str], Exception] = InvalidJob) -> SyncAdapter | AsyncAdapter:
+def of(
+    conn: object, error_class: Callable[[str, str], Exception] = InvalidJob, *, effect: str | None = None
+) -> SyncAdapter | AsyncAdapter:
     """Return the adapter for *conn*.
+
+    Args:
+        effect: The name of the caller, such as `enqueue`, if a workflow may call it only in a step.
 
     Raises:
         error_class: *conn* is not a connection, or is closed, not started, or not connected to PostgreSQL.
             The exception is created as `error_class("conn", reason)`.
     """
     if (workflow := inside_workflow.get()) is not None:
+        if effect is not None:
+            workflow.check_effect(effect)
         workflow.note_queue_call()
     adapter: SyncAdapter | AsyncAdapter | None = psycopg.adapt(conn)
     if adapter is not None:

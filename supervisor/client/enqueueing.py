@@ -203,7 +203,7 @@ def enqueue_batch(
         raise InvalidJob("then", f"must be a NewJob, not {type(final_job).__name__}")
     schema_name = queue_schema(schema)
     conflict_mode = _conflict_mode(on_conflict)
-    adapter = adapters.of(conn)
+    adapter = adapters.of(conn, effect="enqueue")
     *new_jobs, final_job = with_inherited_headers([*new_jobs, final_job])
 
     def operation() -> Operation[EnqueuedBatch]:
@@ -219,7 +219,7 @@ class _Client:
     def check(self, conn: object) -> None:
         """Raise InvalidJob unless *conn* is a usable connection."""
         try:
-            adapters.of(conn)
+            adapters.of(conn, effect="enqueue")
         except InvalidJob as error:
             raise InvalidJob(error.field, f"{error.reason}. The connection comes first: enqueue(conn, ...)") from None
 
@@ -235,7 +235,7 @@ class _Client:
         schema_name = queue_schema(schema)
         conflict_mode = _conflict_mode(on_conflict)
         [like] = with_inherited_headers([like])
-        return adapters.of(conn).run(_enqueue_one(schema_name, like, payload, conflict_mode))
+        return adapters.of(conn, effect="enqueue").run(_enqueue_one(schema_name, like, payload, conflict_mode))
 
     def many(
         self, conn: UserConn | AsyncUserConn, jobs: Sequence[NewJob], on_conflict: str | None, schema: str | None
@@ -243,7 +243,7 @@ class _Client:
         """Send *jobs* atomically."""
         schema_name = queue_schema(schema)
         conflict_mode = _conflict_mode(on_conflict)
-        adapter = adapters.of(conn)
+        adapter = adapters.of(conn, effect="enqueue")
         return adapter.run(_enqueue_bulk(adapter, schema_name, with_inherited_headers(jobs), None, conflict_mode))
 
 

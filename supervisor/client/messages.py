@@ -62,7 +62,7 @@ def send(
         InvalidJob: An argument is invalid, and the exception's `field` says which. No SQL was sent.
         SchemaMissing: The database has not been migrated.
     """
-    return adapters.of(conn).run(
+    return adapters.of(conn, effect="send").run(
         messages_sql.send(queue_schema(schema), _check_job_id("job", job), topic, _encode_message(topic, value))
     )
 
@@ -107,7 +107,7 @@ def send_or_start(
             span.record_enqueued([answer])
             return Enqueued(*answer)
 
-    return adapters.of(conn).run(operation())
+    return adapters.of(conn, effect="send").run(operation())
 
 
 @sync_or_async
@@ -123,7 +123,7 @@ def hand_on_messages(
         InvalidJob: `job` is still queued or running. The transaction is still usable.
         MessageRefused: The job `to` cannot receive messages, as for `send`.
     """
-    return adapters.of(conn).run(
+    return adapters.of(conn, effect="send").run(
         messages_sql.move_unreceived(queue_schema(schema), _check_job_id("job", job), _check_job_id("to", to))
     )
 

@@ -106,7 +106,7 @@ def _schema_and_adapter(conn: object, schema: str | None) -> tuple[str, Adapter]
         schema_name = queue_schema(schema)
     except InvalidJob as error:
         raise InvalidEvent(error.field, error.reason) from None
-    return schema_name, adapters.of(conn, InvalidEvent)
+    return schema_name, adapters.of(conn, InvalidEvent, effect="publish")
 
 
 def _with_trace_context(events: list[NewEvent]) -> list[NewEvent]:

@@ -69,7 +69,7 @@ def signal(
     schema_name = queue_schema(schema)
     text = _encode_signal(name, value)
     keep_s = check_seconds("keep", keep, MAX_KEEP_S)
-    return adapters.of(conn).run(signals_sql.signal(schema_name, name, text, keep_s))
+    return adapters.of(conn, effect="signal").run(signals_sql.signal(schema_name, name, text, keep_s))
 
 
 @sync_or_async
@@ -96,7 +96,9 @@ def signal_many(
     texts = {name: _encode_signal(name, value) for name, value in signals.items()}
     if (size := sum(len(f"{name}{text}".encode()) for name, text in texts.items())) > MAX_BULK_BYTES:
         raise InvalidJob("signals", f"have {size:,} bytes, and the limit is {MAX_BULK_BYTES:,}: send them in parts")
-    return adapters.of(conn).run(signals_sql.signal_many(schema_name, texts, check_seconds("keep", keep, MAX_KEEP_S)))
+    return adapters.of(conn, effect="signal").run(
+        signals_sql.signal_many(schema_name, texts, check_seconds("keep", keep, MAX_KEEP_S))
+    )
 
 
 def _encode_signal(name: str, value: object) -> str:

@@ -20,7 +20,9 @@ from supervisor.durable.branches.tree import Branch, Tree, current_branch, follo
 from supervisor.durable.calls.mistakes import Mistakes
 from supervisor.durable.calls.steps import WorkerSteps
 from supervisor.durable.journal.adopted import is_of_task_or_thread
-from supervisor.durable.queries.steps import INFERRED, StoredStep
+from supervisor.durable.journal.journal import Entry
+from supervisor.durable.journal.origin import FORGOTTEN
+from supervisor.durable.queries.steps import INFERRED, PAST, StoredStep
 from supervisor.model.steps import COMPENSATED_STEPS_HEADER, Waiting, inside_workflow
 
 if TYPE_CHECKING:
@@ -44,7 +46,7 @@ class Root:
         self.mistakes: Mistakes | None = None
         """Only a `@workflow` has them."""
         if run.handler is not None and run.handler.is_workflow:
-            self.mistakes = Mistakes(run, self._tree, host)
+            self.mistakes = Mistakes(run, self._tree, host, self._refuse_effect)
             host.watch_statements()
 
     @property
@@ -53,37 +55,17 @@ class Root:
         return self._run.handler is not None and self._run.handler.expects_steps
 
     @property
-    def _must_load_first(self) -> bool:
-        """Whether the recorded steps must be loaded before the handler starts: for `job.version`, or a new key."""
-        job, handler = self._run.job, self._run.handler
-        return COMPENSATED_STEPS_HEADER in job.headers or (
-            job.token > 1 and handler is not None and (handler.version or 1) > 1
-        )
-
-    @property
-    def _must_read_first(self) -> bool:
-        """Whether that is so, or inferred replay may have run the job. A call in any task must know that at once."""
+    def _has_history(self) -> bool:
+        """Whether earlier runs may have recorded steps. A call in any task or thread must know them at once."""
         job, handler = self._run.job, self._run.handler
         if job.token == 1:
             return COMPENSATED_STEPS_HEADER in job.headers
-        if self._must_load_first:
-            return True
-        return handler is not None and not handler.is_workflow and handler.batch is None and handler.steps is not False
+        return handler is not None and handler.batch is None and handler.steps is not False
 
-    @property
-    def _ended_without_loading(self) -> bool:
-        """Whether a workflow has ended before its first call, although earlier runs may have recorded steps."""
-        run = self._run
-        if self._steps is not None or run.job.token == 1 or run.stop_reason is not None:
-            return False
-        return self.mistakes is not None
-
-    async def _report_skipped(self) -> None:
-        """Warn if a workflow that has returned before its first call has recorded steps. The job is done anyway."""
-        conductor = self.steps.conductor
-        await conductor.load()
-        if self.mistakes is not None and conductor.loaded and (skipped := conductor.journal.skipped()):
-            await self.mistakes.report_skipped_steps(skipped)
+    def _open_if_recorded(self) -> None:
+        """Let the rules for steps decide about an error that came before the first call, if steps are recorded."""
+        if self._earlier is not None and any(row.kind != INFERRED for row in self._earlier[0]):
+            self._create_steps_once()
 
     @property
     def steps(self) -> WorkerSteps:
@@ -99,6 +81,10 @@ class Root:
                     conductor.journal.read_at = self._earlier[1]
                 steps = self._steps = WorkerSteps(conductor, self._host)
         return steps
+
+    def _refuse_effect(self, what: str, reason: str) -> None:
+        if not self.steps.conductor.is_older:  # its earlier runs have done this already, and refusing would not undo it
+            self.steps.refuse(what, reason, is_step=False)
 
     @property
     def is_durable(self) -> bool:
@@ -122,17 +108,14 @@ class Root:
         context_token = None if self.mistakes is None else inside_workflow.set(self.mistakes)
         try:
             try:
-                if self._must_read_first:
+                if self._has_history:
                     await self._read_first(coroutine.close)
                 value = await follow(root, coroutine)
                 if self._may_leave_tasks:
                     await asyncio.sleep(0)  # so that its step is refused while that can still fail the job
-                if self._ended_without_loading:
-                    await self._report_skipped()
-                    return value
             except BaseException as error:
-                if isinstance(error, Exception) and self._ended_without_loading:
-                    await self.steps.conductor.load()
+                if isinstance(error, Exception):
+                    self._open_if_recorded()
                 if self._steps is None or isinstance(error, GeneratorExit):
                     raise
                 if (final_error := await self._end(self._steps, error, task)) is error:
@@ -154,7 +137,7 @@ class Root:
     async def _end(self, steps: WorkerSteps, error: BaseException | None, task: asyncio.Task[Any]) -> Any:
         for _ in range(steps.conductor.unwinding.root_cancel_count):
             task.uncancel()  # otherwise a middleware's timeout would mistake these cancellations for its own
-        return await ending.end(steps, error, self.mistakes)
+        return await ending.end(steps, error)
 
     def call_handler(self, call: Callable[[], Any]) -> Any:
         """Call a synchronous handler in the current thread. If the handler returns an awaitable, so does this."""
@@ -168,27 +151,22 @@ class Root:
             context_token = inside_workflow.set(self.mistakes)
         try:
             try:
-                if self._must_read_first:
-                    self._wait_in_thread(self._read_first)
+                if self._has_history and asyncio._get_running_loop() is None:
+                    self._host.steps.finish(self._read_first())
                 value = call()
             except BaseException as error:
-                if isinstance(error, Exception) and self._ended_without_loading:
-                    self._wait_in_thread(self._load)
+                if isinstance(error, Exception):
+                    self._open_if_recorded()
                 if self._steps is None or isinstance(error, KeyboardInterrupt):
                     raise
-                if (
-                    final_error := self._steps.conductor.finish(ending.end(self._steps, error, self.mistakes))
-                ) is error:
+                if (final_error := self._steps.conductor.finish(ending.end(self._steps, error))) is error:
                     raise
             else:
                 if is_awaitable := inspect.isawaitable(value):
                     return self.awaited(value if inspect.iscoroutine(value) else _awaiting(value))
-                if self._ended_without_loading:
-                    self._wait_in_thread(self._report_skipped)
-                    return value
                 if self._steps is None or ending.needs_no_cleanup(self._steps):
                     return value
-                if (final_error := self._steps.conductor.finish(ending.end(self._steps, None, self.mistakes))) is None:
+                if (final_error := self._steps.conductor.finish(ending.end(self._steps, None))) is None:
                     return value
             assert final_error is not None
             raise final_error
@@ -202,29 +180,21 @@ class Root:
                 running[key] = outer_branch
 
     async def _read_first(self, on_error: Callable[[], None] = lambda: None) -> None:
-        """Read what earlier runs have recorded. Usually the run still counts as plain until it makes a call."""
+        """Read what earlier runs have recorded. A run that need not reach any of it stays plain until a call."""
         run = self._run
         try:
-            if self._steps is not None or self._must_load_first:
-                await self._load()
-            elif self._earlier is None:
+            if self._steps is None and self._earlier is None:
                 rows = await self._host.steps.load(run)
                 self._earlier = rows, time.monotonic()
-                if any(map(is_of_task_or_thread, rows)):  # the handler must not return without that task
-                    await self._load()
-                elif [row.kind for row in rows] == [INFERRED] and (outcome := holding.held_before(run.job)):
+                if [row.kind for row in rows] == [INFERRED] and (outcome := holding.held_before(run.job)):
                     run.suspend_outcome = outcome
                     raise Waiting
+                if not any(map(_binds_the_run, rows)):
+                    return
+            await self.steps.conductor.load()
         except BaseException:
             on_error()
             raise
-
-    async def _load(self) -> None:
-        await self.steps.conductor.load()
-
-    def _wait_in_thread(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        if asyncio._get_running_loop() is None:
-            self._host.steps.finish(work())
 
     def let_go(self) -> bool:
         """Break the run's reference cycles, once it has ended and its middleware and error hooks have returned.
@@ -239,6 +209,13 @@ class Root:
             return False
         self._tree.root_key, self.mistakes = _NO_THREAD, None
         return True
+
+
+def _binds_the_run(row: StoredStep) -> bool:
+    """Return whether a run must reach the recorded step *row*, or be checked against it before the handler starts."""
+    if row.kind == INFERRED or row.origin == FORGOTTEN:
+        return False
+    return row.kind == PAST or Entry(row).must_be_reached() or is_of_task_or_thread(row)
 
 
 async def _awaiting(value: Awaitable[Any]) -> Any:

@@ -20,6 +20,13 @@ from supervisor.model.sources import JOB_TYPES, name_of, resolve_global, sources
 from supervisor.model.steps import USE_RUN_AGENT
 
 _STEP_METHODS: Final = ("step", "step_transaction")
+_EFFECTS: Final = ("enqueue", "signal", "send", "publish")
+_CONTAINER_NODES: Final = (ast.List, ast.Dict, ast.Set, ast.ListComp, ast.DictComp, ast.SetComp)
+_CONTAINER_TYPES: Final = ("list", "dict", "set", "defaultdict", "Counter", "deque", "OrderedDict")
+_MUTATING_METHODS: Final = (
+    *("append", "appendleft", "extend", "insert", "add", "update", "setdefault"),
+    *("pop", "popleft", "popitem", "remove", "discard", "clear", "sort"),
+)
 _FUNCTION_NODES: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
 _CLOCKS: Final = ("datetime.now", "datetime.utcnow", "datetime.today", "date.today")
 _DJANGO_CLOCKS: Final = tuple(f"django.utils.timezone.{name}" for name in ("now", "localtime", "localdate"))
@@ -45,7 +52,10 @@ def mistakes_in(handler: Handler[...]) -> list[str]:
     ]
     compensations = [compensation.function for compensation in handler.compensations.values()]
     findings_by_source = [(sources[0], sources[0].outside_of_steps())]
-    findings_by_source += [(source, chain(source.in_loops(), source.in_calls(compensations))) for source in sources]
+    findings_by_source += [
+        (source, chain(source.in_loops(), source.in_nested_steps(), source.in_calls(compensations)))
+        for source in sources
+    ]
     return unknown_names + [
         f"{source.path}:{line}: {advice}" for source, findings in findings_by_source for line, advice in findings
     ]
@@ -142,6 +152,8 @@ class _Source:
             is_global = text.partition(".")[0] in self._function.__globals__ and not text.startswith("asyncio.")
             if text.endswith(_CLOCKS) or callee in _RANDOM:
                 yield call.lineno, f"{text}() differs in each replay: use job.now(), job.uuid() or job.random()"
+            elif self._is_effect(call):
+                yield call.lineno, f"each replay would call {text} again: call it in the function of a job.step"
             elif call in awaited and is_global and not self._has_job([call]) and not _mentions_job(callee):
                 owner = self._resolve_global(call.func.value) if isinstance(call.func, ast.Attribute) else None
                 is_agent = type(owner).__module__ == "pydantic_ai.agent"
@@ -149,6 +161,27 @@ class _Source:
                     f"each replay would call {text} again: {USE_RUN_AGENT if is_agent else _step_advice(text, callee)}"
                 )
                 yield call.lineno, advice
+
+    def _is_effect(self, call: ast.Call) -> bool:
+        """Whether *call* is this package's `enqueue`, `signal`, `send` or `publish`, or a handler's `enqueue`."""
+        is_method = isinstance(call.func, ast.Attribute) and type(self._resolve_global(call.func.value)) is Handler
+        callee = self._resolve_global(call.func)
+        is_ours = is_method or (isinstance(callee, FunctionType) and callee.__module__.startswith("supervisor.client."))
+        return is_ours and name_of(call.func).startswith(_EFFECTS)
+
+    def in_nested_steps(self) -> Iterator[tuple[int, str]]:
+        """The variables of this function that the function of a step, which it defines, changes for other code."""
+        nested = {
+            node.name: node for node in self._nodes[1:] if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
+        }
+        for call in self._calls:
+            if name_of(call.func) not in _STEP_METHODS or len(call.args) < 2 or not self._has_job([call.func]):
+                continue
+            for function in (nested[name] for name in map(name_of, ast.walk(call.args[1])) if name in nested):
+                inside = set(ast.walk(function))
+                outside = [node for node in self._nodes if node not in inside]
+                for name in sorted(_outer_variables_changed_by(function, outside) & _variables_read(outside, call)):
+                    yield call.lineno, f"a replay would miss how {function.name} changes {name!r}: return the new value"
 
     def in_loops(self) -> Iterator[tuple[int, str]]:
         """The waits that would get the same signal in each turn of a loop. A timeout or an item may be the reason."""
@@ -221,4 +254,50 @@ def _variables_mutated_by(function: FunctionType) -> set[str]:
         for part in parts
         if isinstance(part, ast.Attribute | ast.Subscript)
         and (isinstance(part.ctx, ast.Store) or name_of(part) == "append")
+    }
+
+
+def _outer_variables_changed_by(function: ast.FunctionDef | ast.AsyncFunctionDef, outside: list[ast.AST]) -> set[str]:
+    """The variables of the nodes *outside* that the nested *function* assigns, or whose contents it changes."""
+    nodes = list(ast.walk(function))
+    rebound = {name for node in nodes if isinstance(node, ast.Nonlocal) for name in node.names}
+    containers = {
+        name_of(target)
+        for node in outside
+        if isinstance(node, ast.Assign | ast.AnnAssign)
+        and (isinstance(node.value, _CONTAINER_NODES) or name_of(getattr(node.value, "func", None)) in _CONTAINER_TYPES)
+        for target in (node.targets if isinstance(node, ast.Assign) else [node.target])
+    }
+    changed = set()
+    for node in nodes:
+        if isinstance(node, ast.Attribute | ast.Subscript):
+            name = _base_variable(node)
+            if not isinstance(node.ctx, ast.Load) or (name in containers and name_of(node) in _MUTATING_METHODS):
+                changed.add(name)
+    return rebound | (changed & _variables_bound(outside)) - _variables_bound(nodes)
+
+
+def _base_variable(node: ast.AST) -> str:
+    """The variable with which an expression such as `totals[day].items` begins."""
+    while isinstance(node, ast.Attribute | ast.Subscript):
+        node = node.value
+    return node.id if isinstance(node, ast.Name) else ""
+
+
+def _variables_bound(nodes: Iterable[ast.AST]) -> set[str]:
+    return {
+        node.arg if isinstance(node, ast.arg) else node.id
+        for node in nodes
+        if isinstance(node, ast.arg) or (isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store))
+    }
+
+
+def _variables_read(nodes: list[ast.AST], call: ast.Call) -> set[str]:
+    """The variables that *nodes* may read after *call*: below it, or in a loop around it."""
+    loops = (node for node in nodes if isinstance(node, ast.For | ast.AsyncFor | ast.While) and call in ast.walk(node))
+    first_line = min((loop.lineno for loop in loops), default=(call.end_lineno or 0) + 1)
+    return {
+        node.id
+        for node in nodes
+        if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Load) and node.lineno >= first_line
     }

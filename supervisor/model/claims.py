@@ -111,6 +111,7 @@ class ClaimedJob:
     created_at: float
     run_at: float
     tid: str = ""  # the row's ctid, or empty if unknown
+    first_origin: str | None = None  # of its first step, or None if it has none
 
 
 class Ack(NamedTuple):

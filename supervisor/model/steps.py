@@ -60,10 +60,12 @@ BEGUN_BY_RELEASE_HEADER: Final = "supervisor-begun-by"
 """Marks a job whose steps were begun by release 0.2.0. It keeps that release's step keys and behaviour."""
 COMPENSATION_SUFFIX: Final = ".compensate"
 """The kind of a compensation job is that of its workflow, followed by this."""
+HANDLER_MARK: Final = "h"
+"""Follows the version in the origin of a step that a `@handler` has recorded, and not a `@workflow`."""
 HELD_PREFIX: Final = "held since the upgrade:"
 """Begins the error of a job that waits because the engine cannot replay it (durable/branches/holding.py)."""
 SKIPPED_PREFIX: Final = "skipped:"
-"""Begins the stored error of the first recorded step that the last replay of a workflow did not reach."""
+"""Releases up to 0.10 let a replay end early. This begins their note on the first step that it did not reach."""
 CALL_WAIT_PREFIX: Final = "compensate_after:"
 """Begins the stored error of a compensation's step that waits, or has waited, for a call without a result."""
 FROM_TEXT: Final = "_supervisor_text"
@@ -99,6 +101,10 @@ inside_step: Final[ContextVar[_Named | None]] = ContextVar("step", default=None)
 
 class WorkflowCode(Protocol):
     """The run of a workflow, which notices what its code does outside of steps (durable/calls/mistakes.py)."""
+
+    def check_effect(self, what: str) -> None:
+        """The caller is about to add a job, a signal, a message or an event. Raises InvalidStep outside a step."""
+        ...
 
     def note_queue_call(self) -> None:
         """The caller is about to send one of this package's statements on a connection of the application."""

@@ -125,6 +125,11 @@ RULES: Final = {
         "would wait until a newer version is deployed again",
         "keep the higher `version` and its steps, and revert only the faulty change",
     ),
+    "without_steps": Rule(
+        "warning",
+        "would wait, because steps are recorded and the handler has none",
+        "keep the workflow until these jobs are done",
+    ),
     "shared": _SHARED_NAME,
     "shared_in_task": _SHARED_NAME._replace(can_fail=False),
     "child_result": Rule(

@@ -33,6 +33,7 @@ from supervisor.errors import CannotDecrypt, HandlersFailed, PayloadInvalid, Sup
 from supervisor.inline.mistakes import mistakes_in, warnings_in
 from supervisor.model.finders import find_handler, settings_checks
 from supervisor.model.handler import registry
+from supervisor.model.recorded_steps import can_continue
 from supervisor.model.return_values import Unstorable
 from supervisor.preflight.disconnecting import disconnect, kill_subprocesses
 from supervisor.preflight.findings import Findings, Incompatibility
@@ -189,11 +190,14 @@ def _check_jobs(page: Sequence[StoredJob], runner: asyncio.Runner | None) -> Fin
         if misfit is not None and misfit.rule == "call":  # the job may run, so its steps are checked too
             findings.add("jobs", job.kind, misfit, [job.id])
             misfit = None
-        if misfit is None and (handler := registry().get(job.kind)) and (shared := step_name_conflict_of(handler)):
+        handler = registry().get(job.kind)
+        if misfit is None and handler and (shared := step_name_conflict_of(handler)):
             findings.add("jobs", job.kind, shared, [job.id])
+        if misfit is None and steps and handler and not can_continue(handler, _first_origin(steps)):
+            misfit = Incompatibility("without_steps", "")
         if misfit is None and steps:
             try:
-                replays.append(Replay(job, [read_step(step) for step in steps]))
+                replays.append(Replay(job, [read_step(step) for step in steps], may_be_inferred=may_be_inferred))
             except CannotDecrypt as error:
                 misfit = Incompatibility("key", str(error))
         if misfit is None and may_be_inferred:
@@ -210,6 +214,10 @@ def _check_jobs(page: Sequence[StoredJob], runner: asyncio.Runner | None) -> Fin
         if misfit is not None:
             findings.add("jobs", replay.run.job.kind, misfit, [replay.run.job.id])
     return findings
+
+
+def _first_origin(steps: Sequence[Sequence[Any]]) -> str:
+    return str(steps[0][StoredStep._fields.index("origin")] or "")
 
 
 def _held_by_source(kind: str, steps: Sequence[StoredStep]) -> Incompatibility | None:

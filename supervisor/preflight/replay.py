@@ -17,6 +17,7 @@ from supervisor.durable.branches.tree import lineages_of
 from supervisor.durable.journal.call import CANCELLED, TIMER, Call
 from supervisor.durable.journal.origin import FORGOTTEN, OUT_OF_TURN, Origin
 from supervisor.durable.journal.versions import version_of
+from supervisor.durable.queries.steps import INFERRED, StoredStep
 from supervisor.errors import CannotDecrypt, InvalidStep
 from supervisor.inline.job_services import InMemoryStore, services_without_database
 from supervisor.inline.perform import InlineRun
@@ -31,7 +32,7 @@ if TYPE_CHECKING:
     from supervisor.durable.branches.conductor import Conductor
     from supervisor.durable.host import HostedRun
     from supervisor.durable.queries.gathering import GatheredJob
-    from supervisor.durable.queries.steps import StoredStep, Wait
+    from supervisor.durable.queries.steps import Wait
     from supervisor.model.claims import ClaimedJob
     from supervisor.model.handler import Handler
     from supervisor.model.new_job import NewJob
@@ -89,8 +90,9 @@ class _StoredSteps(InMemoryStore):
 class Replay(InlineRun):
     """One run of a job with stored *steps*. Ask for `found` afterwards."""
 
-    def __init__(self, job: ClaimedJob, steps: Sequence[StoredStep]) -> None:
-        self.store = _StoredSteps(steps, self._check_new_calls)
+    def __init__(self, job: ClaimedJob, steps: Sequence[StoredStep], *, may_be_inferred: bool) -> None:
+        marks = [StoredStep("", 0, 0, INFERRED, "", None, 0)] * may_be_inferred
+        self.store = _StoredSteps([*steps, *marks], self._check_new_calls)
         self._steps = steps
         self._order_misfit: Incompatibility | None = None
         super().__init__(job, replace(services_without_database(self.store), rehearsal=True, will_roll_back=True))

@@ -79,6 +79,8 @@ class BlockingCall:
         calls_by_thread[thread := threading.get_ident()] = self
         try:
             return self._context.run(self._function)
+        except StopIteration as error:  # a future cannot hold it, so the caller would wait for ever
+            raise RuntimeError("the function raised StopIteration") from error
         finally:
             calls_by_thread.pop(thread, None)
 

@@ -8,7 +8,7 @@ from functools import partial
 
 import pytest
 
-from supervisor import AsyncJob, Job, handler, workflow
+from supervisor import AsyncJob, Job, SyncJob, enqueue, handler, workflow
 from supervisor.errors import InvalidHandler
 from supervisor.inline.mistakes import mistakes_in
 from supervisor.preflight.findings import Findings, Incompatibility
@@ -66,6 +66,32 @@ async def changes_an_argument(job: AsyncJob):
     await job.step("mail", mail, str(cart))
 
 
+async def fills_a_list(job: AsyncJob):
+    sent = []
+
+    async def send_all() -> None:
+        sent.append(await mail())
+
+    await job.step("mail", send_all)
+    await job.step("recall", recall, str(sent))
+
+
+async def assigns_a_variable(job: AsyncJob):
+    sent = ""
+
+    async def send_one(address: str) -> None:
+        nonlocal sent
+        sent = await mail(address)
+
+    for address in ("ann", "bob"):
+        await job.step("recall", recall, sent)
+        await job.step("mail", partial(send_one, address))
+
+
+def enqueues_directly(job: SyncJob):
+    enqueue(None, "mail")
+
+
 async def names_another_key(job: AsyncJob):
     await job.step("charge", with_key, job)
 
@@ -85,7 +111,9 @@ async def counts_one_signal(job: AsyncJob, poll: int = 7):
 
 async def is_right(job: AsyncJob):
     async def in_step() -> str:
-        return await mail(str(uuid.uuid4()))
+        own = []
+        own.append(await mail(str(uuid.uuid4())))
+        return own[0]
 
     await mail_in_step(job)
     await asyncio.sleep(0)
@@ -112,6 +140,9 @@ async def is_right(job: AsyncJob):
         (loses_a_keyword, "`timeout=` is for the step"),
         (loses_a_keyword, "does not receive it. To pass it to your function, write `functools.partial("),
         (changes_an_argument, "a replay would miss how discount changes 'cart'"),
+        (fills_a_list, "a replay would miss how send_all changes 'sent'"),
+        (assigns_a_variable, "a replay would miss how send_one changes 'sent'"),
+        (enqueues_directly, "each replay would call enqueue again"),
         (names_another_key, "`job.step_key` names 'payment', but no step"),
         (counts_one_signal, "only the first signal of a name counts"),
         (compensates_twice, "recall is in `compensate` too"),

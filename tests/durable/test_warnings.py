@@ -1,4 +1,4 @@
-"""Effects outside steps and replays that end early get a warning, and right workflows get none."""
+"""Queries outside steps get a warning, and right workflows get none."""
 
 import inspect
 from types import SimpleNamespace
@@ -9,7 +9,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.orm import Session
 from structlog.testing import capture_logs
 
-from supervisor import AsyncJob, Job, Reject, SyncJob, enqueue, handler, signal, workflow
+from supervisor import AsyncJob, Job, Reject, SyncJob, handler, workflow
 from supervisor.errors import WorkflowWarning
 from supervisor.testing import drain
 from supervisor.worker.hooks import orm_statements
@@ -118,53 +118,6 @@ def test_the_statements_of_the_engine_on_a_session_are_not_reported(stage, engin
     with Session(engine) as session:
         flow.enqueue(session)
         assert drain(session, ahead=120)[-1].status == "done"
-
-
-@pytest.mark.parametrize("call", [enqueue, signal])
-def test_a_call_of_the_queue_is_reported_only_outside_a_step(stage, shop, call):
-    conn = shop.connect(autocommit=False)
-
-    def right(job: SyncJob) -> None:
-        job.step("tell", call, conn, "warnings.other")
-        job.sleep("replay", 60)
-
-    def wrong(job: SyncJob) -> None:  # here
-        call(conn, "warnings.other")
-
-    stage.play(right, declare=workflow).done()
-    assert conn.execute("select count(*) from supervisor.jobs").fetchone() == (int(call is enqueue),)
-    with pytest.warns(WorkflowWarning, match="enqueues a job, sends a signal") as caught:
-        stage.play(wrong, declare=workflow).done()
-    assert places(caught) == {marked_line(wrong)}
-    conn.rollback()
-
-
-@pytest.mark.parametrize("is_async", [False, True])
-def test_a_replay_that_returns_early_is_reported_and_done(stage, is_async):
-    def flow(job: SyncJob) -> None:
-        if not stage.effects:
-            job.step("charge", stage.do, "charged")
-            job.wait_for("approval")
-
-    async def async_flow(job: AsyncJob) -> None:
-        if not stage.effects:
-            await job.step("charge", stage.do, "charged")
-            await job.wait_for("approval")
-
-    stage.start(async_flow if is_async else flow, declare=workflow)
-    with pytest.warns(WorkflowWarning, match="ended before it reached the recorded step 'charge' and 1 more"):
-        stage.signal("approval")
-    assert stage.done() == ["charged"]
-
-
-def test_a_replay_that_returns_between_its_steps_is_dead(stage):
-    def flow(job: SyncJob) -> None:
-        job.step("load", int)
-        if not stage.effects:
-            job.step("charge", stage.do, "charged")
-            job.wait_for("approval")
-
-    assert "the replay did not reach it" in stage.start(flow, declare=workflow).signal("approval").error("step")
 
 
 def test_branches_that_are_left_behind_on_purpose_are_not_reported(stage):

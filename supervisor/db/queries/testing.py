@@ -193,7 +193,8 @@ update {schema}.job j
  where j.id = %s
 returning j.id, j.claims, j.kind, j.queue, j.priority::int, j.payload::text, j.headers::text, j.attempts,
           j.max_attempts, j.crashes, false, extract(epoch from j.timeout)::float8,
-          extract(epoch from j.created_at)::float8, extract(epoch from j.run_at)::float8
+          extract(epoch from j.created_at)::float8, extract(epoch from j.run_at)::float8, '',
+          {schema}.first_origin(j.id)
 """
 
 _LIST_JOBS: Final = """
@@ -308,7 +309,7 @@ def claim(schema: str, session: int, queue: str | None) -> Operation[ClaimedJob 
             lane = due_lanes[row[0] - 1]
             return ClaimedJob(
                 row[1], row[2], row[3], lane.queue, lane.priority, row[4], row[5], row[6], row[7], row[8], row[9],
-                row[10], row[11], row[12],
+                row[10], row[11], row[12], first_origin=row[14],
             )  # fmt: skip
     return None
 

@@ -109,10 +109,10 @@ async def work(
         claimed += [
             ClaimedJob(
                 id_, token, kind, queue, priority, payload, headers, attempt, max_attempts, crashes, suspect, timeout,
-                created, due, tid,
+                created, due, tid, origin,
             )
             for _, id_, token, kind, payload, headers, attempt, max_attempts, crashes, suspect, timeout, created, due,
-            tid in lane_rows
+            tid, origin in lane_rows
         ]  # fmt: skip
     unloaded: tuple[ClaimedJob, ...] = ()
     if control["bytes"]:

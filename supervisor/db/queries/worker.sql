@@ -8,7 +8,8 @@
 --          seconds.
 -- Returns  the claimed jobs, then always one control row (its lane is null).
 select lane, id, claims, kind, payload, headers, attempts, max_attempts, crashes, suspect, timeout_s,
-       date_part('epoch', created_at), date_part('epoch', run_at), tid::text
+       date_part('epoch', created_at), date_part('epoch', run_at), tid::text,
+       case when claims > 1 then {schema}.first_origin(id) end
   from {schema}.work(%(session)s, %(ids)s::bigint[], %(claims)s::bigint[], %(took)s::float8[], %(keep)s,
                      %(queues)s::text[], %(priorities)s::smallint[], %(mark_at)s::timestamptz[], %(mark_id)s::bigint[],
                      %(limit)s, make_interval(secs => %(lookback_s)s), %(hands)s,
@@ -21,7 +22,8 @@ select lane, id, claims, kind, payload, headers, attempts, max_attempts, crashes
 -- Params   mark_at: no batch has its last job before this time. running: how many jobs of the queue this worker holds.
 -- Returns  the claimed jobs, then always one control row.
 select id, claims, kind, payload, headers, attempts, max_attempts, crashes, false, timeout_s,
-       date_part('epoch', created_at), date_part('epoch', run_at), tid::text
+       date_part('epoch', created_at), date_part('epoch', run_at), tid::text,
+       case when claims > 1 then {schema}.first_origin(id) end
   from {schema}.fill_batches(%(session)s, %(queues)s::text[], %(priorities)s::smallint[], %(mark_at)s::timestamptz[], '{0}',
                              %(batches)s::text::jsonb, %(limit)s, %(in_order)s, %(foreign)s::text[], %(running)s::integer[],
                              {claim_bytes})
@@ -31,7 +33,8 @@ select id, claims, kind, payload, headers, attempts, max_attempts, crashes, fals
 --
 -- Returns  the job and the database's clock. Only the clock if the job is taken, and no row if `work` has to decide.
 select id, claims, kind, queue, priority, payload, headers, attempts, max_attempts, crashes, false, timeout_s,
-       date_part('epoch', created_at), date_part('epoch', run_at), tid::text, date_part('epoch', coalesce(now, clock_timestamp()))
+       date_part('epoch', created_at), date_part('epoch', run_at), tid::text,
+       case when claims > 1 then {schema}.first_origin(id) end, date_part('epoch', coalesce(now, clock_timestamp()))
   from {schema}.claim_one(%(session)s, %(id)s) right join (select) as single_row on true
  where case when id is null then {schema}.is_taken(%(id)s) else true end
 
@@ -67,7 +70,8 @@ select l.allowed, l.used, greatest(l.workers, (select count(*) from {schema}.ses
 -- Params   session, origin: the new and the old session. ids, claims: array literals of one length.
 -- Returns  the jobs that were moved, each with the database's clock.
 select id, claims, kind, queue, priority, payload, headers, attempts, max_attempts, crashes, suspect, timeout_s,
-       date_part('epoch', created_at), date_part('epoch', run_at), tid::text, date_part('epoch', clock_timestamp())
+       date_part('epoch', created_at), date_part('epoch', run_at), tid::text,
+       case when claims > 1 then {schema}.first_origin(id) end, date_part('epoch', clock_timestamp())
   from {schema}.take_over(%(session)s, %(origin)s, %(ids)s::bigint[], %(claims)s::bigint[])
 
 

@@ -75,6 +75,8 @@ class Conductor:
     """The version of the handler that started the job, if it differs from the current version."""
     is_adopted = False
     """Whether inferred replay has recorded steps of the job, or may have run it without recording any."""
+    is_older = False
+    """Whether a release before 0.11 may have run the job."""
     rejection: InvalidStep | None = None
     """Why the engine cannot replay the handler, if that has halted the run."""
     halted: BaseException | None = None
@@ -125,11 +127,15 @@ class Conductor:
         steps: list[StoredStep] = []
         past: list[StoredStep] = []
         for row in rows:
-            if row.kind != INFERRED:
+            if row.kind == INFERRED:
+                self.is_older = True
+            else:
                 (past if row.kind == PAST else steps).append(row)
         assert self.run.handler is not None
         handler_version = self.run.handler.version or 1
-        journal = self.journal = Journal(self.tree, steps, code_of_version(handler_version))
+        journal = self.journal = Journal(
+            self.tree, steps, code_of_version(handler_version, is_workflow=self.run.handler.is_workflow)
+        )
         if rows:
             self.is_adopted = any(map(is_adopted, [*steps, *past] or rows))
             self.keys.load(steps, past)
@@ -137,9 +143,6 @@ class Conductor:
             journal.count = max([journal.count, *(step.place for step in past)])
         self.loaded = True
         self.calls.replayed = bool(steps)
-        if self.is_adopted and (rejection := self.rejection) is not None:
-            self.halted = None
-            self.reject(rejection)
         recorded_version = (version_of(steps) or handler_version) if steps else handler_version
         if recorded_version != handler_version:
             self.begun_by = recorded_version

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Final
 from supervisor.durable.branches.conductor import Conductor
 from supervisor.durable.branches.progress import Closed
 from supervisor.durable.branches.tree import Branch, upwards
-from supervisor.durable.journal.call import CANCELLED, Call, Timer
+from supervisor.durable.journal.call import CANCELLED, READ_IN_STEP, Call, Timer, Unsure
 from supervisor.durable.journal.origin import FORGOTTEN
 from supervisor.errors import InvalidStep
 from supervisor.model.outcome import Cancel, Outcome, decisive_error
@@ -32,10 +32,10 @@ from supervisor.runtime.causes import with_causes
 from supervisor.runtime.log import get_logger
 
 if TYPE_CHECKING:
-    from supervisor.durable.calls.mistakes import Mistakes
     from supervisor.durable.calls.steps import WorkerSteps
 
 _MIN_POLL_S: Final = 0.002
+_GAVE_UP_EARLY: Final = "the job recorded this step next, but the replay did not reach it, because it raised"
 
 log = get_logger("worker")
 
@@ -50,7 +50,7 @@ def needs_no_cleanup(steps: WorkerSteps) -> bool:
     return steps.restart_payload is None and steps.unawaited.error(at_the_end=True) is None
 
 
-async def end(steps: WorkerSteps, error: BaseException | None, mistakes: Mistakes | None) -> BaseException | None:
+async def end(steps: WorkerSteps, error: BaseException | None) -> BaseException | None:
     """Finish the run after its handler returned or raised *error*. Return the exception to raise, or None."""
     conductor, run = steps.conductor, steps.run
     tree = conductor.tree
@@ -64,8 +64,9 @@ async def end(steps: WorkerSteps, error: BaseException | None, mistakes: Mistake
         conductor.cancels_steps = not isinstance(error, Exception) and conductor.halted is None
         conductor.halt(error)
     await _wait_until_quiescent(conductor)
-    if mistakes is not None and not (conductor.loaded or conductor.cancels_steps or run.stop_reason or run.finished):
-        await conductor.load()  # it has ended before its first step, but earlier runs may have recorded some
+    if _gave_up_early(conductor) and (skipped := conductor.journal.skipped()):
+        cause, conductor.halted = conductor.halted, None
+        conductor.halt(Unsure(skipped[0], f"{_GAVE_UP_EARLY} {type(cause).__name__}. {READ_IN_STEP}"))
     final_error = conductor.halted
     if (
         isinstance(final_error, Closed)
@@ -84,17 +85,20 @@ async def end(steps: WorkerSteps, error: BaseException | None, mistakes: Mistake
         run.diverged = _has_diverged(conductor, final_error)
         await _mark_steps_for_retry(steps, final_error, by_handler=final_error is error)
         final_error = steps.explained(final_error, by_handler=final_error is error)
-    is_decided = final_error is None or (
-        isinstance(decisive_error(final_error), Cancel) and not _did_new_work(conductor)
-    )
-    if mistakes is not None and is_decided and conductor.loaded and (skipped := conductor.journal.skipped()):
-        await mistakes.report_skipped_steps(skipped)
     steps.unawaited.close()
     if final_error is None:  # middleware may have steps of its own
         conductor.halted, conductor.closing = None, False
         del conductor.unwinding
     tree.root.ended = False
     return final_error
+
+
+def _gave_up_early(conductor: Conductor) -> bool:
+    """Return whether the handler has raised Cancel or Reject while it only replayed, and not as a step's error."""
+    error = conductor.halted
+    if error is None or not isinstance(decisive_error(error), Cancel) or conductor.run.stop_reason is not None:
+        return False
+    return not (_did_new_work(conductor) or any(is_caused_by(error, call.error) for call in conductor.failed))
 
 
 def _has_diverged(conductor: Conductor, error: BaseException) -> bool:

@@ -24,7 +24,7 @@ from urllib.parse import unquote
 
 from supervisor.durable.branches.tree import lineages_of
 from supervisor.durable.journal import adopted
-from supervisor.durable.journal.call import CANCELLED, VALIDATOR_HINT, Call, Unsure
+from supervisor.durable.journal.call import CANCELLED, READ_IN_STEP, VALIDATOR_HINT, Call, Unsure
 from supervisor.durable.journal.origin import Origin
 
 if TYPE_CHECKING:
@@ -70,6 +70,12 @@ class CatchUp:
                 f"{self._missed()}. If you changed the agent, its tools or the workflow, use `job.version` to keep the "
                 f"old code for older jobs. Otherwise the workflow or a hook of the agent is not deterministic"
                 f"{validator_hint}",
+            )
+        if call is None and conductor.closing:
+            raise Unsure(
+                wanted.step,
+                f"{self._missed()}, because it returned. {READ_IN_STEP}. If you changed the code, raise its `version`, "
+                "and keep the step under `if job.version < 2:`",
             )
         rename_hint = (
             ", or pass `formerly=` to a renamed step" if call is not None and call.family != wanted.name else ""

@@ -258,9 +258,7 @@ class StepCaller:
             call.item, call.use_number = checked_item, self._count_use(call.family, checked_item)
         if args or function is not None:
             call.digest = digest_of_data(self.run.job.id, args, key)
-            call.key = key
-            if self.conductor.is_adopted or not self.conductor.loaded:
-                call.args = args
+            call.key, call.args = key, args
         return call
 
     def _check_name(self, name: str) -> None:

@@ -1,9 +1,9 @@
-"""Notices mistakes of a workflow while it runs: effects outside of steps, and a replay that skips recorded steps.
+"""Notices what a workflow does outside of steps while it runs.
 
-    a statement of an ORM, `enqueue`, `signal` --outside a step--> Mistake --> the worker's log; a warning in tests
-    the workflow ends before its recorded steps ---------------------^
+    `enqueue`, `signal`, `send`, `publish` --> refused before it acts
+    a statement of an ORM, a read of the queue --> Mistake --> the worker's log; a warning in tests
 
-Always true: such a program may work, so a mistake never changes what the run does. A worker logs each sort of
+Always true: a program with a Mistake may work, so that never changes what the run does. A worker logs each sort of
 mistake once for a kind. The exception is a test whose transaction a thread would bypass, which is stopped before it
 writes.
 
@@ -13,19 +13,16 @@ Elsewhere: the hooks of the ORMs (worker/hooks/orm_statements.py); mistakes that
 from __future__ import annotations
 
 import inspect
-from contextlib import suppress
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from supervisor.durable.journal.call import label_of
-from supervisor.durable.queries.steps import StepNote
-from supervisor.errors import SupervisorError
-from supervisor.model.steps import SKIPPED_PREFIX, USE_RUN_AGENT, inside_own_statement, inside_step
+from supervisor.model.steps import USE_RUN_AGENT, inside_own_statement, inside_step
 from supervisor.runtime.log import get_logger
+from supervisor.runtime.log_handlers import is_in_log_handler
 
 if TYPE_CHECKING:
     from supervisor.durable.branches.tree import Tree
     from supervisor.durable.host import Host, HostedRun
-    from supervisor.durable.queries.steps import StoredStep
 
 _MOVE_INTO_STEP: Final = 'Move that code into a function, and call it with job.step("name", function, ...)'
 _MAX_QUOTED_CHARS: Final = 80
@@ -57,15 +54,18 @@ class Mistakes:
 
     refusal: RuntimeError | None = None
 
-    def __init__(self, run: HostedRun, tree: Tree, host: Host) -> None:
-        self._run, self._tree, self._host = run, tree, host
+    def __init__(self, run: HostedRun, tree: Tree, host: Host, refuse: Callable[[str, str], None]) -> None:
+        self._run, self._tree, self._host, self._refuse = run, tree, host, refuse
         self.found: dict[str, Mistake] = {}
 
+    def check_effect(self, what: str) -> None:
+        """Refuse the call *what*, such as `enqueue`, if the workflow makes it outside a step."""
+        if inside_step.get() is None and not self._tree.over and not is_in_log_handler():
+            self._refuse(what, f"it was called outside a step, so each replay would repeat it. {_MOVE_INTO_STEP}")
+
     def note_queue_call(self) -> None:
-        """Report a call such as `enqueue` or `signal`, if it is outside a step."""
-        self._report_if_outside_step(
-            "enqueues a job, sends a signal or reads the queue outside a step, so each replay does so again"
-        )
+        """Report any call of this package on a connection, if it is outside a step."""
+        self._report_if_outside_step("uses the queue outside a step, so each replay does so again")
 
     def note_agent_run(self) -> None:
         """Report an agent whose calls are not recorded, if it is outside a step."""
@@ -98,22 +98,6 @@ class Mistakes:
         elif (kind, problem) not in _logged:
             _logged.add((kind, problem))
             log.warning("workflow.outside_step", at=f"{file}:{line}", reason=f"it {description}", remedy=remedy)
-
-    async def report_skipped_steps(self, steps: list[StoredStep]) -> None:
-        """Report that the workflow has ended before the recorded *steps*, and mark the first for the job's page."""
-        first = steps[0]
-        job = self._run.job
-        (file, line) = self._workflow_location()
-        count_suffix = f" and {len(steps) - 1} more" if len(steps) > 1 else ""
-        reason = f"the replay ended before it reached the recorded step {label_of(first)!r}{count_suffix}"
-        remedy = "If the workflow decides by something that can change, such as a row's status, read that in a step"
-        if self._host.steps.in_test:
-            self.found[reason] = Mistake(file, line, f"workflow {job.kind!r}: {reason}. {remedy}")
-        else:
-            log.warning("workflow.ended_early", at=f"{file}:{line}", reason=reason, remedy=remedy)
-        marked = first._replace(state="woken") if first.state == "waiting" else first
-        with suppress(SupervisorError):  # it is logged, and storing the run's outcome reports the same problem
-            await self._host.steps.store(self._run, [StepNote(job.id, job.token, marked, f"{SKIPPED_PREFIX} {reason}")])
 
     def _workflow_location(self) -> tuple[str, int]:
         assert self._run.handler is not None

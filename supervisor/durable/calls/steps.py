@@ -106,7 +106,8 @@ class WorkerSteps(Branching, TimeAndRandom):
             if call.compensation is not None:
                 self._compensated_steps |= {name}
         if self.in_workflow and isinstance(function, partial):
-            call.bound_args_digest = digest_of_data(self.run.job.id, (function.args, function.keywords), call.key)
+            call.bound_args = function.args, function.keywords
+            call.bound_args_digest = digest_of_data(self.run.job.id, call.bound_args, call.key)
         call.records_start = find is not None or (has_failure_handler and kind == "step")
         if find is not None:
             call.find_after = self._checked(name, check_seconds, "find_after", find_after, MAX_DELAY_S, allow_zero=True)

@@ -21,12 +21,14 @@ from pydantic import BaseModel
 
 from supervisor.durable.journal.origin import part_of
 from supervisor.durable.journal.own_fields import DIGESTED_FIELDS, OwnFields, digested_headers
+from supervisor.model.job import Job
 from supervisor.model.new_job import NewJob
 
 _PLAIN_TYPES: Final = frozenset({str, int, float, bool, bytes})
 _SCALARS: Final = (str, int, float, bytes, Decimal, UUID, date, time, timedelta, PurePath, Enum)
 _MAX_DEPTH: Final = 8
 _REQUIRED_DATA_KEY: Final = ""
+_NOT_DATA: Final = object()
 
 Fields: TypeAlias = dict[str, str]
 """A digest for each dataclass field that has a default, by "Class.field", and one for all other data."""
@@ -50,6 +52,18 @@ def digest_of_data(salt: int, args: tuple[Any, ...], key: str | None) -> str:
     if _PLAIN_TYPES.issuperset(map(type, args)):
         return f"{part_of(salt, repr(args) if args else '', key)}.."
     return digest_for_all_releases(lambda own: _digest(salt, args, key, own))
+
+
+def with_job_moved(args: tuple[Any, ...]) -> list[tuple[Any, ...]]:
+    """Return what *args* may have been before `job` was added, moved or removed. It is no data, but has a position."""
+    data = tuple(argument for argument in args if not isinstance(argument, Job))
+    return [data, *((*data[:position], _NOT_DATA, *data[position:]) for position in range(len(data) + 1))]
+
+
+def with_job_keyword_moved(keywords: dict[str, Any]) -> list[dict[str, Any]]:
+    """Do what `with_job_moved` does, for the keyword arguments of a `functools.partial`."""
+    data = {name: value for name, value in keywords.items() if not isinstance(value, Job)}
+    return [data, {"job": _NOT_DATA} | data]
 
 
 def digest_for_all_releases(compute: Callable[[OwnFields], str]) -> str:

@@ -39,6 +39,10 @@ VALIDATOR_HINT: Final = (
 )
 """Added to the error of a replay in which an agent asks its model more or less often."""
 
+READ_IN_STEP: Final = (
+    "If the code decides by something that can change, such as the status of a row, read that in a step"
+)
+
 TIMERS_PER_CALL: Final = 1000
 
 
@@ -121,7 +125,6 @@ class Call:
 
     # A step:
     args: tuple[Any, ...] = ()
-    """Its arguments, if they may have to be compared with those of an adopted step (adopted.py)."""
     key: str | None = None
     """The idempotency key, if the branch took it before calling the step."""
     find_after: float | None = None
@@ -135,6 +138,7 @@ class Call:
     """Whether an earlier call of the function may already have had its side effect."""
     has_not_happened = False
     """Whether an operator has stated that the side effect did not happen."""
+    bound_args: tuple[tuple[Any, ...], dict[str, Any]] | None = None
     bound_args_digest: str | None = None
     """In a workflow, the digest of the arguments that `functools.partial` has bound to its function."""
     is_agent_call = False

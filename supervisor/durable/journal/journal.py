@@ -17,13 +17,20 @@ import heapq
 import re
 import time
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import product
-from typing import Final
+from typing import Any, Final
 
 from supervisor.durable.branches.tree import Tree
 from supervisor.durable.journal import adopted
-from supervisor.durable.journal.arguments import DigestWithFields, as_recorded
+from supervisor.durable.journal.arguments import (
+    DigestWithFields,
+    Fields,
+    as_recorded,
+    digest_of_data,
+    with_job_keyword_moved,
+    with_job_moved,
+)
 from supervisor.durable.journal.call import CANCELLED, TIMER, VALIDATOR_HINT, Call, Unsure, label_of, step_of
 from supervisor.durable.journal.child_jobs import set_job_digests
 from supervisor.durable.journal.origin import (
@@ -95,6 +102,11 @@ class Entry:
         """Whether the step records an action of the handler, rather than only the order of events."""
         step = self.step
         return step.kind != "branch" and step.name != TIMER and not (step.seen == CANCELLED and step.state == "woken")
+
+    def must_be_reached(self, *, with_retries: bool = False) -> bool:
+        """Return whether a replay is wrong if it ends before this step. See `Journal.skipped`."""
+        is_retried = self.step.again in ("next", "retry") and not with_retries
+        return self.had_effect and not (self.is_out_of_turn or self.step.seen == CANCELLED or is_retried)
 
 
 class Journal:
@@ -178,6 +190,8 @@ class Journal:
             call.bound_args_digest = call.bound_args_digest and as_recorded(
                 call.bound_args_digest, identity.get("bound", ""), identity.get("bound_fields")
             )
+            if call.kind in _WITH_FUNCTION:
+                self._ignore_job_argument(call, entry.origin.digest, identity)
         if self.past and (call.replaces or (entry is not None and self._drop_outdated(call, entry))):
             return False
         reordered_step = (
@@ -216,9 +230,25 @@ class Journal:
         self._item_uses.discard((entry.name, str(entry.item), entry.use))
         return True
 
+    def _ignore_job_argument(self, call: Call, recorded: str, identity: Mapping[str, Any]) -> None:
+        """Give *call* the recorded digests if only a `job` among its arguments was added, moved or removed."""
+
+        def is_among(digest: str, fields: Fields | None, variants: Iterable[tuple[Any, ...]]) -> bool:
+            digests = (digest_of_data(self._tree.job_id, args, call.key) for args in variants)
+            return any(as_recorded(other, digest, fields) == digest for other in digests)
+
+        if call.digest != recorded and is_among(recorded, identity.get("fields"), with_job_moved(call.args)):
+            call.digest = recorded
+        bound = identity.get("bound", call.bound_args_digest)
+        if call.bound_args is not None and bound != call.bound_args_digest:
+            variants = product(with_job_moved(call.bound_args[0]), with_job_keyword_moved(call.bound_args[1]))
+            if is_among(bound, identity.get("bound_fields"), variants):
+                call.bound_args_digest = bound
+
     def _note_other_arguments(self, entry: Entry) -> None:
         """Track an item's step whose arguments differ. Only later calls show if its data changed or it is ambiguous."""
-        if not self._with_other_arguments and entry.step.state == "done" and entry.origin.code == self._code:
+        is_this_version = version_in(entry.origin.code) == version_in(self._code)
+        if not self._with_other_arguments and entry.step.state == "done" and is_this_version:
             remedy = "if this call is meant to do different work, give it its own item"
             log.warning(
                 "step.other_arguments",
@@ -304,10 +334,9 @@ class Journal:
 
     def _is_of_this_version(self, call: Call, entry: Entry) -> bool:
         """Whether the handler's present version recorded *entry*, so that its arguments must be those of *call*."""
-        code = entry.origin.code
-        if not entry.is_adopted or entry.is_out_of_turn:
-            return code == self._code
-        return call.kind in _WITH_FUNCTION and version_in(code) == version_in(self._code)
+        if entry.is_out_of_turn or (entry.is_adopted and call.kind not in _WITH_FUNCTION):
+            return False
+        return version_in(entry.origin.code) == version_in(self._code)
 
     def _accepts_wording(self, call: Call, step: StoredStep) -> bool:
         """Return whether *call* may have other arguments than *step*, because of the message of an error."""
@@ -458,9 +487,7 @@ class Journal:
         Args:
             with_retries: Include the steps that have failed and wait for their next attempt.
         """
-        ignored = () if with_retries else ("next", "retry")
-        uncalled = (entry for entry in self.to_come() if entry.had_effect and not entry.is_out_of_turn)
-        return [entry.step for entry in uncalled if entry.step.seen != CANCELLED and entry.step.again not in ignored]
+        return [entry.step for entry in self.to_come() if entry.must_be_reached(with_retries=with_retries)]
 
     def has_uncalled_steps_for(self, item: int | str) -> bool:
         """Return whether a recorded step for *item* has not been called yet in this run."""

@@ -165,6 +165,16 @@ begin
 end
 $fn$;
 
+-- first_origin: the origin of a recorded step of a job, or null if it has none. A claim reads it for a later run.
+--
+-- Index    step_pkey.
+create or replace function {schema}.first_origin(p_id bigint) returns text
+language plpgsql stable {pinned_scans} as $fn$
+begin
+    return (select coalesce(s.origin, '') from {schema}.step s where s.job_id = p_id limit 1);
+end
+$fn$;
+
 -- await_steps: record the steps in which running jobs are waiting, and report which of those waits are over.
 --
 -- Params   p_ids, p_claims: the runs, one per job. The other arrays are parallel, with one entry per wait. kinds:

@@ -21,9 +21,11 @@ from supervisor.client.inheriting import parent_headers
 from supervisor.model.batch import Batch, BatchSignature, split_batch_result
 from supervisor.model.handler import Handler
 from supervisor.model.inherited import shared_batch_headers
+from supervisor.model.steps import Waiting
 from supervisor.runtime.log import bind
 from supervisor.worker.hooks.running_hooks import HandlerThread, MiddlewareStack
 from supervisor.worker.hooks.tracing import RunSpan
+from supervisor.worker.running.ignored_steps import leave_unless_replayable
 from supervisor.worker.running.invoke import Invoker
 from supervisor.worker.state.run import Run
 
@@ -45,9 +47,11 @@ class _Member:
     async def enter(self, signature: BatchSignature) -> bool:
         """Parse the payload and enter the middleware. Return False if either has failed the job."""
         try:
+            if self._run.job.first_origin is not None:
+                leave_unless_replayable(self._run)
             self.item = signature.item(self._run.job.payload)
-        except Exception as payload_error:
-            await self.end(payload_error)
+        except (Exception, Waiting) as refusal:
+            await self.end(refusal)
             return False
         raised = await self._layers.enter()
         if raised is not None:
