@@ -19,7 +19,7 @@ import threading
 from collections import deque
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
-from contextvars import ContextVar
+from contextvars import ContextVar, copy_context
 from typing import Any, Final, NamedTuple, TypeVar
 
 from supervisor.runtime.platform import loops
@@ -157,7 +157,7 @@ def _run_by_django(work: Awaitable[T]) -> T:
         _calls.set(None)
         return await work
 
-    return async_to_sync(body)()
+    return copy_context().run(async_to_sync(body))  # or asgiref would copy the variables of a job into its test
 
 
 def _run(work: Awaitable[T]) -> T:

@@ -6,6 +6,8 @@ Elsewhere: what a handler can call (job.py); how steps run (durable/).
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
+from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
@@ -123,6 +125,10 @@ inside_workflow: Final[ContextVar[WorkflowCode | None]] = ContextVar("workflow",
 """Set in the code of a `@workflow`, including its steps, but not in its middleware."""
 inside_own_statement: Final[ContextVar[bool]] = ContextVar("library", default=False)
 """Set while this package sends its own statements through an ORM. `note_queue_call` has already reported the call."""
+step_scope: Final[ContextVar[Callable[[], AbstractContextManager[None]] | None]] = ContextVar("scope", default=None)
+"""Creates what encloses each function of a step and each branch, such as an application context of Flask."""
+check_orm_write: Final[ContextVar[Callable[[str, str | None], None] | None]] = ContextVar("orm_write", default=None)
+"""Set in the function of a `step_transaction`. Gets each statement of an ORM, and the name of its database."""
 
 
 def current_step() -> str | None:

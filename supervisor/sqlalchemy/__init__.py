@@ -31,12 +31,12 @@ from typing import TYPE_CHECKING, Any, TypeVar, overload
 from sqlalchemy.orm import Session, scoped_session
 from sqlalchemy.util import await_only
 
-from supervisor.errors import NotExactlyOnce
 from supervisor.model.batch import Batch, first_job
 from supervisor.model.job import Job
 from supervisor.model.run_services import TransactionInStep
 from supervisor.patches import sqlalchemy_session
 from supervisor.sqlalchemy.binding import SessionBinding
+from supervisor.sqlalchemy.claims import claim
 from supervisor.sqlalchemy.commits import Commits
 
 if TYPE_CHECKING:
@@ -94,8 +94,8 @@ def job_session(job: Job | Batch[Any], sessions: Any = None, *, read_committed: 
             level. Completing a job requires READ COMMITTED, so a stricter engine is rejected without this option.
 
     Raises:
-        NotExactlyOnce: The session would write outside the job's transaction, or the engine's configuration cannot be
-            applied to the job's connection.
+        NotExactlyOnce: The session would write outside the job's transaction, another step or job uses it during the
+            block, or the engine's configuration cannot be applied to the job's connection.
     """
     return JobSession(job, sessions, read_committed=read_committed)
 
@@ -132,8 +132,7 @@ class JobSession:
     @contextmanager
     def _sync_block(self) -> Iterator[Session]:
         session = (self._sessions or _session_module("sqlmodel", "sqlalchemy.orm").Session)()
-        self._require_no_transaction(session)
-        with ExitStack() as transaction, ExitStack() as stack:
+        with claim(session, self._job.id) as check_unshared, ExitStack() as transaction, ExitStack() as stack:
             block = self._transaction()
             conn = transaction.enter_context(block)
             binding = stack.enter_context(self._binding(session, conn, scoped_session))
@@ -143,6 +142,7 @@ class JobSession:
             binding.begin()
             yield session
             commits.final_commit(
+                check_unshared,
                 binding.end,
                 transaction.close,
                 defer=block.after_commit if isinstance(block, TransactionInStep) else None,
@@ -155,8 +155,8 @@ class JobSession:
         session = (
             self._sessions or _session_module("sqlmodel.ext.asyncio.session", "sqlalchemy.ext.asyncio").AsyncSession
         )()
-        self._require_no_transaction(session.sync_session)
-        async with AsyncExitStack() as transaction, AsyncExitStack() as stack:
+        async with AsyncExitStack() as claims, AsyncExitStack() as transaction, AsyncExitStack() as stack:
+            check_unshared = claims.enter_context(claim(session.sync_session, self._job.id))
             block = self._transaction()
             conn = await transaction.enter_async_context(block)
             binding = self._binding(session, conn, async_scoped_session)
@@ -168,21 +168,12 @@ class JobSession:
             await session.run_sync(lambda _: binding.begin())
             yield session
             defer = partial(_after_commit_in_greenlet, block, session) if isinstance(block, TransactionInStep) else None
-            await session.run_sync(
-                lambda _: commits.final_commit(binding.end, lambda: await_only(transaction.aclose()), defer=defer)
-            )
+            actions = (check_unshared, binding.end, lambda: await_only(transaction.aclose()))
+            await session.run_sync(lambda _: commits.final_commit(*actions, defer=defer))
 
     def _binding(self, session: object, conn: object, scoped_class: type[Any]) -> SessionBinding:
         scope = self._sessions.registry if isinstance(self._sessions, scoped_class) else None
         return SessionBinding(self._job, session, conn, scope=scope, read_committed=self._read_committed)
-
-    def _require_no_transaction(self, session: Session) -> None:
-        if session.in_transaction():
-            raise NotExactlyOnce(
-                self._job.id,
-                "the session is in a transaction of its own already, which cannot become the job's",
-                "Use the session only inside of job_session, or call commit() or rollback() just before it",
-            )
 
 
 def _after_commit_in_greenlet(

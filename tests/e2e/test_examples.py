@@ -71,7 +71,7 @@ def test_an_example_passes_its_tests(
 
 #: The example that each block of a page is taken from.
 SHOWN: Final = {
-    "fastapi.md": ["fastapi"] * 4 + ["flask"] * 4,
+    "fastapi.md": ["fastapi"] * 4 + ["flask"] * 5,
     "reference/equivalents.md": ["arq_rq_dramatiq"],
     "reference/django.md": ["django_tasks"],
     "examples/saga/README.md": ["saga"] * 10,

@@ -2,9 +2,11 @@
 
 import os
 
+import click
 from flask import Flask, request
 from sqlalchemy import make_url
 
+from imports import import_orders
 from jobs import confirm
 from models import Order, db
 
@@ -23,6 +25,12 @@ def create_app() -> Flask:
         confirm.enqueue(db.session, order_id=order.id)  # the job exists only if the order is committed
         db.session.commit()
         return {"id": order.id}, 201
+
+    @app.cli.command("import-orders")
+    @click.argument("path", type=click.Path(exists=True, resolve_path=True))
+    def start_import(path: str):
+        import_orders.enqueue(db.session, path=path)
+        db.session.commit()
 
     @app.get("/orders/<int:order_id>")
     def show_order(order_id: int):

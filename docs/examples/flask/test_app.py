@@ -7,7 +7,7 @@ from supervisor.testing import drain, provide
 
 import worker
 from app import create_app
-from models import db
+from models import Order, db
 
 
 @pytest.fixture
@@ -30,6 +30,19 @@ def test_an_order_is_confirmed(app, supervisor_db):
     assert ran.status == "done", ran.error
 
     assert client.get(f"/orders/{order_id}").json == {"status": "confirmed"}
+
+
+def test_each_line_of_a_file_is_imported_once(app, supervisor_db, tmp_path):
+    emails = [f"{number}@example.org" for number in range(4500)]
+    (tmp_path / "orders.txt").write_text("\n".join(emails))
+    app.test_cli_runner().invoke(args=["import-orders", str(tmp_path / "orders.txt")])
+
+    with provide(worker.application, app), psycopg.connect(supervisor_db) as conn:
+        [ran] = drain(conn)
+    assert ran.status == "done", ran.error
+
+    with app.app_context():
+        assert sorted(db.session.scalars(db.select(Order.email))) == sorted(emails)
 
 
 def test_the_service_confirms_many_orders(app):

@@ -12,7 +12,7 @@ import inspect
 import threading
 import time
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -23,13 +23,18 @@ from supervisor.durable.calls.transaction import StepBlock, Writes, awaiting, bl
 from supervisor.errors import InvalidStep
 from supervisor.model.conversions import resolve_lazy_objects
 from supervisor.model.return_values import Unstorable
-from supervisor.model.steps import Found
+from supervisor.model.steps import Found, check_orm_write, step_scope
+from supervisor.patches.sql_text import may_modify_data
 
 if TYPE_CHECKING:
     from supervisor.durable.journal.call import Procedure
     from supervisor.durable.queries.steps import StoredStep
 
 QUERY_CANCELED: Final = "57014"
+_ORM_WRITE_REASON: Final = (
+    "its function writes through an ORM, whose connection is not the transaction of step_transaction. Use job.step, "
+    "and write in job_atomic(job) or job_session(job)"
+)
 
 
 class StepAttempt(Writes):
@@ -46,6 +51,12 @@ class StepAttempt(Writes):
 
     def call_sync(self, function: Callable[..., Any], *args: Any) -> Any:
         """Call a synchronous function."""
+        if (scope := step_scope.get()) is None:
+            return self._call_sync(function, args)
+        with scope():
+            return self._call_sync(function, args)
+
+    def _call_sync(self, function: Callable[..., Any], args: tuple[Any, ...]) -> Any:
         self.thread_and_mode = (threading.get_ident(), False)
         try:
             value = function(*args) if self.call.kind == "step" else self._with_connection(function, args)
@@ -59,8 +70,16 @@ class StepAttempt(Writes):
             raise
         return blocking(self._end(value)) if self.is_commit_deferred else value
 
-    async def await_result(self, work: Awaitable[Any]) -> Any:
-        """Await what a function has returned."""
+    def await_result(self, work: Awaitable[Any]) -> Awaitable[Any]:
+        """Return the coroutine that awaits what a function has returned."""
+        scope = step_scope.get()
+        return self._await_result(work) if scope is None else self._await_in(scope(), work)
+
+    async def _await_in(self, scope: AbstractContextManager[None], work: Awaitable[Any]) -> Any:
+        with scope:
+            return await self._await_result(work)
+
+    async def _await_result(self, work: Awaitable[Any]) -> Any:
         self.thread_and_mode = (threading.get_ident(), True)
         try:
             value = await work
@@ -107,15 +126,31 @@ class StepAttempt(Writes):
     # ---- the function of a `step_transaction`
 
     def _with_connection(self, function: Callable[..., Any], args: tuple[Any, ...]) -> Any:
-        with StepBlock(self) as conn, self._fail_if_overdue():
+        with StepBlock(self) as conn, self._fail_if_overdue(), self._refusing_orm_writes(conn):
             left_s = self.call.limit_at - time.monotonic()
             with cancelled_when(conn, self.call.is_overdue, after_s=left_s) if left_s < float("inf") else nullcontext():
                 return none_for_cursor(function(conn, *args))
 
     async def _with_async_connection(self, function: Callable[..., Any], args: tuple[Any, ...]) -> Any:
         async with StepBlock(self) as conn:
-            with self._fail_if_overdue():
+            with self._fail_if_overdue(), self._refusing_orm_writes(conn):
                 return none_for_cursor(await function(conn, *args))
+
+    @contextmanager
+    def _refusing_orm_writes(self, conn: Any) -> Iterator[None]:
+        """Refuse a write of an ORM to the database of *conn* on another connection. Each attempt would repeat it."""
+
+        def check(statement: str, database: str | None) -> None:
+            if self.call.this_try is self and database == conn.info.dbname and may_modify_data(statement):
+                self._steps.refuse(self.call.label, _ORM_WRITE_REASON)
+
+        self._steps.host.watch_statements()
+        outer_check = check_orm_write.get()
+        check_orm_write.set(check)
+        try:
+            yield
+        finally:
+            check_orm_write.set(outer_check)
 
     @contextmanager
     def _fail_if_overdue(self) -> Iterator[None]:

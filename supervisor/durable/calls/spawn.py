@@ -17,6 +17,7 @@ import math
 import threading
 from collections import defaultdict, deque
 from collections.abc import Callable, Generator, Iterable
+from contextlib import AbstractContextManager, nullcontext
 from contextvars import copy_context
 from dataclasses import dataclass, field
 from typing import Any
@@ -28,9 +29,11 @@ from supervisor.durable.calls.caller import StepCaller
 from supervisor.durable.journal.call import BRANCH_END, Call, Hold, OrderedEvent, Procedure
 from supervisor.durable.journal.wordings import message_varies_by_release
 from supervisor.errors import BranchCancelled
+from supervisor.model.steps import step_scope
 from supervisor.runtime.causes import drop_tracebacks
 
 _EVENT_ENDED, _EVENT_CANCELLED, _EVENT_QUEUED = 1, 2, 3
+_NO_SCOPE: AbstractContextManager[None] = nullcontext()
 
 
 class _BranchEvent(OrderedEvent):
@@ -67,6 +70,7 @@ class SpawnedBranch:
         self.name = name
         self.item = item
         self._work = work
+        self._scope = _NO_SCOPE if (scope := step_scope.get()) is None else scope()
         self._context = copy_context()
         self._context.run(current_branch.set, branch)
         self._is_task = spawns.steps.is_on_loop()
@@ -115,8 +119,9 @@ class SpawnedBranch:
         self._started, branch.tree.others[branch] = True, None
 
     async def _awaited(self) -> Any:
-        value = self._work()
-        return await value if inspect.isawaitable(value) else value
+        with self._scope:
+            value = self._work()
+            return await value if inspect.isawaitable(value) else value
 
     async def _in_task(self) -> None:
         try:
@@ -138,7 +143,8 @@ class SpawnedBranch:
         key = threading.get_ident()
         running[key] = self.branch
         try:
-            self.value = self._work()
+            with self._scope:
+                self.value = self._work()
             if inspect.iscoroutine(self.value):
                 self.value.close()
                 steps.refuse(

@@ -1,7 +1,7 @@
 """Tells the running workflow about each statement that Django or SQLAlchemy sends, through their public hooks.
 
-Always true: nothing is installed in a process without workflows, and neither library is imported here. Outside a
-workflow, a statement costs one look at a context variable. A library that cannot be watched only loses its warnings.
+Always true: nothing is installed in a process without steps, and neither library is imported here. Outside a
+workflow, a statement costs two looks at a context variable. A library that cannot be watched only loses its warnings.
 
 Elsewhere: what the workflow makes of it (durable/calls/mistakes.py).
 """
@@ -9,11 +9,13 @@ Elsewhere: what the workflow makes of it (durable/calls/mistakes.py).
 import sys
 from collections.abc import Callable
 from functools import cache
-from typing import Any
+from typing import Any, Final
 
-from supervisor.model.steps import inside_workflow
+from supervisor.model.steps import check_orm_write, inside_workflow
 from supervisor.runtime.log import get_logger
 from supervisor.worker.leftovers.frameworks import django_connections
+
+_JOB_SESSION_DRIVER: Final = "postgresql+supervisor_job"  # sqlalchemy/dialect.py
 
 
 def watch_sqlalchemy() -> None:
@@ -63,7 +65,9 @@ def _wrap(connection: Any, **_: object) -> None:
         connection.execute_wrappers.insert(0, _on_django_statement)
 
 
-def _on_sqlalchemy_statement(_connection: object, _cursor: object, statement: str, *_: object) -> None:
+def _on_sqlalchemy_statement(connection: Any, _cursor: object, statement: str, *_: object) -> None:
+    if (check := check_orm_write.get()) is not None and connection.engine.url.drivername != _JOB_SESSION_DRIVER:
+        check(statement, _database_of(connection.connection.driver_connection, connection.engine.url.database))
     if (workflow := inside_workflow.get()) is not None:
         workflow.note_orm_statement(statement)
 
@@ -71,6 +75,13 @@ def _on_sqlalchemy_statement(_connection: object, _cursor: object, statement: st
 def _on_django_statement(
     execute: Callable[..., Any], sql: str, params: Any, many: bool, context: dict[str, Any]
 ) -> Any:
+    if (check := check_orm_write.get()) is not None:
+        check(str(sql), _database_of(context["connection"].connection, None))
     if (workflow := inside_workflow.get()) is not None:
         workflow.note_orm_statement(sql, context["connection"])
     return execute(sql, params, many, context)
+
+
+def _database_of(driver: Any, default: str | None) -> str | None:
+    """Return the name of the database, as psycopg 2 and 3 report it."""
+    return getattr(getattr(driver, "info", None), "dbname", default)

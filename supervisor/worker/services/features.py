@@ -54,7 +54,7 @@ class WorkerFeatures:
     def start(self, stack_socket: socket.socket, running: Mapping[RunKey, Run]) -> None:
         """Called after the application's start hooks, before the first claim."""
         answer_requests(stack_socket, running)
-        if any(handler.is_workflow for handler in registry().values()):
+        if any(handler.is_workflow or handler.expects_steps for handler in registry().values()):
             orm_statements.watch_sqlalchemy()
 
     def on_message(self, message: Message) -> None:

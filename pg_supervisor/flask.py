@@ -1,0 +1,1 @@
+from supervisor.flask import *
