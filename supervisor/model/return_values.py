@@ -137,12 +137,10 @@ class ChildResult(NamedTuple):
     Attributes:
         text: The JSON that SQL and `result_of` return.
         exact: The JSON for its workflow, if *text* may lose something.
-        loss: Why the workflow does not get the same value from either.
     """
 
     text: str
     exact: str | None = None
-    loss: str | None = None
 
 
 class ResultEncoder:
@@ -180,7 +178,11 @@ class ResultEncoder:
         return self._encode_or_convert(value)[0]
 
     def encode_for_workflow(self, value: object) -> ChildResult:
-        """Do what `encode` does for a child job, and add the form in which a step would record *value*."""
+        """Do what `encode` does for a child job, and add the form in which a step would record *value*.
+
+        Raises:
+            InvalidResult: As for `encode`, or the workflow would not get the same value.
+        """
         if (simple := self._codec.encode_simple(value)) is not None and len(simple) <= self.max_bytes:
             return ChildResult(simple)
         text, value = self._encode_or_convert(value)
@@ -191,7 +193,8 @@ class ResultEncoder:
             with suppress(Exception):  # the first error is the one to report
                 if not is_used_up:
                     return ChildResult(text, self._encode_exactly(self._codec.converted(value)))
-            return ChildResult(text, None, str(error) if isinstance(error, Unstorable) else type(error).__name__)
+            loss = str(error) if isinstance(error, Unstorable) else f"comparing it raised {type(error).__name__}"
+            raise InvalidResult(self.kind, f"it would not reach its workflow unchanged: {loss}") from error
         survives_jsonb = exact == text and "{" not in text and "-0.0" not in text
         return ChildResult(text, None if survives_jsonb else exact)
 

@@ -90,7 +90,7 @@ class _StoredSteps(InMemoryStore):
 class Replay(InlineRun):
     """One run of a job with stored *steps*. Ask for `found` afterwards."""
 
-    def __init__(self, job: ClaimedJob, steps: Sequence[StoredStep], *, may_be_inferred: bool) -> None:
+    def __init__(self, job: ClaimedJob, steps: Sequence[StoredStep], *, may_be_inferred: bool = False) -> None:
         marks = [StoredStep("", 0, 0, INFERRED, "", None, 0)] * may_be_inferred
         self.store = _StoredSteps([*steps, *marks], self._check_new_calls)
         self._steps = steps

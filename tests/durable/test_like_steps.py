@@ -1,5 +1,6 @@
 """What holds for a step holds for a child job: its result and its renaming. Steps get start hooks, as handlers do."""
 
+from decimal import Decimal
 from functools import partial
 
 import pytest
@@ -21,28 +22,51 @@ class Room(BaseModel):
     door_code: SecretStr
 
 
-def test_only_the_workflow_gets_the_exact_result_and_a_secret_stays_masked(db):
+def test_only_the_workflow_gets_the_exact_result(db):
     conn, got = db.connect(), []
 
     @handler("fare", result_for=60)
     def fare() -> Fare:
         return Fare(city_tax=12)
 
-    @handler("room")
-    def room() -> Room:
-        return Room(door_code=SecretStr("sesame"))
-
     @workflow("stay")
     def stay(job: SyncJob) -> None:
-        got.extend(job.gather("both", [fare.new_job(), room.new_job()]))
+        got.extend(job.gather("fares", [fare.new_job()]))
 
     job_id = stay.enqueue(conn).id
-    with capture_logs() as logs:
-        drain(conn)
+    drain(conn)
     assert (got[0].city_tax, result_of(conn, job_id + 1)) == (12, {"cityTax": 12})
-    [warning] = [line for line in logs if line["event"] == "result.changed"]
-    assert "door_code" in warning["reason"]
-    assert "sesame" not in str(db.rows("select r::text from supervisor.result r")) + str(logs)
+
+
+def room() -> Room:
+    return Room(door_code=SecretStr("sesame"))
+
+
+def total() -> dict:
+    return {"total": Decimal("9.90")}
+
+
+@pytest.mark.parametrize(("function", "said"), [(room, "door_code is a secret"), (total, "is of type Decimal")])
+def test_a_result_that_would_arrive_changed_makes_the_child_dead_and_holds_the_compensations(db, function, said):
+    conn, got, child = db.connect(), [], handler("child")(function)
+
+    def refund(payment: int | None) -> None:
+        got.append("refunded")
+
+    @workflow("stay", compensate={"charge": refund})
+    def stay(job: SyncJob) -> None:
+        job.step("charge", int)
+        got.extend(job.gather("children", [child.new_job()]))
+
+    stay.enqueue(conn)
+    with capture_logs() as logs:
+        drain(conn, ahead=3600)
+    [(status, attempts, error)] = db.rows(
+        "select status, attempts, last_error from supervisor.jobs where kind = 'child'"
+    )
+    assert (status, attempts, got) == ("dead", 1, [])
+    assert said in error
+    assert "sesame" not in error + str(logs)
 
 
 def test_results_keep_their_places_if_the_children_are_renamed_and_reordered(db):

@@ -299,9 +299,7 @@ class Run:
         if not self._is_gathered:
             self.result = returns.encode(value)
             return
-        self.result, self.exact_result, loss = returns.encode_for_workflow(value)
-        if loss is not None:
-            _warn_of_loss(self.job.kind, loss)
+        self.result, self.exact_result = returns.encode_for_workflow(value)
 
     def returned(self, value: object) -> Outcome:
         """Return the outcome for a handler that returned *value*, and keep the value if results are stored.
@@ -485,8 +483,3 @@ def _gathered_returns(handler: Handler[...]) -> ResultEncoder:
         max_bytes=MAX_RESULT_BYTES,
         per_batch_item=handler.batch is not None,
     )
-
-
-@lru_cache(1024)  # once for each loss
-def _warn_of_loss(kind: str, loss: str) -> None:
-    log.warning("result.changed", kind=kind, reason=loss, did="passes the changed result to the workflow")
