@@ -23,7 +23,7 @@ from supervisor import (
 from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.control import consequences
 from supervisor.control.job_commands import CancelJobs, CompensateJobs, DeleteJobs
-from supervisor.errors import JobsFailed, MessageRefused, WorkflowWarning
+from supervisor.errors import JobsFailed, MessageRefused
 from supervisor.model.handler import _registry
 from supervisor.runtime import encryption
 from tests.db.shared import shares_db
@@ -201,14 +201,13 @@ def test_a_failure_after_the_recorded_steps_is_compensated_at_once(stage, shop, 
     assert (stage.effects, shop.held()) == (["charge 1", "refund 1"], 0)
 
 
-def test_cancel_before_the_recorded_steps_still_compensates(stage, shop):
+def test_cancel_before_the_recorded_steps_holds_the_compensation(stage, shop):
     def giving_up(shop, job, order):
         raise Cancel("withdrawn")
 
     shop.start()
-    with pytest.warns(WorkflowWarning, match="recorded step 'charge'"):
-        shop.break_it(giving_up)
-    assert stage.effects == ["charge 1", "refund 1"]
+    shop.break_it(giving_up)
+    assert (stage.effects, shop.held()) == (["charge 1"], 1)
 
 
 def test_a_person_can_ask_for_the_compensation_once(stage, shop):

@@ -10,11 +10,12 @@ import os
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from dataclasses import dataclass
 from uuid import UUID
 
 import psycopg
 
-from supervisor import Ended, Job, handler
+from supervisor import Batch, Ended, Job, SyncJob, handler, signal, workflow
 
 STAGE = os.environ["STAGE"]
 IS_PORTED = STAGE == "ported"
@@ -193,3 +194,44 @@ async def key_in_thread(job: Job) -> None:
     record(job, "charge", key)
     if job.attempt == 1:
         raise ConnectionError("the reply was lost")
+
+
+# ---- workflows
+
+
+def announce(job: Job) -> None:
+    with psycopg.connect(os.environ["EFFECTS_DATABASE_URL"]) as conn:
+        signal(conn, f"begun:{job.id}")
+
+
+def order(job: SyncJob) -> None:
+    if job.kind == "announcing":
+        announce(job)
+    job.step("pay", pay, job, "first")
+    job.wait_for("go")
+    job.step("pay", pay, job, "last")
+
+
+def plain(job: Job) -> None:
+    record(job, "again")
+
+
+async def plain_async() -> None:
+    raise AssertionError("it would ignore the steps")
+
+
+@dataclass
+class Nothing:
+    pass
+
+
+def plain_batch(batch: Batch[Nothing]) -> None:
+    raise AssertionError("it would ignore the steps")
+
+
+workflow("announcing")(order)
+for kind, function, options in (("sync", plain, {}), ("async", plain_async, {}), ("batch", plain_batch, {"batch": 5})):
+    if STAGE == "same":
+        handler(f"rolled_back.{kind}", **options)(function)
+    else:
+        workflow(f"rolled_back.{kind}")(order)

@@ -47,7 +47,7 @@ class Upgrade:
 
     def command(self, *words, stage="same"):
         settings = {"SUPERVISOR_DATABASE_URL": self.db.conninfo, "SUPERVISOR_HANDLERS": HANDLERS, "STAGE": stage}
-        return Cli(self.directory, **settings)(*words)
+        return Cli(self.directory, EFFECTS_DATABASE_URL=self.db.conninfo, **settings)(*words)
 
     def named_by_check(self, *words, stage="same"):
         """The kinds whose jobs `check` reports as problems."""
@@ -178,3 +178,37 @@ def test_a_job_that_the_old_release_began_after_the_migration_is_held(blank_db, 
     with upgrade.service("same"):
         upgrade.wake()
         db.wait_for(HELD, 1)
+
+
+def test_only_a_workflow_that_the_old_release_began_may_signal_outside_a_step(blank_db, tmp_path):
+    db, upgrade = blank_db, Upgrade(blank_db, tmp_path, ["announcing"])
+    assert upgrade.named_by_check() == set()
+    db.execute("delete from supervisor.parent")
+    migrate(db.conninfo)
+    [new] = enqueue(db, "announcing")
+
+    with upgrade.service("same"):
+        upgrade.wake()
+        upgrade.wait_done(1)
+        db.wait_for(f"select status from supervisor.jobs where id = {new}", "dead")
+
+    assert "outside a step" in job(db, new)["last_error"]
+    assert [note for _, note, _ in upgrade.calls()] == ["pay first", "pay last"]
+
+
+def test_a_handler_without_steps_leaves_a_workflow_that_the_old_release_began(blank_db, tmp_path):
+    kinds = ["rolled_back.sync", "rolled_back.async", "rolled_back.batch"]
+    db, upgrade = blank_db, Upgrade(blank_db, tmp_path, kinds)
+    findings = json.loads(upgrade.command("check", "--json").out)["findings"]
+    assert {one["kind"] for one in findings if "the handler has none" in str(one)} == set(kinds)
+    migrate(db.conninfo)
+
+    with upgrade.service("same"):
+        upgrade.wake()
+        waiting = "select count(*) from supervisor.job where lease is null and last_error ~ 'has recorded steps'"
+        db.wait_for(f"{waiting} and attempts = 0", len(kinds))
+    with upgrade.service("ported"):
+        upgrade.wake()
+        upgrade.wait_done(len(kinds))
+
+    assert Counter(note for _, note, _ in upgrade.calls()) == {"pay first": 3, "pay last": 3}
