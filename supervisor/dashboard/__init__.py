@@ -70,9 +70,9 @@ def dashboard_app(
         guarded_elsewhere: Pass True if your application authenticates requests and validates the Host header. Otherwise
             the settings must contain a token, or a user and a password.
         user: A function, sync or async, that gets each authenticated Starlette `Request` and returns a `DashboardUser`,
-            a name or None. It runs on the event loop. If it raises, the request is refused.
-        require_user: Refuse a visitor for whom `user` returns no name. By default, such a visitor is let in, and with
-            `guarded_elsewhere` a warning is logged.
+            a name or None. It runs on the event loop. If it raises, the request is refused. If it returns None or an
+            empty name, the request is refused unless it has the dashboard's own token or password.
+        require_user: Refuse every visitor without a name, even one who has the token or the password.
         prefix: The path of the mount, such as "/ops/jobs", for a framework that strips it from each request without
             setting `root_path`, as Litestar does. Starlette and FastAPI do not need it.
 

@@ -70,7 +70,11 @@ class AccessGuard:
 
     def is_authenticated(self, request: Request) -> bool:
         """Whether the sender of the request may see the dashboard."""
-        return self.is_open or self.has_valid_header(request) or self._has_valid_cookie(request)
+        return self.is_open or self.has_logged_in(request)
+
+    def has_logged_in(self, request: Request) -> bool:
+        """Whether the sender has shown the dashboard's own token or password."""
+        return self.has_valid_header(request) or self._has_valid_cookie(request)
 
     def has_valid_header(self, request: Request) -> bool:
         """Whether the request has a valid Authorization header."""

@@ -37,7 +37,7 @@ from supervisor.dashboard.render import (
     wants_json,
 )
 from supervisor.dashboard.routes import Endpoint, routes
-from supervisor.dashboard.users import DashboardUser, UserSource, user_of
+from supervisor.dashboard.users import DashboardUser, UserSource, known_user, with_name
 from supervisor.db import statements
 from supervisor.db.connections.dashboard_pool import acting_user
 from supervisor.errors import SupervisorError
@@ -68,7 +68,6 @@ class Dashboard:
         self.settings = settings
         self._user_source = user
         self._requires_user = require_user
-        self._expects_user = guarded_elsewhere and user is not None
         self.has_trials = has_trials
         self._prefix = prefix
         self._views: dict[str | None, DatabaseView] = {}
@@ -120,12 +119,7 @@ class Dashboard:
         """Find the user of an authenticated request. Returns an error page if that fails, or the user is refused."""
         try:
             if self.guard.is_authenticated(request) and not _relative_path(request).startswith("/static/"):
-                # A header must not let in a visitor whom the application does not know.
-                ignores_header = self._requires_user and self._user_source is not None
-                header = None if ignores_header else self.settings.dashboard_user_header
-                user = request.scope[_USER_SCOPE_KEY] = await user_of(request, self._user_source, header)
-                if not user.name:
-                    self._check_anonymous(request)
+                request.scope[_USER_SCOPE_KEY] = await self._admitted_user(request)
                 Permissions.of(request).require(_relative_path(request), request.query_params.getlist("order"))
         except Exception as error:
             if not isinstance(error, HTTPException):
@@ -133,17 +127,17 @@ class Dashboard:
             return await self._error_response(request, error)
         return None
 
-    def _check_anonymous(self, request: Request) -> None:
-        if self._requires_user:
+    async def _admitted_user(self, request: Request) -> DashboardUser:
+        """The user of an authenticated request. Raises RequestRefused for a visitor whom nobody knows."""
+        known = await known_user(request, self._user_source)
+        # A header must not let in a visitor whom the application does not know.
+        ignores_header = self._requires_user and self._user_source is not None
+        header = None if ignores_header else self.settings.dashboard_user_header
+        user = with_name(known or DashboardUser(), request, header)
+        if (known is None and not self.guard.has_logged_in(request)) or (self._requires_user and not user.name):
             self.refused(request, "a visitor without a name")
             raise RequestRefused(403, "Log in to the application first.")
-        if self._expects_user:
-            self._log_throttle.emit(
-                log.warning,
-                "dashboard.anonymous",
-                reason="a visitor was let in although the function `user` returned no name",
-                remedy="pass require_user=True to dashboard_app",
-            )
+        return user
 
     def _refusal(self, request: Request) -> Response | None:
         if not self.guard.is_allowed_host(request):

@@ -37,16 +37,23 @@ class DashboardUser:
 UserSource: TypeAlias = Callable[["Request"], DashboardUser | str | Awaitable[DashboardUser | str | None] | None]
 
 
-async def user_of(request: Request, source: UserSource | None, header: str | None) -> DashboardUser:
-    """The user of *request*. The *header* counts only if the application's *source* gives no name."""
-    answer = source(request) if source is not None else None
+async def known_user(request: Request, source: UserSource | None) -> DashboardUser | None:
+    """The user of *request* according to the application's *source*. None if that does not know the visitor."""
+    if source is None:
+        return DashboardUser()
+    answer = source(request)
     user = await answer if inspect.isawaitable(answer) else answer
     if user is None or isinstance(user, str):
-        user = DashboardUser(user or "")
+        return DashboardUser(user) if user and user.strip() else None
     if not isinstance(user, DashboardUser):
         raise TypeError(
             f"the dashboard's `user` must return a DashboardUser, a name or None, not {type(user).__name__}"
         )
+    return user
+
+
+def with_name(user: DashboardUser, request: Request, header: str | None) -> DashboardUser:
+    """*user* with the name to record. The *header* counts only if *user* has no name."""
     name = str(user.name or "")
     if not name and header:
         # If a proxy appends its header, all values are kept: one that the client has forged must not appear alone.

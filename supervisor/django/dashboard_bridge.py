@@ -25,6 +25,7 @@ from supervisor.dashboard.actions import change_recorder
 from supervisor.dashboard.app import Dashboard
 from supervisor.dashboard.permissions import PERMISSIONS_SCOPE_KEY, Permissions
 from supervisor.dashboard.render import ADMIN_URL_SCOPE_KEY, DASHBOARD_ROOT_SCOPE_KEY
+from supervisor.dashboard.users import DashboardUser
 from supervisor.django.dashboard_history import History
 from supervisor.errors import SettingsInvalid
 from supervisor.runtime.tokens import TokenSource, follow_backend
@@ -56,7 +57,7 @@ class _Dashboards:
                 Settings.load(database_url=conninfo),
                 conninfo,
                 guarded_elsewhere=True,
-                user=lambda request: request.scope[_USERNAME_SCOPE_KEY],
+                user=lambda request: DashboardUser(request.scope[_USERNAME_SCOPE_KEY]),
                 has_trials=False,
             )
             dashboard.guard.key = salted_hmac(__name__, "forms", algorithm="sha256").digest()

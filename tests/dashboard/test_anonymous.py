@@ -1,9 +1,9 @@
-"""A mounted dashboard warns about a visitor whom the application cannot name, or refuses that visitor."""
+"""A mounted dashboard refuses a visitor whom neither the application nor its own login knows."""
 
 import httpx
 import pytest
 
-from supervisor.dashboard import DashboardUser, app, dashboard_app
+from supervisor.dashboard import DashboardUser, dashboard_app
 from supervisor.errors import SettingsInvalid
 from supervisor.settings import Settings
 
@@ -22,15 +22,28 @@ async def test_require_user_refuses_a_visitor_without_a_name(db, user):
             assert "Log in to the application" in response.text
 
 
-@pytest.mark.parametrize(("user", "required", "warnings"), [(None, False, 1), ("ann", False, 0), ("ann", True, 0)])
-async def test_a_warning_says_that_a_visitor_without_a_name_was_let_in(db, monkeypatch, user, required, warnings):
-    events = []
-    monkeypatch.setattr(app.log, "warning", lambda event, **_: events.append(event))
+@pytest.mark.parametrize("user", [None, "", " "])
+async def test_a_visitor_whom_the_application_does_not_know_is_refused(db, user):
+    async with client_of(db, user) as client:
+        for path in ("/", "/jobs/1", "/jobs.json"):
+            assert (await client.get(path, headers={"X-User": "ann"})).status_code == 403
+        assert "Log in to the application" in (await client.post("/jobs/order")).text
 
-    async with client_of(db, user, require_user=required) as client:
-        assert [(await client.get("/jobs/open")).status_code for _ in range(2)] == [303, 303]
 
-    assert events == ["dashboard.anonymous"] * warnings
+@pytest.mark.parametrize("user", ["ann", DashboardUser(read_only=True)])
+async def test_the_application_admits_a_visitor_by_returning_a_user(db, user):
+    async with client_of(db, user) as client:
+        assert (await client.get("/jobs/open")).status_code == 303
+
+
+@pytest.mark.parametrize(("elsewhere", "refusal"), [(False, 401), (True, 403)])
+async def test_the_dashboards_own_token_admits_a_visitor_without_a_name(db, elsewhere, refusal):
+    settings = Settings.load(database_url=db.conninfo, dashboard_token="a-token-of-some-length")
+    transport = httpx.ASGITransport(dashboard_app(settings, guarded_elsewhere=elsewhere, user=lambda _: None))
+
+    async with httpx.AsyncClient(transport=transport, base_url="http://localhost") as client:
+        for token, status in (("a-token-of-some-length", 200), ("another", refusal)):
+            assert (await client.get("/jobs.json", headers={"Authorization": f"Bearer {token}"})).status_code == status
 
 
 def test_require_user_needs_a_source_of_names(db):
