@@ -16,7 +16,7 @@
 #   docker compose run --rm --no-deps supervisor check --if-migrated --fail-on problem &&
 #   docker compose up --wait
 #
-# Add --no-import-network to the check unless your code needs the network at import (docs/changing-workflows.md).
+# Add --import-network to the check if your code needs the network at import (docs/changing-workflows.md).
 #
 # .env.example lists the settings. Put your handlers in handlers/, which is built into the image. With PROJECT=../shop,
 # the image gets the handlers/ of that project, and its requirements.txt is installed.
@@ -173,7 +173,7 @@ services:
     volumes: ["nats:/data"]
 
   # Create the streams yourself: nats stream add ORDERS --subjects 'orders.>' (docs/outbox.md). To turn events into
-  # jobs, set SUPERVISOR_CONSUME_URL and SUPERVISOR_CONSUME in .env. The supervisors consume the events.
+  # jobs, set SUPERVISOR_CONSUME_URL, SUPERVISOR_CONSUME and SUPERVISOR_CONSUMER in .env. The supervisors consume the events.
   relay:
     <<: *service
     profiles: [broker]

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from types import TracebackType
 from typing import Any, Final, Self
 
@@ -68,6 +68,7 @@ class ApplicationService:
         from supervisor.db.configured_database import database
         from supervisor.db.queries.operator import translate_database_errors
         from supervisor.db.schema.migrate import migrate
+        from supervisor.errors import SchemaTooNew
         from supervisor.runtime.platform.windows import refuse_on_windows
         from supervisor.settings import Settings
 
@@ -78,7 +79,7 @@ class ApplicationService:
         with ExitStack() as stack:
             self.database_url = stack.enter_context(database(settings))
             if self._migrate:
-                with translate_database_errors(settings.schema_):
+                with translate_database_errors(settings.schema_), suppress(SchemaTooNew):  # as after a rollback
                     migrate(self.database_url, settings.schema_, database_name=settings.database_name)
             if settings.application_service:
                 from supervisor.attached.keeper import ServiceKeeper

@@ -19,7 +19,7 @@ from celery.app.log import TaskFormatter
 from celery.utils.log import ColorFormatter
 
 from supervisor.celery import internals, removed_log_handlers
-from supervisor.runtime.application_log import adopt_logger
+from supervisor.runtime.application_log import adopt_logger, quiet_http_clients
 
 _SIGNALS: Final = (signals.setup_logging, signals.after_setup_logger, signals.after_setup_task_logger)
 
@@ -40,6 +40,7 @@ def set_up(app: Any, log_level: str) -> Iterator[None]:
     earlier_formatters = [handler.formatter for handler in (*root.handlers, *task_logger.handlers)]
     if not signals.setup_logging.receivers:  # otherwise Celery leaves the handlers to that receiver
         removed_log_handlers.snapshot_handlers()
+        quiet_http_clients(getattr(logging, level))
     app.log.setup(level, colorize=False, hostname=internals.hostname())
     yield
     adopt_logger(task_logger)

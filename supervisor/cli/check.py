@@ -69,10 +69,10 @@ def check(
         typer.Option(
             "--import-network/--no-import-network",
             help="Whether an import that fails with the network blocked is repeated with the network and a writable "
-            "database. By default it is.",
+            "database. By default it is not.",
             show_default=False,
         ),
-    ] = True,
+    ] = False,
     skip_down: SkipDown = False,
     database_url: DatabaseUrl = None,
     schema: Schema = None,
@@ -80,8 +80,8 @@ def check(
 ) -> None:
     """Check that new code can run the jobs that are already queued, before you deploy it.
 
-    The command blocks the network and changes nothing. If your code cannot be imported that way, the command says so
-    and may import it as `run` does, with the network. --no-import-network forbids that. The command exits with 0 if all
+    The command blocks the network and changes nothing. If your code cannot be imported that way, the command fails,
+    unless --import-network lets it import your code as `run` does, with the network. The command exits with 0 if all
     is well, 3 for warnings and 4 for problems. With --json, the `check` field gives the type of each finding.
 
     Problems: `kind` means that the new code has no handler for a job. `payload` means that the handler does not accept

@@ -98,6 +98,7 @@ def serve(settings: Settings, *, migrate_first: bool = False, reload: bool = Fal
     """Run the service until a signal stops it, and return its exit code. With *reload*, changed files restart it."""
     from supervisor.db.queries.operator import translate_database_errors
     from supervisor.db.schema.migrate import migrate
+    from supervisor.errors import SchemaTooNew
     from supervisor.runtime.systemd import Systemd
 
     systemd = Systemd.take_from_environment()
@@ -108,7 +109,7 @@ def serve(settings: Settings, *, migrate_first: bool = False, reload: bool = Fal
     prepare_parent_process(settings)
     with database(settings) as url:
         if migrate_first:
-            with translate_database_errors(settings.schema_):
+            with translate_database_errors(settings.schema_), suppress(SchemaTooNew):  # as after a rollback
                 migrate(url, settings.schema_, database_name=settings.database_name)
         if not reload:
             return run_parent(settings, url, systemd=systemd)

@@ -23,7 +23,7 @@ def database(
     from supervisor.cli.common import load_settings
     from supervisor.db.configured_database import database as open_database
     from supervisor.db.embedded.psql import open_psql
-    from supervisor.runtime.secrets import mask
+    from supervisor.runtime.secrets import parse
 
     settings = load_settings(database_url=database_url)
     embedded = settings.database_url is None
@@ -32,9 +32,9 @@ def database(
             raise typer.Exit(open_psql(url))
         stop_requested = _signal_event() if stay and embedded else None  # before anyone can know that the server runs
         if as_json:
-            output.print_json({"address": mask(url), "embedded": embedded})
+            output.print_json({"address": parse(url).shown, "embedded": embedded})
         else:
-            print(mask(url), flush=True)
+            print(parse(url).shown, flush=True)
         if stop_requested is not None:
             stop_requested.wait()
 

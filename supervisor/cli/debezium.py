@@ -16,8 +16,6 @@ if TYPE_CHECKING:
 
 _DEFAULT_MAX_BYTES: Final = 1_000_000
 """Just below what a Kafka server accepts by default."""
-_SLOT_RAISES_WAL_LEVEL: Final = 190000
-"""From this server version on, a logical replication slot turns on logical decoding."""
 
 
 class Mode(StrEnum):
@@ -70,9 +68,7 @@ def debezium(
             if state and NAME_PATTERN.fullmatch(state.name)
             else default_name(server.database, settings.schema_)
         )
-    if server.wal_level == "replica" and server.version >= _SLOT_RAISES_WAL_LEVEL:
-        print_notice("wal_level is replica, which is enough for this server. Set it to logical only if Debezium asks")
-    elif server.wal_level != "logical":
+    if server.wal_level != "logical":
         print_notice(
             f"wal_level is {server.wal_level}: run `alter system set wal_level = logical`, and restart the server. "
             "On RDS and Aurora, set rds.logical_replication to 1 in the parameter group instead"

@@ -39,15 +39,15 @@ def migrate(
     skip_down: SkipDown = False,
     keep_newer: Annotated[
         bool,
-        typer.Option("--keep-newer", help="If the schema is from a newer release, leave it unchanged and succeed."),
+        typer.Option("--keep-newer", help="If the schema is from a newer release, leave it unchanged (the default)."),
     ] = False,
     as_json: Json = False,
 ) -> None:
     """Create the database schema, or upgrade it to this release.
 
-    If the schema has a newer version, the command exits with 78. Two releases can have the same schema version but
-    different SQL functions. In that case, the command replaces the functions of an older release and keeps those of a
-    newer release. `supervisor run` exits with 78 if the schema or its functions are older than its own release.
+    If the schema has a newer version, the command leaves it unchanged. Two releases can have the same schema version
+    but different SQL functions. In that case, the command replaces the functions of an older release and keeps those
+    of a newer release. `supervisor run` exits with 78 if the schema or its functions are older than its own release.
 
     You can migrate while jobs are running. Their queries wait up to 1.5 s while the command acquires its locks, and
     then until its transaction commits. If a long transaction such as pg_dump blocks the migration, the command reports
@@ -109,8 +109,6 @@ def migrate(
                     say=lambda text: error_report.print_notice(output.clean(text)),
                 )
             except SchemaTooNew as too_new:
-                if not keep_newer:
-                    raise
                 return MigrationReport(db_settings.schema_, too_new.found, too_new.found, (), functions_installed=False)
 
     if settings.database_names:

@@ -54,7 +54,7 @@ def consume(
         str | None,
         typer.Option(
             "--name",
-            help="Name of the consumer; consumers with the same name share the events (default: pg-supervisor).",
+            help="Name of the consumer (required); consumers with the same name share the events.",
         ),
     ] = None,
     in_order: Annotated[

@@ -6,7 +6,7 @@ Elsewhere: the embedded server (embedded/server.py).
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -37,12 +37,14 @@ def database(settings: Settings, *, migrated: bool = True) -> Iterator[str]:
     from supervisor.db.embedded.project_databases import root_of
     from supervisor.db.embedded.server import EmbeddedPostgres
     from supervisor.db.schema.migrate import migrate
+    from supervisor.errors import SchemaTooNew
 
     embedded = EmbeddedPostgres()
     url = embedded.start(project=root_of(Path.cwd()))
     try:
         if migrated:
-            migrate(url, settings.schema_)
+            with suppress(SchemaTooNew):  # as after a rollback
+                migrate(url, settings.schema_)
         yield url
     finally:
         embedded.stop()

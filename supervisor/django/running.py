@@ -32,6 +32,7 @@ from supervisor.model.outcome import RECEIVER_FAILED_NOTE, Outcome, errors_in
 from supervisor.model.retry_on import apply_retry_rules
 from supervisor.model.transitions import JobEvent
 from supervisor.patches import django_internals
+from supervisor.runtime.secrets import mask_error
 from supervisor.worker.state.run import Run
 
 _NO_HOOK_VALUES: Final[dict[str, Any]] = {}
@@ -159,7 +160,7 @@ def _mark_successful(result: TaskResult[..., Any], value: Any) -> TaskResult[...
 def _mark_failed(result: TaskResult[..., Any], error: BaseException) -> TaskResult[..., Any]:
     error_class = type(error)
     path = f"{error_class.__module__}.{error_class.__qualname__}"
-    result.errors.append(TaskError(exception_class_path=path, traceback="".join(format_exception(error))))
+    result.errors.append(TaskError(exception_class_path=path, traceback=mask_error("".join(format_exception(error)))))
     return _mark_finished(result, TaskResultStatus.FAILED)
 
 

@@ -7,7 +7,6 @@ enqueueing the jobs (features/cron/parent.py).
 from __future__ import annotations
 
 import re
-import warnings
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import timedelta
@@ -82,8 +81,7 @@ class Cron:
 
     Args:
         expression: A cron expression with five fields, or six with the second first. Crontab forms such as `@daily`
-            also work. A step that exceeds its field's range (`*/90`) or a trailing year field causes a warning rather
-            than an error, so that the supervisor still starts.
+            also work. A step that exceeds its field's range (`*/90`) or a trailing year field is rejected.
         every: A fixed interval to use instead of `expression`, as whole seconds or a `timedelta`, up to 366 days. Jobs
             run at multiples of the interval since 1970 in UTC, so `tz` has no effect and causes a warning.
         jitter: Delay the jobs by up to this long, to spread out schedules that fire at the same time. The delay is
@@ -110,9 +108,8 @@ class Cron:
     jitter: timedelta | float | None = field(default=None, kw_only=True)
     names_zone: bool = field(init=False, repr=False, compare=False)
     """Whether the time zone was given explicitly."""
-    # Kept for the warnings that `Handler` emits, because only it knows the schedule's name.
-    _typed: str = field(init=False, repr=False, compare=False)  # the expression as it was given
-    _year: str | None = field(init=False, repr=False, compare=False)  # the warning about a year field
+    # The expression as it was given. `Handler` emits the warnings about it, because only it knows the schedule's name.
+    _typed: str = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
         original = self.expression
@@ -124,9 +121,8 @@ class Cron:
         check_missed(self.missed)
         check_jitter(self.jitter)
         object.__setattr__(self, "_typed", original)
-        object.__setattr__(self, "_year", year_field_warning(original))
-        if (reason := misleading_step(expression)) is not None:
-            warnings.warn(f"cron {self.expression!r} {reason}", RuntimeWarning, stacklevel=3)
+        if (reason := year_field_warning(original) or misleading_step(expression)) is not None:
+            raise InvalidSchedule("cron", f"{original!r} {reason}")
 
 
 class CronEntry(NamedTuple):

@@ -282,10 +282,7 @@ class Handler(BoundHandler[P]):
         if isinstance(needs, str) and "," in needs:
             warn(f"handler {self.kind!r}: needs={needs!r} is one name. For several, give a list")
         for entry, schedule in zip(self.entries, self.cron, strict=True):
-            # `_typed` is the expression as it was given, and `_year` the warning about a year field, if any.
             warn_of_schedule(entry.name, schedule._typed, schedule.expression, schedule.tz)
-            if schedule._year:
-                warn(f"schedule {entry.name!r}: cron {schedule._typed!r} {schedule._year}")
             if reason := self.signature.refusal(json.loads(entry.payload)):
                 warn(f"schedule {entry.name!r}: its jobs cannot run: {reason}. Pass the task's arguments in payload=")
 
@@ -350,14 +347,7 @@ class Handler(BoundHandler[P]):
         }
         run_details |= {} if self.follow_up is None else {"when_dead": self.follow_up}
         timeouts = [seconds for seconds in (self.timeout, self.progress_timeout) if seconds is not None]
-        # The stored expression no longer has the `?` that identifies the AWS cron format.
-        years = {
-            entry.name: reason
-            for entry, schedule in zip(self.entries, self.cron, strict=True)
-            if (reason := schedule._year)
-        }
         diagnostics: dict[str, Any] = {"timeout_s": min(timeouts)} if timeouts else {}
-        diagnostics |= {"schedules": years} if years else {}
         diagnostics |= {} if self.batch is None else {"batch": self.batch}
         diagnostics |= {"item": fields} if (fields := item_fields_of(self.signature)) else {}
         run_details |= {"diagnostics": diagnostics} if diagnostics else {}

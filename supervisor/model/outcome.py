@@ -58,7 +58,7 @@ from supervisor.model.backoff import Backoff, BackoffFunction
 from supervisor.model.steps import Waiting
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.causes import cause_or_context, is_debugger_quit, leaf_errors, with_causes
-from supervisor.runtime.secrets import mask
+from supervisor.runtime.secrets import mask, mask_error
 from supervisor.runtime.suggestions import retry_preview_command
 from supervisor.runtime.tracebacks import cut_middle, is_application_file, shorten_traceback
 
@@ -509,7 +509,7 @@ def _notes(exc: BaseException) -> list[str]:
     """Format the notes of *exc* (`add_note`). They are indented, so that none is mistaken for a frame."""
     notes = getattr(exc, "__notes__", None)
     text = "\n".join(note for note in notes if isinstance(note, str)) if isinstance(notes, list | tuple) else ""
-    return [f"    note: {line}" for line in cut_middle(mask(text), _MAX_NOTES_CHARS).splitlines()]
+    return [f"    note: {line}" for line in cut_middle(mask_error(text), _MAX_NOTES_CHARS).splitlines()]
 
 
 def _origin(exc: BaseException) -> str:
@@ -573,11 +573,11 @@ def _headline(exc: BaseException, message: str = "") -> str:
 
 
 def _without_passwords(message: str) -> str:
-    """Mask passwords in connection strings. Drivers quote these in errors, which are stored and displayed."""
+    """Mask passwords and the queries of URLs. Clients quote these in errors, which are stored and displayed."""
     if len(message) <= _MAX_MASKED_CHARS:
-        return mask(message)
+        return mask_error(message)
     # Mask more than will be kept, since truncation could split a password. The rest only counts towards the length.
-    return mask(message[:_MAX_MASKED_CHARS]) + message[_MAX_MASKED_CHARS:]
+    return mask_error(message[:_MAX_MASKED_CHARS]) + message[_MAX_MASKED_CHARS:]
 
 
 def _storable_text(text: str) -> str:

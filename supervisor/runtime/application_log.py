@@ -28,6 +28,8 @@ _UNSET_LEVEL: Final = logging.WARNING - 1
 _PRINTING_FACTORIES: Final = (structlog.PrintLoggerFactory, structlog.WriteLoggerFactory, structlog.BytesLoggerFactory)
 _TEXT_RENDERERS: Final = (structlog.dev.ConsoleRenderer, structlog.processors.KeyValueRenderer)
 _LEVEL_ALIASES: Final = {"msg": "info", "warn": "warning", "exception": "error", "fatal": "critical"}
+_HTTP_CLIENTS: Final = ("httpx", "httpcore", "httpx2", "httpcore2", "hpack", "urllib3", "botocore")
+"""Below WARNING, these log the URLs or headers of requests, which often contain credentials."""
 _extra_loggers: Final[list[logging.Logger]] = []
 _logger_named: Final = lru_cache(maxsize=256)(logging.getLogger)  # without the lock that all threads share
 
@@ -69,11 +71,19 @@ def adopt_root_logger(write: Write, min_level: int) -> None:
     untouched = root.level == bridge.level and not bridge.terminals and not any(map(_has_output, root.handlers))
     if untouched or root.level == _UNSET_LEVEL:
         root.setLevel(min_level)
+        quiet_http_clients(min_level)
     _install(root, bridge, min_level)
     _drop_djangos_console()
     for logger in _extra_loggers:
         if not logger.propagate:
             _install(logger, _take_terminals(logger, write), min_level)
+
+
+def quiet_http_clients(root_level: int) -> None:
+    """Call this when we set the root logger's level. HTTP clients stay at WARNING, unless they have their own level."""
+    for logger in map(logging.getLogger, _HTTP_CLIENTS):
+        if root_level < logging.WARNING and not logger.level:
+            logger.setLevel(logging.WARNING)
 
 
 def _drop_djangos_console() -> None:

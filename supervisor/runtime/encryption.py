@@ -4,8 +4,7 @@
 
 The keys come from SUPERVISOR_PAYLOAD_KEYS: the first encrypts, and all of them decrypt. A supervisor takes them from
 its settings. Other programs read the variable when they first use a queue. Without keys, values are stored in
-plaintext, and plaintext can always be read. An empty key file is an error. An empty variable is an error in a
-supervisor, and a warning in other programs.
+plaintext, and plaintext can always be read. An empty variable or key file is an error.
 
 The format is Fernet, from the package `cryptography`. Long values are compressed first, because the database cannot
 compress ciphertext.
@@ -21,7 +20,6 @@ Elsewhere: the setting (settings/fields.py); payloads (model/new_job.py, model/s
 from __future__ import annotations
 
 import hashlib
-import logging
 import os
 import re
 import zlib
@@ -155,10 +153,7 @@ def _keys_from_environment() -> str | None:
     if keys is None or keys.strip():
         return keys
     remedy = "give the keys, or unset the variable to store data without encryption"
-    if path:
-        raise ValueError(f"the file {path} is empty: {remedy}")
-    logging.getLogger("supervisor.encryption").warning("%s is empty, so nothing is encrypted: %s", VARIABLE, remedy)
-    return None
+    raise ValueError(f"the file {path} is empty: {remedy}" if path else f"is set but empty: {remedy}")
 
 
 def seal(text: str) -> str:

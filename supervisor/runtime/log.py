@@ -44,7 +44,7 @@ from supervisor.runtime.application_log import LineLogger, adopt_root_logger, ad
 from supervisor.runtime.console_line import ConsoleLine
 from supervisor.runtime.log_throttle import LogThrottle, Outage
 from supervisor.runtime.log_writer import LogWriter
-from supervisor.runtime.secrets import HIDDEN, SECRET_KEYWORDS, mask, may_hold_password
+from supervisor.runtime.secrets import HIDDEN, SECRET_KEYWORDS, mask, mask_error, may_hold_password
 from supervisor.runtime.short_line import ShortLine
 from supervisor.runtime.suggestions import as_typed
 from supervisor.runtime.tracebacks import shorten_traceback
@@ -78,6 +78,7 @@ FieldSource = Callable[[], Mapping[str, Any]]
 CopyLine = Callable[[Any, Mapping[str, Any]], None]
 _Renderer = Callable[[Any, str, MutableMapping[str, Any]], str | bytes]
 
+_ERROR_FIELDS: Final = frozenset({"error", "exception", "traceback", "stack"})
 _SCALARS: Final = frozenset({str, int, float, bool, type(None)})
 _PROCESSORS: Final = [structlog.contextvars.merge_contextvars]
 
@@ -343,9 +344,9 @@ def _clean(key: str, value: Any, depth: int = 0) -> Any:
         text = value if isinstance(value, str) else str(value)
         length = len(text)
         if length > MAX_TEXT and key in ("traceback", "exception", "stack"):  # these end with the line that raised
-            return shorten_traceback(mask(text), MAX_TEXT)
+            return shorten_traceback(mask_error(text), MAX_TEXT)
         # Mask twice as much as is kept: a cut through a password would leave half of it readable.
-        text = mask(text[: 2 * MAX_TEXT])
+        text = (mask_error if key in _ERROR_FIELDS or isinstance(value, BaseException) else mask)(text[: 2 * MAX_TEXT])
     except Exception as error:  # a handler may log its own types, and their __str__ may fail
         return f"<{type(value).__name__} whose text failed with {type(error).__name__}>"
     return text if length <= MAX_TEXT else text[:MAX_TEXT] + f"... [cut: {length} characters]"

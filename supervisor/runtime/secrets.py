@@ -6,7 +6,9 @@ text that leaves the process goes through `mask`.
 
     setting --parse--> CheckedAddress.text --> the driver
     file --add_source_file--> Source.read --> the driver, for each new connection
+    setting --parse--> CheckedAddress.shown --> logs, command line
     any text --mask--> logs, health page, command line
+    an error --mask_error--> the same, and the database
 
 Always true: no error raised here contains a part of the address that may belong to a password. In doubt, `mask` hides
 too much rather than too little.
@@ -59,12 +61,16 @@ class UnknownOption(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class CheckedAddress:
-    """A checked address. The driver gets `text`: the same address, with an unescaped password percent-encoded."""
+    """A checked address. The driver gets `text`: the same address, with an unescaped password percent-encoded.
+
+    `shown` is for people. It is built from the parts that are not secret.
+    """
 
     text: str = field(repr=False)
     user: str | None = None
     dbname: str | None = None
     secrets: tuple[str, ...] = field(default=(), repr=False)
+    shown: str = ""
 
 
 def parse(text: str) -> CheckedAddress:
@@ -130,7 +136,12 @@ def _address(userinfo: str, at_sign: str, tail: str, *, literal: bool) -> Checke
     if password:
         secrets = (*secrets, password)
     prefix = quote(user, safe="") + (":" + quote(password, safe="") if colon else "") + at_sign
-    return CheckedAddress("postgresql://" + prefix + tail, user or None, dbname, secrets)
+    login = quote(user, safe="") + (":" + HIDDEN if colon else "") + at_sign
+    place, question_mark, query = tail.partition("?")  # `_check_tail` has escaped the values
+    options = (option.partition("=") for option in query.split("&") if option)
+    shown_query = "&".join(f"{key}={HIDDEN if key in SECRET_KEYWORDS else value}" for key, _, value in options)
+    shown = "postgresql://" + login + place + question_mark + shown_query
+    return CheckedAddress("postgresql://" + prefix + tail, user or None, dbname, secrets, shown)
 
 
 def _check_tail(tail: str) -> tuple[str, str | None, tuple[str, ...]]:
@@ -202,6 +213,7 @@ _PAIR = re.compile(
 
 def _parse_pairs(text: str) -> CheckedAddress:
     values: dict[str, str] = {}
+    shown: list[str] = []
     position, count = 0, 0
     while position < len(text):
         count += 1
@@ -214,13 +226,15 @@ def _parse_pairs(text: str) -> CheckedAddress:
         if match[1] not in KEYWORDS:
             raise ValueError(f"has an unknown option (number {count}): a value with a space is written in quotes")
         values[match[1]] = re.sub(r"\\(.)", r"\1", match[2] if match[2] is not None else match[3] or "", flags=re.S)
+        shown.append(f"{match[1]}={HIDDEN}" if match[1] in SECRET_KEYWORDS else match[0].strip())
         position = match.end()
     _check_port(values.get("port"))
     secrets = tuple(values[key] for key in sorted(SECRET_KEYWORDS) if values.get(key))
-    return CheckedAddress(text, values.get("user"), values.get("dbname"), secrets)
+    return CheckedAddress(text, values.get("user"), values.get("dbname"), secrets, " ".join(shown))
 
 
 _MAX_FILE_BYTES: Final = 4 * 2**20
+_COMMON_WORDS: Final = ("postgres", "postgresql", "password", "passwd", "secret", "supervisor")
 _known: set[str] = set()  # the secrets that `mask` hides wherever they appear
 
 
@@ -248,7 +262,7 @@ def _maskable_forms(address: CheckedAddress) -> set[str]:
     forms: set[str] = set()
     for secret in address.secrets:
         # A password that is also a common word protects nothing, and hiding it would blank half of every line.
-        if len(secret) >= 6 and secret not in {address.user, address.dbname, "postgres", "password", "supervisor"}:
+        if len(secret) >= 6 and secret not in {address.user, address.dbname, *_COMMON_WORDS}:
             quoted = secret.replace("\\", "\\\\").replace("'", "\\'")
             forms.update({secret, quote(secret, safe=""), quoted, repr(secret)[1:-1], repr(quoted)[1:-1]})
     return forms
@@ -308,21 +322,25 @@ def sources() -> tuple[Source, ...]:
 _ANY_URL = re.compile(r"[A-Za-z][A-Za-z0-9+.-]{0,30}://")
 _PORT_ONLY = re.compile(r"\d{0,5}(?=[/?,\s'\")\].;]|: |$)")
 # User:password@host without a scheme.
-_BARE_CREDENTIALS = re.compile(r"(?<![\w/:@*])([\w.+-]{1,64}):[^\s@/*]+@(?=[\w\[.-])")
+_BARE_CREDENTIALS = re.compile(r"(?<![\w/:@*])([\w.+-]{1,64}):[^\s@/]+@(?=[\w\[.-])")
 _SECRET_OPTION = re.compile(
-    r"""(?P<name>\b(?:password|sslpassword|passwd|pwd|oauth_client_secret|scram_client_key|scram_server_key)\b
+    r"""(?P<name>(?P<in_query>[?&])?\b(?:password|sslpassword|passwd|pwd|oauth_client_secret|scram_client_key|scram_server_key)\b
         \\*["']? \s* [=:] \s*)
         (?: \\*'(?:[^'\\]|\\.|'(?=[^\s"',;)\]}]))*'?               # quoted: to the closing quote, or to the end
           | \\*"(?:[^"\\]|\\.|"(?=[^\s"',;)\]}]))*"?
-          | [^&\r\n]*?(?=\s+(?:KEYWORD)\s*=|&|\s+https?://|[\r\n]|$) )  # raw: to the next keyword, spaces and all
+          # raw: to the next keyword, spaces and all; only in a URL's query does & end it
+          | [^\r\n]*?(?=\s+(?:KEYWORD)\s*=|(?(in_query)&|(?!))|\s+https?://|[\r\n]|$) )
     """.replace("KEYWORD", "|".join(sorted(KEYWORDS))),
     re.VERBOSE | re.IGNORECASE,
 )
+_WORD_WITH_QUERY = re.compile(r'(?<![^\s"<>])([^\s"<>?]++\?)([^\s"<>]+)')
 
 
 def may_hold_password(text: str) -> bool:
-    """False if `mask` would change no part of *text*. This is cheaper than masking each part."""
-    return "://" in text or "@" in text or _names_password(text) or any(map(text.__contains__, tuple(_known)))
+    """False if `mask_error` would change no part of *text*. This is cheaper than masking each part."""
+    if "://" in text or "@" in text or "?" in text:
+        return True
+    return _names_password(text) or any(map(text.__contains__, tuple(_known)))
 
 
 def _names_password(text: str) -> bool:
@@ -331,7 +349,10 @@ def _names_password(text: str) -> bool:
 
 
 def mask(text: str) -> str:
-    """*text* with every password hidden: in URLs, in key=value options, and those that `remember` knows."""
+    """*text* with every password hidden: those that `remember` knows, and those in URLs and key=value options."""
+    # The known ones come first: a pattern may hide only a part of one, and the rest would then not be recognised.
+    for secret in sorted(_known, key=len, reverse=True):
+        text = text.replace(secret, HIDDEN)
     if "://" in text:
         starts = [match.end() for match in _ANY_URL.finditer(text)]
         pieces, last = [], 0
@@ -344,9 +365,23 @@ def mask(text: str) -> str:
         text = _SECRET_OPTION.sub(lambda match: match["name"] + HIDDEN, text)
     if "@" in text:
         text = _BARE_CREDENTIALS.sub(lambda match: f"{match[1]}:{HIDDEN}@", text)
-    for secret in sorted(_known, key=len, reverse=True):
-        text = text.replace(secret, HIDDEN)
     return text
+
+
+def mask_error(text: str) -> str:
+    """Like `mask`, but also hide the values in the queries of URLs. HTTP clients quote these, with any tokens."""
+    text = mask(text)
+    return _WORD_WITH_QUERY.sub(_mask_query, text) if "?" in text else text
+
+
+def _mask_query(match: re.Match[str]) -> str:
+    if "/" not in match[1]:  # some clients quote only the path and the query
+        return match[0]
+    query = match[2].rstrip("').,;:]}`\\")
+    pairs = (pair.partition("=") for pair in query.split("&"))
+    # A part without a value may be a token itself, with or without base64's padding.
+    hidden = "&".join(f"{name}={HIDDEN}" if value.strip("=") else name and HIDDEN for name, _, value in pairs)
+    return match[1] + hidden + match[2][len(query) :]
 
 
 def _mask_authority(text: str, prefix: str) -> str:

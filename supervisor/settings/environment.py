@@ -56,10 +56,21 @@ def clean_variables(variables: Mapping[str, str | None]) -> dict[str, str | None
 
 
 def broker_secrets(text: str) -> tuple[str, ...]:
-    """The parts of a broker's address that must never be shown: its password, percent-encoded and decoded."""
-    login, at_sign, _ = text.partition("://")[2].rpartition("@")
-    password = login.partition(":")[2]
-    return tuple({password, unquote(password)}) if at_sign and password else ()
+    """The parts of a broker's address that must never be shown: its password or token, percent-encoded and decoded."""
+    user, colon, password = text.partition("://")[2].rpartition("@")[0].partition(":")
+    secret = password if colon else user
+    return tuple({secret, unquote(secret)}) if secret else ()
+
+
+def shown_broker_url(text: str) -> str:
+    """A broker's address without its password or token, and without the values of its options."""
+    scheme, separator, rest = text.partition("://")
+    if not separator:
+        return secrets.HIDDEN
+    login, at_sign, place = rest.rpartition("@")
+    user, colon, _ = login.partition(":")
+    shown_login = (user + colon if colon else "") + secrets.HIDDEN + at_sign if at_sign else ""
+    return secrets.mask_error(f"{scheme}://{shown_login}{place}")
 
 
 # Variables that Kubernetes sets in each pod for a Service named supervisor or supervisor-..., and those of supervisord.

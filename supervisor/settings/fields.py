@@ -495,9 +495,10 @@ class Fields(BaseSettings):
         False,
     )
     consumer: str = _setting(
-        "Name of the consumer. Consumers with the same name divide the events among themselves, and share one record "
-        "of which events have been handled.",
-        "pg-supervisor",
+        "Name of the consumer, which `SUPERVISOR_CONSUME` requires. Give each application its own. Consumers with the "
+        "same name divide the events among themselves, and share one record of which events have been handled.",
+        "",
+        default_text="none",
     )
     keep_sent_days: int = _setting(
         "Number of days that a record of each published event is kept. With `0`, no record is kept.", 1, ge=0, le=36500

@@ -1,7 +1,8 @@
 """Finds lists in the settings that are valid, but probably do not mean what their author intended.
 
-Names may contain almost any character, so `critical default` is a valid name of one queue. Such a list keeps that
-meaning, and gets a warning. A JSON list says exactly where each name ends, and gets none.
+Names may contain almost any character, so `critical default` is a valid name of one queue. But a supervisor would
+then serve, consume or keep the wrong jobs, so such a list is refused. An odd host matches nothing, and gets only a
+warning. A JSON list says exactly where each name ends, and is always accepted.
 
 Elsewhere: reading lists (quoting.py, values.py); names that match no handler (doctor/checks/names.py).
 """
@@ -41,9 +42,19 @@ _MISTAKES: Final = {
 """For each sort of name: the patterns that suggest a mistake, each with its explanation."""
 
 
-def list_setting_warnings(settings: Fields, texts: Mapping[str, Any]) -> Iterator[str]:
-    """Yield a warning for each odd name in a list. *texts* has the settings as they were given, by variable."""
-    for field, category, name in _names(settings):
+def odd_names(settings: Fields, texts: Mapping[str, Any]) -> Iterator[str]:
+    """Describe each odd name of a queue, kind or topic. *texts* has the settings as they were given, by variable."""
+    return _describe(settings, texts, _names(settings))
+
+
+def odd_hosts(settings: Fields, texts: Mapping[str, Any]) -> Iterator[str]:
+    """Like `odd_names`, for the lists of hosts."""
+    fields = ("direct_hosts", "dashboard_allowed_hosts")
+    return _describe(settings, texts, ((field, "host", host) for field in fields for host in getattr(settings, field)))
+
+
+def _describe(settings: Fields, texts: Mapping[str, Any], names: Iterator[tuple[str, str, str]]) -> Iterator[str]:
+    for field, category, name in names:
         text = texts.get(variable(field))
         if not isinstance(text, str) or strip_quotes_and_blanks(text).startswith(("[", "{", "(")):
             continue
@@ -68,5 +79,3 @@ def _names(settings: Fields) -> Iterator[tuple[str, str, str]]:
     for topic, kind in settings.consume:
         yield "consume", "topic", topic
         yield "consume", "kind", kind
-    for field in ("direct_hosts", "dashboard_allowed_hosts"):
-        yield from ((field, "host", host) for host in getattr(settings, field))

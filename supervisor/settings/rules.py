@@ -35,11 +35,12 @@ from supervisor.settings.environment import (
     explain,
     read_secret,
     read_secret_files,
+    shown_broker_url,
     unknown_variable_warnings,
     variable,
 )
 from supervisor.settings.fields import POOL_SIZE, PREFETCH_SHORT, Fields
-from supervisor.settings.odd_lists import list_setting_warnings
+from supervisor.settings.odd_lists import odd_hosts, odd_names
 from supervisor.settings.quoting import has_spaces_or_quotes
 from supervisor.settings.values import is_loopback, read_port
 
@@ -79,10 +80,11 @@ class Settings(Fields):
             problems += unknown_variables()  # a misspelt name is often the cause of the other problems
             raise SettingsInvalid(problems) from None  # the cause would contain the values, secrets included
         settings._files = files
-        texts = {name.upper(): text for name, text in os.environ.items()}
-        settings._odd_lists = tuple(
-            list_setting_warnings(settings, texts | {variable(key): value for key, value in overrides.items()})
-        )
+        texts: dict[str, Any] = {name.upper(): text for name, text in os.environ.items()}
+        texts |= {variable(key): value for key, value in overrides.items()}
+        if problems := list(odd_names(settings, texts)):
+            raise SettingsInvalid(problems)
+        settings._odd_lists = tuple(odd_hosts(settings, texts))
         settings._remember()
         return settings.of(settings.database_name) if settings.databases and settings.database_name else settings
 
@@ -220,6 +222,12 @@ class Settings(Fields):
             raise ValueError(f"queues and exclude_queues both name the queue {both[0]!r}: remove it from one of them")
         if bool(self.consume_url) != bool(self.consume):
             raise ValueError("consume_url and consume belong together: set both or neither")
+        if self.consume and not self.consumer:
+            raise ValueError(
+                "SUPERVISOR_CONSUMER is not set: give the consumer a name that no other application uses, such as "
+                "billing. If it has run without a name before, set SUPERVISOR_CONSUMER=pg-supervisor, which keeps its "
+                "position"
+            )
         if bool(self.dashboard_user) != bool(self.dashboard_password):
             raise ValueError("dashboard_user and dashboard_password belong together: set both or neither")
         if self.dashboard_port is not None and (problem := self.open_dashboard()):
@@ -376,15 +384,15 @@ class Settings(Fields):
         values = self.model_dump(mode="json")
         for secret in DATABASE_URL_FIELDS:
             value = getattr(self, secret)
-            values[secret] = secrets.mask(value.get_secret_value()) if value else None
+            values[secret] = secrets.parse(value.get_secret_value()).shown if value else None
         for list_field in DATABASE_LIST_FIELDS:
             address_list = _addresses(getattr(self, list_field)).items()
-            values[list_field] = ",".join(f"{name}={secrets.mask(address)}" for name, address in address_list) or None
+            values[list_field] = ",".join(f"{name}={secrets.parse(url).shown}" for name, url in address_list) or None
         for password_field in PASSWORD_FIELDS:
             values[password_field] = secrets.HIDDEN if getattr(self, password_field) else None
         for broker_field in BROKER_URL_FIELDS:
             value = getattr(self, broker_field)
-            values[broker_field] = secrets.mask(value.get_secret_value()) if value else None
+            values[broker_field] = shown_broker_url(value.get_secret_value()) if value else None
         values["consume"] = ",".join(f"{topic}={kind}" for topic, kind in self.consume)
         values["queues"] = ",".join(
             f"{queue.name}*{queue.weight}" if queue.weight != 1 else queue.name for queue in self.queues

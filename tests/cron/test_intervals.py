@@ -9,7 +9,7 @@ import psycopg
 import pytest
 
 from supervisor import Cron, handler
-from supervisor.errors import InvalidSchedule
+from supervisor.errors import InvalidHandler, InvalidSchedule
 from supervisor.features.cron.parent import _parts
 from supervisor.features.cron.timetable import DueTicks, misleading_step
 from supervisor.runtime.advice import redirected
@@ -120,7 +120,7 @@ def test_a_misleading_step_is_refused_unless_a_program_has_it_already(db, cron):
     db.execute("update supervisor.schedule set cron = %s", [cron])
     with pytest.warns(RuntimeWarning, match=", but "):
         assert add_schedule(conn, "new", "k", cron=cron)
-    with pytest.warns(RuntimeWarning, match=", but "):
+    with pytest.raises(InvalidHandler, match=", but "):
         handler("intervals.old", cron=cron)
 
 
@@ -140,12 +140,13 @@ def test_an_expression_from_aws_is_refused_unless_it_is_in_use(db, cron):
     conn = db.connect()
     with pytest.raises(InvalidSchedule, match="Leave out the year"):
         add_schedule(conn, "one", "k", cron=cron)
-    with advised("schedule 'declared:a': .*Leave out the year"):
-        handler_with(declared := Cron(cron, name="a"))
-    add_schedule(conn, "one", "k", cron=declared.expression)  # as an earlier release has stored it
+    with pytest.raises(InvalidHandler, match="Leave out the year"):
+        handler_with(cron)
+    stored = cron.removeprefix("CRON_TZ=Asia/Tokyo ").replace("?", "*")
+    add_schedule(conn, "one", "k", cron=stored)  # as an earlier release has stored it
     with advised("schedule 'one': .*Leave out the year.*accepted because"):
         add_schedule(conn, "one", "k", cron=cron)
-    assert [one.cron for one in schedules(conn)] == [declared.expression]
+    assert [one.cron for one in schedules(conn)] == [stored]
 
 
 @pytest.mark.parametrize(

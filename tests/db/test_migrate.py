@@ -10,13 +10,14 @@ import psycopg
 import pytest
 from psycopg import sql
 
-from supervisor import enqueue
+from supervisor import enqueue, supervisor_service
 from supervisor.cli.error_report import format_error_line
 from supervisor.db import statements
 from supervisor.db.schema import migrate as migrate_module
 from supervisor.db.schema.migrate import InstalledSchema, MigrationReport, check_version, known_version, migrate
 from supervisor.errors import DatabaseUnavailable, InvalidJob, SchemaMissing, SchemaTooNew
 from tests.db.shared import shares_db
+from tests.e2e.test_cli import Cli, cli  # noqa: F401
 from tests.support.database import Database
 from tests.support.queue import Conn, Holder, new_session_id, open_session, work
 from tests.support.sizes import FULL, within
@@ -175,6 +176,14 @@ def test_any_name_of_queue_and_kind_goes_through_every_statement(db: Database, n
 
 
 # -- versions -----------------------------------------------------------------------------------
+
+
+def test_after_a_rollback_every_way_of_migrating_at_the_start_goes_on(db: Database, cli: Cli) -> None:  # noqa: F811
+    db.execute("insert into supervisor.migration (version, name) values (9999, 'from the future')")
+    assert "newer than this release" in cli("migrate").out
+    assert cli("run", "--migrate", "--handlers", "tests.support.handlers", "--until-idle", "1s").code == 0
+    with supervisor_service(migrate=True, database_url=db.conninfo, application_service=False) as service:
+        assert service.database_url
 
 
 @pytest.mark.slow

@@ -249,7 +249,9 @@ async def test_events_go_to_the_broker_and_come_back_as_jobs(stack: Stack, prome
     try:
         js = client.jetstream()
         await js.add_stream(name="ORDERS", subjects=["orders.>"])
-        stack.change(replicas=1, mounted=False, consume_url="nats://nats:4222", consume="orders.created=email")
+        stack.change(
+            replicas=1, mounted=False, consume_url="nats://nats:4222", consume="orders.created=email", consumer="shop"
+        )
         for n in range(20):
             stack.rows("select supervisor.publish('orders.created', jsonb_build_object('n', %s::int), key => 'k')", n)
         done = "select count(*)::int from supervisor.history where kind = 'email'"

@@ -125,7 +125,10 @@ def test_the_start_fails_if_the_handlers_cannot_be_imported(manager: Manager, op
     ("command", "settings"),
     [
         ("relay", "SUPERVISOR_OUTBOX_URL={}"),
-        ("consume", "SUPERVISOR_CONSUME_URL={}\nSUPERVISOR_CONSUME=orders=shell\nSUPERVISOR_HEALTH_PORT=auto"),
+        (
+            "consume",
+            "SUPERVISOR_CONSUME_URL={}\nSUPERVISOR_CONSUME=orders=shell\nSUPERVISOR_CONSUMER=c\nSUPERVISOR_HEALTH_PORT=auto",
+        ),
     ],
     ids=["relay", "consume"],
 )

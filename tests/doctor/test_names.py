@@ -6,7 +6,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-from supervisor import handler
 from supervisor.doctor import Level
 from tests.doctor.conftest import Patient
 
@@ -18,7 +17,7 @@ def test_rules_and_queues_that_match_no_known_handler(patient: Patient) -> None:
     patient.finds("names", Level.OK, "matches", queues="billing,bulk,*", keep_history_by="kind:invoice=1d")
     assert "'billing'" in patient.finds("names", Level.NOTE, "SUPERVISOR_QUEUES", "'biling'", queues="biling").remedy
     patient.finds("names", Level.NOTE, "SUPERVISOR_KEEP_DEAD_BY", "the kind 'billing'", keep_dead_by="kind:billing=1d")
-    patient.finds("settings", Level.WARNING, "'billing bulk' as one name", queues="billing bulk")
+    patient.finds("settings", Level.WARNING, "'one two' as one name", direct_hosts="one two")
 
 
 def test_the_command_knows_the_queues_of_handlers_that_have_never_run(patient: Patient, tmp_path: Path) -> None:
@@ -32,13 +31,3 @@ def test_the_command_knows_the_queues_of_handlers_that_have_never_run(patient: P
     )  # fmt: skip
     [found] = [one["what"] for one in json.loads(done.stdout)["findings"] if one["check"] == "names"]
     assert "names the queue 'mail'" in found
-
-
-def test_a_schedule_that_a_handler_declares_in_the_format_of_aws_is_named(patient: Patient) -> None:
-    @handler("noon", cron="0 12 * * ? *")
-    def noon() -> None: ...
-
-    patient.db.execute("select supervisor.add_schedule('noon', 'noon', cron => %s)", [noon.entries[0].cron])
-    patient.finds("schedules", Level.OK, "none overdue")
-    patient.db.execute("select supervisor.declare_kinds(%s, 600)", [json.dumps({"noon": noon.for_service(5)})])
-    patient.finds("schedules", Level.WARNING, "the expression of noon seems to end with a year")

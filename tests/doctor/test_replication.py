@@ -49,7 +49,7 @@ def test_no_remedy_creates_a_partition_that_a_subscriber_lacks(db: Database, pat
     patient.sees_nothing("history", Level.WARNING)
 
 
-def test_a_restart_is_advised_only_where_a_slot_does_not_raise_the_wal_level(each_server, db, patient):
+def test_a_logical_log_is_advised_on_every_server_version(each_server, db, patient):
     db.execute(publication_statement(db.schema, "cdc"))
     remedy = patient.finds("debezium", Level.WARNING, "wal_level is replica").remedy
-    assert ("restart" in remedy) == (db.value("select current_setting('server_version_num')::int") < 190000)
+    assert "set wal_level = logical" in remedy

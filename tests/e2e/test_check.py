@@ -189,7 +189,7 @@ def test_an_import_that_needs_the_network_has_it_but_no_replay_can_use_what_it_h
     with socket.create_server(("127.0.0.1", 0)) as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:
         udp.bind(("127.0.0.1", 0))
         shop.write(f"CHECKED, TCP, UDP = True, {tcp.getsockname()}, {udp.getsockname()}" + CONNECTS)
-        findings = shop.found(code=exit_codes.WARNINGS)["findings"]
+        findings = shop.found("--import-network", code=exit_codes.WARNINGS)["findings"]
         assert {job: one["check"] for one in findings for job in one["examples"]} == dict.fromkeys(blocked, "unknown")
         with tcp.accept()[0] as of_import:
             assert of_import.recv(10) == b""
@@ -235,7 +235,7 @@ while True:
 @pytest.mark.parametrize("reaction", ["raise", "os._exit(1)", pytest.param("time.sleep(1)", marks=pytest.mark.slow)])
 def test_an_import_that_fails_without_the_network_is_repeated_with_a_notice(db, shop, reaction):
     shop.write(NEEDS_NETWORK + reaction)
-    words = [sys.executable, "-m", "supervisor", "check", "--time-limit", "100"]
+    words = [sys.executable, "-m", "supervisor", "check", "--import-network", "--time-limit", "100"]
     env = Service(db, handlers="shop", env=shop.env).env_of("check")
     ran = subprocess.run(words, cwd=ROOT, env=env, capture_output=True, text=True)
     assert (ran.returncode, ran.stderr.count("a writable database")) == (0, 1), ran
@@ -245,7 +245,7 @@ def test_an_import_that_fails_without_the_network_is_repeated_with_a_notice(db, 
 def test_without_linux_jobs_without_steps_are_checked(db, shop):
     enqueue(db.connect(), "waits")
     shop.write(WAITS.replace("BETWEEN", "pass"))
-    words = [*without_linux.launcher(), sys.executable, "-m", "supervisor", "check"]
+    words = [*without_linux.launcher(), sys.executable, "-m", "supervisor", "check", "--import-network"]
     env = Service(db, handlers="shop", env=shop.env).env_of("check")
     assert subprocess.run(words, cwd=ROOT, env=env).returncode == 0
 
@@ -462,9 +462,9 @@ def test_a_result_that_no_longer_fits_is_not_called_a_renamed_step(db, shop):
 
 
 @pytest.mark.parametrize(
-    ("words", "writes"), [([], True), (["--import-network"], True), (["--no-import-network"], False)]
+    ("words", "writes"), [([], False), (["--import-network"], True), (["--no-import-network"], False)]
 )
-def test_an_import_may_write_unless_the_network_is_forbidden(db, shop, cli, words, writes):
+def test_an_import_may_write_only_if_the_network_is_allowed(db, shop, cli, words, writes):
     db.execute("create table imports (n int)")
     shop.write(
         f"import psycopg\nwith psycopg.connect({db.conninfo!r}) as c: c.execute('insert into imports values (1)')"

@@ -61,7 +61,7 @@ def test_a_move_loses_no_effect_and_repeats_none(db, logical_servers, broker_url
     def supervisor(database, **settings):
         return Service(
             database, handlers="tests.faults.move_handlers", processes=1, roles=logins.OWNER, keep_payload=True,
-            outbox_url=broker_url, consume_url=broker_url, consume="shipped=invoice", **settings,
+            outbox_url=broker_url, consume_url=broker_url, consume="shipped=invoice", consumer="billing", **settings,
         )  # fmt: skip
 
     old, new = db, Database.create(logical_servers.get("18"), migrated=False)

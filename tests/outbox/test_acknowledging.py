@@ -70,7 +70,9 @@ def stored(db):
 async def consuming(conninfo, broker, **settings):
     """Run a consumer during the block. Yields the event that stops it."""
     stop = asyncio.Event()
-    consumer = Consumer(Settings(consume="t=k", consume_url="nats://127.0.0.1", **settings), conninfo, broker)
+    consumer = Consumer(
+        Settings(consume="t=k", consumer="c", consume_url="nats://127.0.0.1", **settings), conninfo, broker
+    )
     running = asyncio.create_task(consumer.run(stop))
     try:
         yield stop

@@ -77,7 +77,7 @@ def start(db):
     consumers = []
 
     async def start(topics):
-        settings = Settings.load(consume_url="nats://127.0.0.1", consume=topics, consume_in_order=True)
+        settings = Settings.load(consume_url="nats://127.0.0.1", consume=topics, consumer="c", consume_in_order=True)
         consumers.append(consumer := Consumer(settings, db.conninfo, None))
         await consumer._link.call(consumer._subscriptions.begin)
 
@@ -111,6 +111,7 @@ async def test_older_and_overtaken_events_wait_for_the_command(db, start):
         variables = {
             "CONSUME_URL": "nats://127.0.0.1",
             "CONSUME": "a=k,b=k",
+            "CONSUMER": "c",
             "CONSUME_IN_ORDER": "1",
             "DATABASE_URL": db.conninfo,
         }
@@ -143,7 +144,7 @@ async def test_a_message_gets_the_kind_of_its_queue_unless_its_routing_key_has_o
         await (await channel.declare_queue(name, durable=True)).bind(exchange)
         for routing_key in ("orders.created", f"{name}.listed"):
             await exchange.publish(aio_pika.Message(b"{}"), routing_key)
-    role("consume", consume_url=rabbit_server.url, consume=f"{name}=of_queue,{name}.listed=of_key")
+    role("consume", consume_url=rabbit_server.url, consume=f"{name}=of_queue,{name}.listed=of_key", consumer="c")
     db.wait_for("select array_agg(kind order by id) from supervisor.job", ["of_queue", "of_key"], 60)
 
 
@@ -169,7 +170,9 @@ async def test_a_rotated_password_of_the_broker_needs_no_restart(db, name, servi
     rotate("first-secret")
     try:
         await add_stream(secret.read_text(), name)
-        supervisor = service(processes=1, outbox_url_file=secret, consume_url_file=secret, consume=f"{name}.a=k")
+        supervisor = service(
+            processes=1, outbox_url_file=secret, consume_url_file=secret, consume=f"{name}.a=k", consumer="c"
+        )
         publish(db, f"{name}.a", 1, 50)
         db.wait_for(JOBS, 50, 60)
         server.stop()
@@ -189,7 +192,7 @@ async def test_compressed_kafka_records_are_read():
         producer = Producer({"bootstrap.servers": address, "compression.type": codec, "log_level": 0})
         producer.produce("orders", codec * 500, partition=0)
         assert producer.flush(30) == 0
-    subscriber = make_subscriber(Settings.load(consume_url=f"kafka://{address}", consume="orders=k"))
+    subscriber = make_subscriber(Settings.load(consume_url=f"kafka://{address}", consume="orders=k", consumer="c"))
     await subscriber.connect()
     try:
         async with asyncio.timeout(60):

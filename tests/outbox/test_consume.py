@@ -123,7 +123,7 @@ async def test_in_order_no_event_of_nats_overtakes_one_that_is_not_acknowledged(
     client = await nats_client.connect(nats.url)
     js = client.jetstream()
     await js.add_stream(name=name, subjects=[name])
-    given = {"consume_url": nats.url, "consume": f"{name}=k"}
+    given = {"consume_url": nats.url, "consume": f"{name}=k", "consumer": "c"}
     earlier = make_subscriber(Settings.load(**given))  # the option must also change a consumer that exists
     await earlier.connect()
     await earlier.close()

@@ -73,7 +73,9 @@ async def test_messages_of_a_stream_that_is_made_again_are_new(
         js = client.jetstream()
         await js.add_stream(name=name, subjects=[name])
         soon = impatient({"brokers.nats_subscriber._LOOK_S": 1.0})
-        role("consume", consume_url=nats.url, consume=f"{name}=k", env=soon).wait_event("broker.connected")
+        role("consume", consume_url=nats.url, consume=f"{name}=k", consumer="c", env=soon).wait_event(
+            "broker.connected"
+        )
         for life in range(2):
             for number in range(3):
                 await js.publish(name, json.dumps({"life": life, "n": number}).encode())

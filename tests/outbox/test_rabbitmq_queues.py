@@ -63,7 +63,7 @@ async def test_a_queue_is_consumed_whatever_arguments_its_owner_gave_it(
             await channel.declare_queue(topic, durable=True, arguments=arguments)
             await send(channel, topic, b"{}")
         await channel.declare_queue(f"c-{name}", durable=True, arguments=OWNERS[0])
-        role("consume", consume_url=rabbit.url, consume=",".join(f"{topic}=k" for topic in topics))
+        role("consume", consume_url=rabbit.url, consume=",".join(f"{topic}=k" for topic in topics), consumer="c")
         db.wait_for(JOBS, len(topics), 30)
         url = f"{rabbit.url}?exchange=ex-{name}"
         role("consume", consume_url=url, consume="a.*=k", consumer=f"c-{name}").wait_event("broker.connected")
@@ -78,7 +78,7 @@ async def test_a_queue_that_is_deleted_and_made_again_is_consumed_again(
     async with owner(rabbit) as channel:
         other = f"{name}-other"
         consume = f"{name}=k,{other}=k"
-        consumer = role("consume", consume_url=rabbit.url, consume=consume, health_port="auto")
+        consumer = role("consume", consume_url=rabbit.url, consume=consume, consumer="c", health_port="auto")
         wait_until(lambda: consumer.ready() == (True, []), 30, "it is ready")
         await channel.queue_delete(name)
         deaf = (False, ["a topic cannot be consumed (the log says why)"])
@@ -161,7 +161,7 @@ async def test_equal_messages_without_ids_are_a_job_each(
     db: Database, rabbit: Rabbit, name: str, role: Starter
 ) -> None:
     async with owner(rabbit) as channel:
-        role("consume", consume_url=rabbit.url, consume=f"{name}=k").wait_event("broker.connected")
+        role("consume", consume_url=rabbit.url, consume=f"{name}=k", consumer="c").wait_event("broker.connected")
         await send(channel, name, b'{"sku": 7}', b'{"sku": 7}', b'{"sku": 8}')
         db.wait_for("select count(*)::int from supervisor.job where payload ->> 'sku' = '8'", 1, 20)
         assert db.value(JOBS) == 3

@@ -17,7 +17,7 @@ async def test_a_consumer_that_may_not_record_its_topics_warns_and_consumes(db, 
     stop, broker = asyncio.Event(), AsyncMock(Subscriber)
     broker.receive.return_value = [Delivery("orders", b"{}", {}, {}, None, None, "1")]
     broker.ack.side_effect = lambda _: stop.set()
-    settings = Settings.load(consume_url="nats://127.0.0.1", consume="orders=invoice")
+    settings = Settings.load(consume_url="nats://127.0.0.1", consume="orders=invoice", consumer="c")
 
     with capture_logs() as logs:
         await Consumer(settings, db.conninfo, broker).run(stop)

@@ -89,11 +89,12 @@ def test_a_producer_refuses_the_keys_that_a_service_refuses(
         Settings.load()
 
 
-def test_with_an_empty_variable_a_producer_warns_once_and_a_service_refuses(monkeypatch, caplog):
-    """A template of an environment often sets variables that are not used."""
+def test_with_an_empty_variable_a_producer_and_a_service_refuse(monkeypatch):
+    """A secret that a deploy has failed to fill in must not turn encryption off."""
     monkeypatch.setenv("SUPERVISOR_PAYLOAD_KEYS", "")
-    assert [encryption.seal("{}") for _ in range(2)] == ["{}", "{}"]
-    assert caplog.text.count("nothing is encrypted") == 1
+    for _ in range(2):
+        with pytest.raises(SettingsInvalid, match="set but empty"):
+            encryption.seal("{}")
     with pytest.raises(SettingsInvalid, match="set but empty"):
         Settings.load()
 

@@ -18,6 +18,7 @@ from urllib.parse import quote
 import pytest
 import structlog
 
+from supervisor.model.outcome import _error_text
 from supervisor.runtime import log, secrets
 from supervisor.runtime.log_writer import LogWriter
 from tests.support.waiting import wait_until
@@ -528,3 +529,45 @@ def test_a_wrapper_of_stderr_writes_its_lines_alone(pipe):
     log.configure("json", stream=pipe.stream)
     logging.getLogger("shop").error("hush")
     assert (written, pipe.text()) == (["hush\n"], "")
+
+
+def test_a_known_password_is_hidden_whole_where_a_pattern_would_hide_only_its_start(monkeypatch) -> None:
+    monkeypatch.setattr(secrets, "_known", set())
+    secrets.remember(secrets.parse("host=db password='k7&Zq9 port=Tx41'"))
+    assert secrets.mask("GET /?password=k7&Zq9 port=Tx41") == "GET /?password=***"
+
+
+def test_an_ampersand_ends_an_unknown_password_only_in_a_query() -> None:
+    assert secrets.mask("password=k7&Zq9 user=bob") == "password=*** user=bob"
+    assert secrets.mask("/login?password=k7&user=bob") == "/login?password=***&user=bob"
+
+
+@pytest.mark.parametrize(
+    ("message", "shown"),
+    [
+        ("401 for url 'https://h/a?token=s3cr&v=2'", "401 for url 'https://h/a?token=***&v=***'"),
+        ("Max retries with url: /a?sig=s3cr== (Caused by", "Max retries with url: /a?sig=*** (Caused by"),
+        ("(https://h?s3cr==), https://h/?s3cr.", "(https://h?***), https://h/?***."),
+        ("is a?b=c or 1/2 meant? no", "is a?b=c or 1/2 meant? no"),
+    ],
+)
+def test_errors_have_no_values_of_a_query(pipe: Pipe, message: str, shown: str) -> None:
+    log.configure("json", stream=pipe.stream)
+    error = RuntimeError("the call failed")
+    error.__cause__ = ValueError(message)
+    logging.getLogger("shop").error("failed", exc_info=error, extra={"error": message})
+    [record] = pipe.records()
+    assert record["error"] == shown
+    assert f"ValueError: {shown}" in record["exception"]
+    assert f"ValueError: {shown}" in _error_text(error)
+
+
+@pytest.mark.parametrize("own_level", [logging.NOTSET, logging.INFO])
+def test_http_clients_log_their_urls_only_if_the_application_asks(pipe: Pipe, monkeypatch, own_level: int) -> None:
+    monkeypatch.setattr(logging.getLogger("httpx"), "level", own_level)
+    logging.root.handlers.clear()
+    logging.root.setLevel(logging.WARNING)
+    log.configure("json", stream=pipe.stream)
+    for name in ("httpx", "shop"):
+        logging.getLogger(name).info("a line")
+    assert [record["logger"] for record in pipe.records()] == ["httpx"] * bool(own_level) + ["shop"]

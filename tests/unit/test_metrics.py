@@ -360,3 +360,30 @@ def test_real_fork_server_hands_users_metrics_to_the_writer(directory: Path) -> 
         "counter_w0.db",
         "counter_w1.db",
     ]
+
+
+NO_ROOM = """
+import os, resource, signal, sys
+from prometheus_client import Counter, Gauge
+from supervisor import metrics
+metrics.setup(sys.argv[1], "w0")
+counter = Counter("mails", "", ["n"])
+counter.labels("first").inc()
+signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
+_, most = resource.getrlimit(resource.RLIMIT_FSIZE)
+resource.setrlimit(resource.RLIMIT_FSIZE, (0, most))  # no file can grow, as on a full disk
+Gauge("in_a_new_file", "").set(1)
+for n in range(3000):
+    counter.labels(n).inc()
+counter.labels("first").inc()
+resource.setrlimit(resource.RLIMIT_FSIZE, (most, most))
+counter.labels(2999).inc()
+"""
+
+
+def test_without_room_only_new_series_are_left_out_and_files_have_no_holes(directory: Path) -> None:
+    """A write to a hole of a mapped file is a SIGBUS if the disk is full."""
+    assert python(NO_ROOM, directory).count("metrics.incomplete") == 1
+    found = page(directory)
+    assert [found.get(f'mails_total{{"n": "{n}"}}') for n in ("first", 2998, 2999)] == [2, None, 2]
+    assert all(file.stat().st_blocks * 512 >= file.stat().st_size for file in directory.iterdir())

@@ -9,6 +9,7 @@ import pytest
 from supervisor.cli import plan
 from supervisor.cli.app import run
 from supervisor.cli.error_report import CommandFailed
+from supervisor.errors import SettingsInvalid
 from supervisor.runtime.durations import parse_seconds
 from supervisor.settings import Settings, variable
 from tests.support.advice import advised
@@ -31,16 +32,32 @@ from tests.support.advice import advised
         ("keep_dead_by", "kind:mail.*=1h", "not patterns"),
         ("consume", "orders=order;payments=payment", "only commas"),
         ("consume", "orders payments=event", "only commas"),
+    ],
+)
+def test_a_list_of_names_that_looks_like_a_mistake_is_refused(
+    monkeypatch: pytest.MonkeyPatch, field: str, text: str, cause: str
+) -> None:
+    if field == "consume":
+        monkeypatch.setenv("SUPERVISOR_CONSUME_URL", "nats://127.0.0.1")
+        monkeypatch.setenv("SUPERVISOR_CONSUMER", "billing")
+    with pytest.raises(SettingsInvalid, match=f"{variable(field)} reads .*{cause}"):
+        Settings.load(**{field: text})
+    monkeypatch.setenv(variable(field), text)
+    with pytest.raises(SettingsInvalid, match=f"{variable(field)} reads .*{cause}"):
+        Settings.load()
+
+
+@pytest.mark.parametrize(
+    ("field", "text", "cause"),
+    [
         ("direct_hosts", "one two", "only commas"),
         ("dashboard_allowed_hosts", "https://jobs.example.com", "not a URL"),
         ("dashboard_allowed_hosts", ".example.com", "not patterns"),
     ],
 )
-def test_a_list_that_looks_like_a_mistake_is_accepted_with_a_warning(
+def test_a_list_of_hosts_that_looks_like_a_mistake_is_accepted_with_a_warning(
     monkeypatch: pytest.MonkeyPatch, field: str, text: str, cause: str
 ) -> None:
-    if field == "consume":
-        monkeypatch.setenv("SUPERVISOR_CONSUME_URL", "nats://127.0.0.1")
     [of_flag] = Settings.load(**{field: text}).odd_lists()
     monkeypatch.setenv(variable(field), text)
     assert Settings.load().odd_lists() == [of_flag]
@@ -87,10 +104,10 @@ def test_a_command_prints_a_warning_as_a_plain_line(capsys: pytest.CaptureFixtur
 def test_warnings_name_the_handler_and_stop_no_program_that_makes_them_errors(setup: str) -> None:
     program = f"""{setup}
 from supervisor import handler
-@handler("mail", queue="a,b", needs="stripe, s3", cron="*/45 12 * * ? *")
+@handler("mail", queue="a,b", needs="stripe, s3", cron="*/45 12 * * *")
 def mail() -> None: ...
 """
     done = subprocess.run([sys.executable, "-W", "error", "-c", program], capture_output=True, text=True, check=True)
-    starts = ("handler 'mail': queue=", "handler 'mail': needs=", "schedule 'mail': */45", "schedule 'mail': cron")
+    starts = ("handler 'mail': queue=", "handler 'mail': needs=", "schedule 'mail': */45")
     assert [start for start in starts if start not in done.stderr] == []
-    assert (done.stdout, done.stderr.count("input.doubtful")) == ("", 4 if setup else 0)
+    assert (done.stdout, done.stderr.count("input.doubtful")) == ("", 3 if setup else 0)

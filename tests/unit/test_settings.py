@@ -173,6 +173,7 @@ def test_quotes_and_whitespace_around_a_value_are_stripped(monkeypatch: pytest.M
         "dashboard_allowed_hosts": "jobs.example,ops.example",
         "consume_url": "nats://broker",
         "consume": "orders.created=order.created",
+        "consumer": "billing",
         "traces": "off",
         "run_dir": "/tmp/run",
     }
@@ -210,7 +211,7 @@ def test_every_list_is_taken_with_commas_and_as_json() -> None:
     lists = {key for key, one in Settings.model_fields.items() if str(one.annotation).startswith("tuple")}
     assert lists == set(LISTS), "give the new list its items here"
     for key, (one, two) in LISTS.items():
-        more = {"consume_url": "nats://b"} if key == "consume" else {}
+        more = {"consume_url": "nats://b", "consumer": "c"} if key == "consume" else {}
         expected = getattr(Settings.load(**{key: f"{one},{two}"}, **more), key)
         assert len(expected) == 2
         for text in (
@@ -231,7 +232,9 @@ def test_weights_and_kinds_are_taken_from_json_too() -> None:
     weighted = (("critical", 4), ("default", 1))
     for text in ('["critical*4","default"]', '{"critical": 4, "default": 1}', '[["critical", 4], "default"]'):
         assert parse_queues(text) == weighted
-    assert Settings.load(consume='{"orders.>": "order"}', consume_url="nats://b").consume == (("orders.>", "order"),)
+    assert Settings.load(consume='{"orders.>": "order"}', consume_url="nats://b", consumer="c").consume == (
+        ("orders.>", "order"),
+    )
     assert parse_queues('["[odd]"]') == (("[odd]", 1),), "any name can be written as JSON"
     assert parse_queues("jobs[eu],it's") == (("jobs[eu]", 1), ("it's", 1))
     for text, reason in (("a,b,", "the extra comma"), ('a,b"', "quote"), ("[a,b]", "shell"), ("[]", "queue")):
@@ -445,3 +448,24 @@ def test_the_signature_lists_the_settings_before_any_are_created():
     program = "import inspect; from supervisor.settings import Settings; print(*inspect.signature(Settings).parameters)"
     said = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
     assert {"processes", "concurrency"} <= set(said.stdout.split())
+
+
+def test_a_consumer_needs_a_name() -> None:
+    """With one default name, two applications each got only a part of the events."""
+    with pytest.raises(SettingsInvalid, match=r"SUPERVISOR_CONSUMER is not set.*SUPERVISOR_CONSUMER=pg-supervisor"):
+        Settings.load(consume_url="nats://b", consume="orders=order")
+
+
+@pytest.mark.parametrize(
+    ("field", "text", "shown"),
+    [
+        ("database_url", "host=db password=k&Z user=bob", "host=db password=*** user=bob"),
+        ("database_url", "password='a host=b' dbname='my shop'", "password=*** dbname='my shop'"),
+        ("database_url", "postgresql://bob:k&Z@db/shop", "postgresql://bob:***@db/shop"),
+        ("database_url", "postgresql://db/s?password=k%26Z&port=1", "postgresql://db/s?password=***&port=1"),
+        ("outbox_url", "nats://t0k@broker:4222", "nats://***@broker:4222"),
+        ("outbox_url", "amqp://bob:k/ Z@broker/?exchange=e", "amqp://bob:***@broker/?exchange=***"),
+    ],
+)
+def test_the_shown_address_has_no_part_of_a_secret(field: str, text: str, shown: str) -> None:
+    assert Settings.load(**{field: text}).redacted()[field] == shown

@@ -40,7 +40,7 @@ resources:
 tmpSize: 256Mi
 
 # The Job that migrates the schema before each install and upgrade. With `databases`, it skips databases that are down
-# (--skip-down), and each database gets an extra Job that retries until the migration succeeds (--keep-newer). The chart
+# (--skip-down), and each database gets an extra Job that retries until the migration succeeds. The chart
 # adds these flags to args.
 migration:
   enabled: true

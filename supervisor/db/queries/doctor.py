@@ -335,10 +335,6 @@ class DoctorQueries:
         [(kinds, queues)] = await self._rows("doctor_names")
         return kinds, queues
 
-    async def schedules_with_year(self) -> dict[str, str]:
-        """The schedules that running handlers declare in the AWS cron format, each with an explanation."""
-        return dict(await self._rows("doctor_schedules"))
-
     async def kinds(self, *, limit: int) -> list[tuple[str, int, int, list[str], int]]:
         """Kinds in a sample of the waiting jobs.
 

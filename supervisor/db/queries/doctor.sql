@@ -26,17 +26,6 @@ select array(select d.kind from declared d),
        array(select coalesce(d.options ->> 'queue', 'default') from declared d union all select l.queue from {schema}.lane l)
 
 
--- doctor_schedules: list the schedules that running handlers declare in the format of AWS.
---
--- Returns  name, and the mistake in words.
--- Locks    none. The table has a row per set of handlers that has run lately.
-select distinct s.key, s.value
-  from {schema}.handler_version v
- cross join lateral pg_catalog.jsonb_each(v.kinds) k
- cross join lateral pg_catalog.jsonb_each_text(k.value -> 'diagnostics' -> 'schedules') s
- where v.expires_at > pg_catalog.now()
-
-
 -- doctor_gated: find faulty entries among jobs with gates.
 --
 -- Params   limit: the most rows of `gated` that are read, oldest ids first, and the most parked jobs read per lane.

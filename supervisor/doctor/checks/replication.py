@@ -124,9 +124,7 @@ async def debezium(context: Context) -> Iterable[Verdict]:
 def _setup_fault(state: DebeziumState, schema: str) -> tuple[str, str] | None:
     """What is wrong in the database, and the remedy."""
     restart_remedy = "start the connector without stored offsets; it creates the slot"
-    if state.slot_raises_wal_level and state.slot_status is None:  # from PostgreSQL 19 on
-        return f"wal_level is replica until the replication slot {state.name} exists", restart_remedy
-    if state.wal_level != "logical" and not state.slot_raises_wal_level:
+    if state.wal_level != "logical":
         return (
             f"wal_level is {state.wal_level}, so Debezium cannot read the log",
             "`alter system set wal_level = logical`, then restart the server",

@@ -41,7 +41,6 @@ async def schedules(context: Context) -> Iterable[Verdict]:
         )
     names_by_reason: dict[str, list[str]] = {}
     names_by_pitfall: dict[str, list[str]] = {}
-    year_reasons = await context.db.schedules_with_year()
     for entry in active_entries:
         if entry.problem is not None:
             verdicts.append(
@@ -63,9 +62,7 @@ async def schedules(context: Context) -> Iterable[Verdict]:
                 )
             )
         else:
-            # Without * as its sixth field, an operator has set the expression.
-            year_reason = year_reasons.get(entry.name) if entry.cron.split()[5:] == ["*"] else None
-            if (reason := year_reason or misleading_step(entry.cron)) is not None:
+            if (reason := misleading_step(entry.cron)) is not None:
                 names_by_reason.setdefault(reason, []).append(entry.name)
             for pitfall in pitfalls(None, entry.cron, entry.tz):
                 names_by_pitfall.setdefault(pitfall, []).append(entry.name)

@@ -53,7 +53,6 @@ class DebeziumState(NamedTuple):
     confirmed: bool
     heartbeats_published: bool
     wal_level: str
-    slot_raises_wal_level: bool = False
 
 
 class Server(NamedTuple):

@@ -9,8 +9,7 @@ select n.name, m.name is not null, h.slot is not null and m.name is null, m.max_
        c.confirmed_at is not null,
        exists (select from pg_catalog.pg_publication p join pg_catalog.pg_publication_rel r on r.prpubid = p.oid
                 where p.pubname = n.name and p.pubupdate and r.prrelid = '{schema}.outbox_connector'::regclass),
-       coalesce(current_setting('effective_wal_level', true), current_setting('wal_level')),
-       (current_setting('effective_wal_level', true) = 'replica') is true
+       current_setting('wal_level')
   from coalesce((select m.name from {schema}.debezium_mode() m),
                 (select min(h.slot) from {schema}.outbox_handover h),
                 (select p.pubname::text
