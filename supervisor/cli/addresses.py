@@ -19,11 +19,13 @@ def move_urls_to_environment() -> None:
     start = len(args) - len(sys.argv[1:])
     kept_args = args[:start]
     remaining = iter(args[start:])
-    url_variables = {}
+    url_variables: dict[str, str] = {}
     for arg in remaining:
         option, equals, value = arg.partition("=")
         if option in _URL_VARIABLE_BY_OPTION:
-            url_variables[_URL_VARIABLE_BY_OPTION[option]] = value if equals else next(remaining, "")
+            url = value if equals else next(remaining, "")
+            if url_variables.setdefault(_URL_VARIABLE_BY_OPTION[option], url) != url:
+                return  # the parser refuses two values
         else:
             kept_args.append(arg)
     if not url_variables or not all(url_variables.values()):

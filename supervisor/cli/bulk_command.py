@@ -91,7 +91,7 @@ def _from_options(cls: type[T], options: Mapping[str, Any]) -> T:
 
 
 def _selected_jobs(command_class: type[JobCommand], options: Mapping[str, Any]) -> Selection | list[int]:
-    """The ids that the options give, or their filter. Without --status, it reaches all that the command can change."""
+    """The ids that the options give, or their filter."""
     if any(options[name] not in (None, []) for name in CONDITIONS) == bool(options["ids"]):
         if options["ids"]:
             raise usage_error(
@@ -104,11 +104,7 @@ def _selected_jobs(command_class: type[JobCommand], options: Mapping[str, Any]) 
         )
     if options["ids"]:
         return sorted(set(options["ids"]))
-    return selection_from_options(
-        options,
-        lambda values: command_class.select({"status": command_class.statuses, **values}),
-        strict=command_class is DeleteJobs,
-    )
+    return selection_from_options(options, command_class.select, strict=command_class is DeleteJobs)
 
 
 def _run_command(form: CommandForm, jobs: Selection | list[int], run_options: BulkOptions) -> None:
@@ -123,6 +119,8 @@ def _run_command(form: CommandForm, jobs: Selection | list[int], run_options: Bu
         else:
             jobs = replace(jobs, only_ids=tuple(sorted(planned_ids)))
     settings = load_settings(database_url=run_options.database_url, schema=run_options.schema)
+    if isinstance(jobs, Selection):
+        form.command = form.command.for_filter()
     form.check(settings, jobs)
     form.prepare(settings, jobs)
     job_command = form.command

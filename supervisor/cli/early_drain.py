@@ -54,6 +54,8 @@ def _parse_options(args: Sequence[str]) -> dict[str, str]:
     for arg in remaining:
         if arg not in ("--wait", "--json"):
             name, equals, value = arg.partition("=")
+            if name in options:
+                raise ValueError(arg)
             options[name] = value if equals else next(remaining, "")
             if name not in ("--timeout", "--pid", "--run-dir", "--database") or not options[name]:
                 raise ValueError(arg)

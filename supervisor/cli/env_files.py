@@ -26,6 +26,7 @@ from typer.core import TyperCommand, TyperGroup
 
 from supervisor.cli import help_page
 from supervisor.cli.error_report import print_notice
+from supervisor.cli.repeated_options import refuse_repeated_options
 from supervisor.cli.single_names import warn_of_lists
 from supervisor.errors import SettingsInvalid
 from supervisor.runtime.advice import redirected
@@ -46,6 +47,11 @@ class CommandWithEnvFile(TyperCommand):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self.params += _options()
+
+    def parse_args(self, ctx: Any, args: list[str]) -> Any:
+        """Parse *args*, of which none may be ignored."""
+        refuse_repeated_options(self, ctx, args)
+        return super().parse_args(ctx, args)
 
     def invoke(self, ctx: Any) -> Any:
         """Read the files, then run the command."""
@@ -70,6 +76,11 @@ class GroupWithEnvFile(TyperGroup):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self.params += _options()
+
+    def parse_args(self, ctx: Any, args: list[str]) -> Any:
+        """Parse *args*, of which none may be ignored."""
+        refuse_repeated_options(self, ctx, args)
+        return super().parse_args(ctx, args)
 
     def format_help(self, ctx: Any, formatter: Any) -> None:
         """Print the help."""
@@ -103,7 +114,8 @@ def _remember_database(ctx: typer.Context, name: str | None) -> None:
     if name is not None:
         if not name.strip():  # an empty variable counts as not set, and the command would work on all databases
             raise typer.BadParameter("the name is empty")
-        ctx.meta[_DATABASE_OPTION] = name
+        if ctx.meta.setdefault(_DATABASE_OPTION, name) != name:  # before and after the name of the command
+            raise typer.BadParameter("it is given twice, but takes one value")
 
 
 _Database = Annotated[

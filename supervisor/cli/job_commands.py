@@ -133,7 +133,9 @@ class _RetryForm(CommandForm):
         skip_orphans: Annotated[
             bool,
             typer.Option(
-                "--skip-orphans", help="Leave out child jobs whose workflow has been compensated and does not resume."
+                "--skip-orphans",
+                help="Leave out child jobs whose workflow has been compensated and does not resume. "
+                "A filter always does that.",
             ),
         ] = False,
         rehearse: Annotated[

@@ -26,7 +26,7 @@ from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.cli import plan
 from supervisor.cli.error_report import CommandFailed, print_notice
 from supervisor.control import consequences, missed_tasks, paging
-from supervisor.control.job_commands import RetryJobs
+from supervisor.control.job_commands import DeleteJobs, RetryJobs
 from supervisor.runtime import exit_codes
 from supervisor.runtime.formatting import clean, count, count_with_noun
 
@@ -84,7 +84,7 @@ def print_consequences(
 
 
 def without_orphans(command: JobCommand, settings: Settings, jobs: Selection | list[int]) -> Selection | list[int]:
-    """Apply --skip-orphans to *jobs*, so that counts, plans and canaries agree with the command."""
+    """Leave out the orphans that a retry skips, so that counts, plans and canaries agree with the command."""
     from supervisor.cli.common import connection
 
     if not (isinstance(command, RetryJobs) and command.skip_orphans):
@@ -119,6 +119,11 @@ def count_for_dry_run(
             )
         matches = adapter.run(paging.count(schema, selection, max_count=count_limit, kept=max_ids))
         _print_skipped(adapter, schema, selection, matches)
+        if isinstance(command, DeleteJobs):
+            narrowed = adapter.run(command.narrow_selection(schema, selection))
+            if narrowed != selection:
+                print_notice("skipping unfinished compensations and failure handlers, and the jobs that they need")
+                matches = adapter.run(paging.count(schema, narrowed, max_count=count_limit, kept=max_ids))
     if plan_file is not None:
         plan.write(plan_file, sorted({*matches.ids, *running_ids}))
     return matches._replace(ids=matches.ids[:_MAX_IDS_SHOWN]), len(running_ids)
@@ -201,6 +206,13 @@ def _print_skipped(
             f"skipping {count_with_noun(skipped, 'child job that was', 'child jobs that were')} replaced: "
             "to retry one, give its id"
         )
+    if selection.no_replaced and selection.statuses == ("dead",) and "failure" not in selection.conditions:
+        with_cancelled = replace(selection, statuses=RetryJobs.statuses, no_rejected=True)
+        if (skipped := extra_matches(with_cancelled)) > 0:
+            print_notice(
+                f"skipping {count_with_noun(skipped, 'cancelled job', 'cancelled jobs')}: only --status cancelled "
+                "selects those"
+            )
     only_scheduled = "scheduled" in selection.statuses and {"waiting", "queued"}.isdisjoint(selection.statuses)
     if only_scheduled and (skipped := extra_matches(replace(selection, statuses=(*selection.statuses, "waiting")))) > 0:
         print_notice(

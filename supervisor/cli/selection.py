@@ -49,17 +49,15 @@ def with_filter_options(command: Callable[..., None]) -> Callable[..., None]:
 def selection_from_options(
     options: Mapping[str, Any], select: Callable[[dict[str, Any]], Selection], *, strict: bool = False
 ) -> Selection:
-    """What *select* makes of those *options* that are conditions. *strict* refuses what could be read as "either"."""
+    """What *select* makes of those *options* that are conditions. *strict* refuses tags that could mean "either"."""
     texts: dict[str, Any] = {}
     for name, condition in CONDITIONS.items():
         if not (values := options[name]):
             continue
         texts[name] = values if condition.many else values[-1]
         if not condition.many and len(set(values)) > 1:
-            problem = f"is given {len(values)} times, but takes one value"
-            if strict:
-                raise usage_error(option_of(name), f"{problem}: run the command once for each")
-            print_notice(f"{option_of(name)} {problem}: only the last one counts")
+            problem = f"is given {len(values)} times, but takes one value: run the command once for each"
+            raise usage_error(option_of(name), problem)
     if strict and any("," in tag for tag in texts.get("tags", ())):
         raise usage_error(
             "--tag", "takes no comma: repeat --tag for jobs that have all tags, or run the command once for each tag"

@@ -16,7 +16,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from supervisor.control import paging
 from supervisor.control.selection import Selection, select
@@ -107,6 +107,10 @@ class JobCommand(ABC):
     def select(cls, values: Mapping[str, Any], *, any_name: bool = False) -> Selection:
         """Build this command's Selection from the filter *values*. Raises InvalidJob."""
         return select({**values, "status": values.get("status", cls.default_statuses)}, cls.statuses, any_name=any_name)
+
+    def for_filter(self) -> Self:
+        """This command as it applies to jobs that a filter has found. It then undoes no decision about a job."""
+        return self
 
     def check(self, schema: str, selection: Selection) -> Operation[None]:
         """Raise InvalidJob if the filter would miss jobs that the database has."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Self
 
 from supervisor.control import paging
 from supervisor.control.commands import JobCommand, JobCommandResult
@@ -30,8 +30,8 @@ _STABLE_CONDITIONS: Final = frozenset({"queue", "kind", "tags", "older_than", "p
 class RetryJobs(JobCommand):
     """Requeue dead or cancelled jobs, and reset their attempt and crash counts.
 
-    A workflow resumes after its finished steps. A filter skips jobs that were rejected on purpose (Reject), and child
-    jobs that their workflow has replaced.
+    A workflow resumes after its finished steps. A filter takes only dead jobs, unless you give a status. It skips jobs
+    that were rejected on purpose (Reject), and child jobs whose workflow has replaced them or has been compensated.
     """
 
     name = verb = "retry"
@@ -63,6 +63,9 @@ class RetryJobs(JobCommand):
         if "dead" not in selection.statuses:
             raise InvalidJob("failure", "applies only to dead jobs, not to cancelled jobs")
         return replace(selection, statuses=("dead",))
+
+    def for_filter(self) -> Self:
+        return replace(self, skip_orphans=True)
 
     @property
     def start(self) -> commands.RestartPoint:
@@ -218,7 +221,8 @@ class ReleaseOrder(JobCommand):
 class DeleteJobs(JobCommand):
     """Permanently erase jobs with their payloads, steps, logs, results and errors, including from the history.
 
-    Running jobs are skipped. If a deleted job had not succeeded, the jobs that wait for it are cancelled.
+    Running jobs are skipped. A filter also skips compensations and failure handlers that are queued or dead, and the
+    jobs that they need. If a deleted job had not succeeded, the jobs that wait for it are cancelled.
     """
 
     name = verb = permission = "delete"
@@ -230,13 +234,38 @@ class DeleteJobs(JobCommand):
     )
     statuses = STATUSES
     ineligible_phrase = "not in the queue or its history"
-    skip_reason = "still running; cancel first, and delete again after the run has stopped"
+    skip_reason = (
+        "still running, or part of an unfinished compensation or failure handler; cancel a running job, let a "
+        "compensation finish (retry it if it is dead), and then delete again"
+    )
     final = ends_jobs = skips_running = affects_steps = True
 
     skip_compensation: bool = False
+    keep_cleanups: bool = False  # skip unfinished compensations and failure handlers, and the jobs that they need
+
+    def for_filter(self) -> Self:
+        return replace(self, keep_cleanups=True)
+
+    def kept_among(self, schema: str, ids: list[int]) -> Operation[set[int]]:
+        """Return the jobs that `keep_cleanups` leaves out of a deletion of *ids*."""
+        kept_ids = set[int]()
+
+        def read(batch: list[int]) -> Operation[None]:
+            kept_ids.update((yield from commands.needed_by_cleanups(schema, batch)))
+
+        if self.keep_cleanups:
+            yield from paging.batches(schema, ids, read)
+        return kept_ids
+
+    def narrow_selection(self, schema: str, selection: Selection) -> Operation[Selection]:
+        ids = (yield from paging.count(schema, selection, kept=None)).ids
+        kept_ids = yield from self.kept_among(schema, ids)
+        return replace(selection, only_ids=tuple(sorted(set(ids) - kept_ids))) if kept_ids else selection
 
     def consequences(self, schema: str, batch: list[int]) -> Operation[Rows]:
-        return commands.affected_steps(schema, self.name, batch, skip_compensation=self.skip_compensation)
+        kept_ids = yield from self.kept_among(schema, batch)
+        ids = [job_id for job_id in batch if job_id not in kept_ids]
+        return (yield from commands.affected_steps(schema, self.name, ids, skip_compensation=self.skip_compensation))
 
     def check(self, schema: str, selection: Selection) -> Operation[None]:
         if not (searches := selection.conditions.keys() & {"payload_contains", "arguments"}):
@@ -264,14 +293,10 @@ class DeleteJobs(JobCommand):
         start: paging.BatchCursor | None = None,
         on_batch: Callable[[JobCommandResult, int], object] | None = None,
     ) -> Operation[JobCommandResult]:
-        if (
-            isinstance(jobs, list)
-            or "tags" not in jobs.conditions
-            or jobs.only_ids is not None
-            or self.changes_matches(jobs)
-        ):
+        if isinstance(jobs, list):
             return (yield from super().carry_out(schema, jobs, start, on_batch))
         # Jobs that a deleted job has started inherit its tags, so one round can make more jobs match.
+        repeats = "tags" in jobs.conditions and jobs.only_ids is None and not self.changes_matches(jobs)
         start = start or (yield from paging.initial_cursor(schema))
         done = 0
 
@@ -279,17 +304,25 @@ class DeleteJobs(JobCommand):
             if on_batch is not None:
                 on_batch(replace(answer, done=done + answer.done), size)
 
-        while (answer := (yield from super().carry_out(schema, jobs, start, report_total))).done:
+        while (answer := (yield from super().carry_out(schema, jobs, start, report_total))).done and repeats:
             done += answer.done
         current_place = yield from paging.initial_cursor(schema)
-        added = yield from paging.count(schema, jobs, current_place._replace(after=start.upto), kept=None)
-        return replace(answer, done=done, enqueued_meanwhile=added.ids)
+        added = (yield from paging.count(schema, jobs, current_place._replace(after=start.upto), kept=None)).ids
+        cleanups = yield from self.kept_among(schema, added)
+        return replace(
+            answer,
+            done=done + answer.done,
+            skipped=sorted({*answer.skipped, *cleanups}),
+            enqueued_meanwhile=added if repeats else [],
+        )
 
     def apply(self, schema: str, batch: list[int], answer: JobCommandResult) -> Operation[None]:
         def erase(ids: list[int]) -> Operation[None]:
             function = "delete_without_cleanup" if self.skip_compensation else "delete_job"
-            rows = yield from commands.call(schema, function, ids)
-            answer.add_batch(ids, [row[0] for row in rows if row[1]], [row[0] for row in rows if not row[1]])
+            kept_ids = yield from self.kept_among(schema, ids)
+            rows = yield from commands.call(schema, function, [job_id for job_id in ids if job_id not in kept_ids])
+            skipped = sorted(kept_ids.union(row[0] for row in rows if not row[1]))
+            answer.add_batch(ids, [row[0] for row in rows if row[1]], skipped)
 
         ordered = yield from self.dependents_first(schema, batch)  # the Python API may pass any number of ids
         yield from paging.batches(schema, ordered, erase)

@@ -121,8 +121,8 @@ class Deleted(NamedTuple):
 
     Attributes:
         deleted: The number of jobs that were deleted.
-        running: The number of jobs that were skipped because they are running. Cancel them, and delete them once they
-            have stopped.
+        running: The number of jobs that were skipped because they are running, or belong to an unfinished compensation
+            or failure handler. Cancel running jobs, let compensations finish, and then delete again.
     """
 
     deleted: int
@@ -186,7 +186,8 @@ def retry_jobs(
     """Requeue dead jobs, and reset their attempt and crash counts.
 
     To retry cancelled jobs with a filter, pass `status="cancelled"`. A filter skips jobs that were rejected
-    (`Reject`), and child jobs that were replaced. The common arguments are described under `cancel_jobs`.
+    (`Reject`), and child jobs whose workflow has replaced them or has been compensated. The common arguments are
+    described under `cancel_jobs`.
 
     If you pass *jobs* by id and a queued or running job holds the unique key of any of them, the database raises a
     unique violation (23505) and no job is requeued.
@@ -204,6 +205,7 @@ def retry_jobs(
             step. Without it, a workflow that has such work counts as retried, but stays dead with the question as its
             error, and a second retry keeps the work.
         skip_orphans: Leave out child jobs whose workflow has been compensated, unless this call resumes it too.
+            A filter always does that.
     """
     if new_keys and from_step is None and not from_start:
         raise InvalidJob("new_keys", "requires from_step or from_start, to select the steps to repeat")
@@ -324,7 +326,8 @@ def delete_jobs(
 ) -> Deleted | Coroutine[Any, Any, Deleted]:
     """Permanently erase jobs with their payloads, steps, logs, results and errors, including from the history.
 
-    The arguments are described under `cancel_jobs`. Running jobs are skipped, so check `running` in the result.
+    The arguments are described under `cancel_jobs`. Running jobs are skipped, so check `running` in the result. A
+    filter also skips compensations and failure handlers that are queued or dead, and the jobs that they need.
 
     Child jobs and failure handlers inherit the tags of their job, and deleting a queued job enqueues its failure
     handler. When you delete by tag, repeat the call until it finds nothing.
@@ -426,6 +429,7 @@ def _run_command(
     if jobs is not None and dry_run:
         raise InvalidJob("dry_run", "works only with a filter, not with job ids")
     target = command.select(values) if jobs is None else ids_of(jobs)
+    command = command.for_filter() if jobs is None else command
 
     def operation() -> Operation[T]:
         answer = JobCommandResult()

@@ -229,6 +229,11 @@ def job_command(command: str, fields: Mapping[str, str]) -> JobCommand:
     """The command for jobs that a form names, with its options. Raises RequestRefused."""
     if command not in (*JOB_COMMANDS, "force"):
         raise RequestRefused(400, f"The command must be one of {', '.join(COMMANDS)}.")
+    chosen = _with_options(command, fields)
+    return chosen.for_filter() if parameters.choice(fields, "by_filter", ("1",)) else chosen
+
+
+def _with_options(command: str, fields: Mapping[str, str]) -> JobCommand:
     if command == "retry":
         return retry_command(fields)
     if command == "reschedule":

@@ -33,6 +33,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Protocol
 from urllib.parse import parse_qsl, urlencode
 
+from starlette.datastructures import QueryParams
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 from starlette.routing import BaseRoute, Mount, Route
@@ -240,10 +241,10 @@ def _find_job(lines: Mapping[str, databases.DatabaseLine]) -> Endpoint:
     return endpoint
 
 
-async def _all_fields(dashboard: DashboardProtocol, request: Request) -> dict[str, str]:
+async def _all_fields(dashboard: DashboardProtocol, request: Request) -> QueryParams:
     """The parameters of a command's address and the fields of its form. A filter counts in either place."""
-    form_items = [*request.query_params.items(), *await dashboard.command_form(request)]
-    return {name: value for name, value in form_items if name != csrf.FIELD}
+    form_items = [*request.query_params.multi_items(), *await dashboard.command_form(request)]
+    return QueryParams([(name, value) for name, value in form_items if name != csrf.FIELD])
 
 
 def _all_jobs_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpoint:

@@ -144,6 +144,9 @@ class JobListFilter(admin.ListFilter):
             name: ",".join(values) if CONDITIONS[name].many else values[-1] for name, values in values_by_name.items()
         }
         self.texts = {name: text if CONDITIONS[name].exact else text.strip() for name, text in texts.items()}
+        self.repeated = [
+            name for name, values in values_by_name.items() if not CONDITIONS[name].many and len(set(values)) > 1
+        ]
         self.search = request.GET.get("q", "")
         self.has_lookups = bool(params)
 
@@ -186,6 +189,9 @@ class JobListFilter(admin.ListFilter):
         from supervisor.control.selection import parse_filter_values, select
         from supervisor.django import admin_search
 
+        if self.repeated:
+            messages.error(request, f"{self.repeated[0].replace('_', ' ')} accepts only one value")
+            return queryset.none()
         texts = {name: text for name, text in self.texts.items() if text}
         if not texts:
             # An action must reach the selected jobs, however many have been added since.
@@ -315,6 +321,12 @@ class JobAdmin(QueueAdminBase):
         """Give a command for *jobs*. Ask first if it is final, affects steps, or retries rejected jobs in bulk."""
         max_id = request.POST.get("_sure", "")
         if isinstance(jobs, QuerySet):
+            has_status = any(value for name, value in request.GET.items() if name.partition("__")[0] == "status")
+            if _is_by_filter(request) and kind.default_statuses and not has_status:
+                if "_sure" not in request.POST and jobs.filter(status="cancelled").exists():
+                    text = "Cancelled jobs are left out. To include them, filter by status."
+                    self.message_user(request, text, messages.WARNING)
+                jobs = jobs.filter(status__in=kind.default_statuses)
             # Leave out jobs that were added after the question, and those beyond the last page of the list.
             jobs = (jobs.filter(pk__lte=int(max_id[:20])) if max_id.isdecimal() else jobs)[:MOST_COUNTED]
         if "_sure" not in request.POST and (confirmation_page := self.question(request, jobs, kind)) is not None:
@@ -335,9 +347,10 @@ class JobAdmin(QueueAdminBase):
                 request, f"Stopped after {changed_counts[-1]:,} of the jobs: {clean(error)}", messages.ERROR
             )
             return None
-        unchanged_ids = {*answer.skipped, *answer.missing}
+        unchanged_ids = {*answer.skipped, *answer.missing, *answer.orphan_ids}
         reasons = ", or ".join(filter(None, (kind.ineligible_phrase, kind.skip_reason)))
         skipped_label = _SKIPPED_LABELS.get(kind.name, f"Skipped ({reasons})")
+        skipped_label += ", or its workflow has been compensated" * bool(answer.orphans)
         self.command(request, selected_jobs, lambda job: job.pk not in unchanged_ids, kind.past_tense, skipped_label)
         return None
 
@@ -355,7 +368,7 @@ class JobAdmin(QueueAdminBase):
             self.message_user(request, f"Nothing was changed: {clean(error)}", messages.ERROR)
             return HttpResponseRedirect(request.get_full_path())
         rejected = 0
-        if kind is RetryJobs and (len(ids) > 1 or request.POST.get("select_across") == "1"):
+        if kind is RetryJobs and (len(ids) > 1 or _is_by_filter(request)):
             rejected = Job.objects.using(queue_alias()).filter(pk__in=ids, status="cancelled", reason=REJECTED).count()
         if not (kind.final or preview.lines or rejected):
             return None
@@ -435,11 +448,14 @@ def _build_command(request: HttpRequest, command_class: type[JobCommand]) -> Job
     from supervisor.control.job_commands import DEPENDENT_WORK_CHOICES, RetryJobs
 
     choice = request.POST.get("_dependent")
-    return (
-        RetryJobs(dependent=choice)
-        if command_class is RetryJobs and choice in DEPENDENT_WORK_CHOICES
-        else command_class()
-    )
+    has_choice = command_class is RetryJobs and choice in DEPENDENT_WORK_CHOICES
+    command = RetryJobs(dependent=choice) if has_choice else command_class()
+    return command.for_filter() if _is_by_filter(request) else command
+
+
+def _is_by_filter(request: HttpRequest) -> bool:
+    """Whether the action is for all jobs that match, and not for those that were ticked."""
+    return request.POST.get("select_across") == "1"
 
 
 def _label(command_class: type[JobCommand], jobs: str) -> str:

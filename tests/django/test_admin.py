@@ -223,11 +223,24 @@ def test_a_bulk_retry_asks_about_rejected_jobs(browser: Any, db: Database, choic
     db.execute("update supervisor.dead_letter set reason = 'rejected' where id = %s", [jobs[1]])
     form = {"action": "retry", "index": 0, "select_across": 1, "_selected_action": jobs[:1]}
 
-    assert "1 of these jobs was rejected" in admin.post("/admin/supervisor/job/?kind=k", form).content.decode()
+    assert (
+        "1 of these jobs was rejected" in admin.post("/admin/supervisor/job/?status=cancelled", form).content.decode()
+    )
     assert db.statuses() == {"cancelled": 2}
-    told(admin, "job/?kind=k", **form, **choice, _sure=jobs[1])
+    told(admin, "job/?status=cancelled", **form, **choice, _sure=jobs[1])
 
     assert db.rows("select status from supervisor.jobs order by id") == [("queued",), (status,)]
+
+
+def test_a_retry_of_all_that_match_takes_only_dead_jobs(browser: Any, db: Database) -> None:
+    admin, jobs = browser("view_job", "change_job"), [enqueue(connection, "k").id for _ in range(2)]
+    told(admin, "job/", action="cancel", _selected_action=jobs)
+    db.execute("update supervisor.dead_letter set status = 'dead' where id = %s", [jobs[1]])
+
+    said = told(admin, "job/?kind=k", action="retry", index=0, select_across=1, _selected_action=jobs[:1])
+
+    assert said == ["Cancelled jobs are left out. To include them, filter by status.", "Retried: 1"]
+    assert db.rows("select status from supervisor.jobs order by id") == [("cancelled",), ("queued",)]
 
 
 def test_a_job_shows_only_the_headers_of_the_application(browser: Any) -> None:

@@ -196,8 +196,7 @@ def test_a_delete_with_an_unreliable_filter_is_refused(db: Database, cli: Cli) -
     cli("jobs", "delete", "--kind", "x", "--kind", "k", "--yes").refused(exit_codes.USAGE, "--kind", "2 times")
     cli("jobs", "delete", "--tag", "a,b", "--yes").refused(exit_codes.USAGE, "--tag", "comma")
     assert "all 2 tags" in cli("jobs", "delete", "--tag", "a", "--tag", "b", "--yes").err
-    warned = cli("jobs", "cancel", "--kind", "x", "--kind", "k", "--dry-run")
-    assert (warned.code, "3 jobs" in warned.out, "only the last one counts" in warned.err) == (0, True, True)
+    cli("jobs", "cancel", "--kind", "x", "--kind", "k", "--dry-run").refused(exit_codes.USAGE, "--kind", "2 times")
 
     cli("enqueue", "k", '{"to": "ann"}', SUPERVISOR_PAYLOAD_KEYS=Fernet.generate_key().decode())
     for how in ("--dry-run", "--yes"):
@@ -241,7 +240,8 @@ def test_actions_of_the_admin_reach_the_jobs_that_it_lists(
     assert [job.pk for one in pages for job in one.result_list] == shown[::-1]
     every = {"index": 0, "select_across": 1, "_selected_action": shown[:1]}
     for action, said in (("reschedule", "Rescheduled: 3"), ("cancel", "Cancelled: 3"), ("retry", "Retried: 3")):
-        assert said in told(admin, page, action=action, **every)
+        status = "&status=cancelled" if action == "retry" else ""
+        assert said in told(admin, page + status, action=action, **every)
     asked = admin.post(f"/admin/supervisor/{page}", {"action": "delete", **every})
     assert "Deleted: 3" in told(admin, page, **dict(asked.context["fields"]), _sure=asked.context["upto"])
     assert db.rows("select id, status from supervisor.jobs order by id") == [(beyond, "queued"), (other, "queued")]

@@ -210,12 +210,12 @@ def test_failures_offers_no_retry_of_replaced_children_and_says_why_it_leaves_th
 
 def test_an_orphan_is_named_first_and_left_out_unless_its_workflow_resumes(db, cli, monkeypatch):
     trip, retry = refunded(db), ("jobs", "retry", "--status", "dead")
-    assert "its workflow has been compensated" in cli(*retry, "--dry-run").err.splitlines()[0]
+    assert "has been compensated" in cli("jobs", "retry", str(trip.dead_leg()), "--dry-run").err.splitlines()[0]
     assert "would retry 0 jobs" in cli(*retry, "--skip-orphans", "--dry-run").out
     assert cli(*retry, "--skip-orphans", "--yes").code == 0
     for dry_run in (True, False):
         assert retry_jobs(trip.conn, kind="leg", skip_orphans=True, dry_run=dry_run).retried == 0
-    assert db.rows("select supervisor.command_effects('retry', array[%s::bigint], '{}')", [trip.dead_leg()]) == []
+    assert effects(db, RetryJobs(), [trip.dead_leg()]).keys() == {(None, "orphan")}
     monkeypatch.setattr(paging, "BATCH", 1)
     retry_jobs(trip.conn, [trip.id, trip.dead_leg()], dependent="keep", skip_orphans=True)
     assert sorted(trip.work()) == ["charge", "hotel", "mail"]

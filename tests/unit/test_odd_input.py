@@ -70,6 +70,25 @@ def test_a_clear_list_of_queues_gets_no_warning(text: str) -> None:
     assert Settings.load(queues=text).odd_lists() == []
 
 
+@pytest.mark.parametrize(
+    ("words", "said"),
+    [
+        ("schedules skip --until now --prefix a --prefix=b", "--prefix is given 2 times"),
+        ("run --queues a --queues b", "--queues is given 2 times"),
+        ("jobs list --kind a --kind b", "--kind is given 2 times"),
+        ("--database a --database b status", "--database is given 2 times"),
+        ("--database a status --database b", "given twice"),
+        ("check --import-network --no-import-network", "exclude each other"),
+        ("jobs reschedule 1 --in soon --in soon", "--in"),
+    ],
+)
+def test_no_value_of_a_repeated_option_is_ignored(capsys: pytest.CaptureFixture[str], words: str, said: str) -> None:
+    assert run(words.split(), "supervisor") == 2
+    error = capsys.readouterr().err
+    assert said in error
+    assert ("times" in error) == ("times" in said), "the same value may be repeated"
+
+
 def test_a_list_in_an_option_for_one_name_gets_a_warning(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["jobs", "list", "--queue", "mail,billing", "--within", "soon"], "supervisor") == 2
     assert "--queue takes one name, so 'mail,billing' is not read as a list" in capsys.readouterr().err

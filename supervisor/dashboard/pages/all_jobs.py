@@ -18,12 +18,10 @@ from functools import partial
 from typing import Any, Final
 from urllib.parse import urlencode
 
-from starlette.datastructures import QueryParams
-
 from supervisor.control import missed_tasks, paging
 from supervisor.control.commands import JobCommand
 from supervisor.control.paging import BatchCursor
-from supervisor.control.selection import CONDITIONS, Selection
+from supervisor.control.selection import Selection
 from supervisor.dashboard import actions, parameters
 from supervisor.dashboard.actions import JOB_COMMANDS, ActionResult
 from supervisor.dashboard.error_pages import RequestRefused, page_for_error
@@ -124,10 +122,6 @@ def _command(params: Mapping[str, str]) -> tuple[str, Selection]:
     command = parameters.choice(params, "order", JOB_COMMANDS)
     if command is None:
         raise RequestRefused(400, f"order must be one of {', '.join(JOB_COMMANDS)}")
-    if command == "delete" and isinstance(params, QueryParams):
-        for parameter, name in FILTERS.items():
-            if not CONDITIONS[name].many and len(set(params.getlist(parameter))) > 1:
-                raise RequestRefused(400, f"{parameter} accepts only one value: run the command once per value")
     return command, JobListQuery.read(params).selection(actions.job_command(command, _fields(params)).select)
 
 
@@ -137,7 +131,7 @@ def _options(params: Mapping[str, str]) -> dict[str, str]:
 
 
 def _fields(params: Mapping[str, str]) -> dict[str, str]:
-    return {**_options(params), "skip_orphans": "1"}
+    return {**_options(params), "by_filter": "1"}
 
 
 def _page(

@@ -47,6 +47,9 @@ class JobListQuery:
     def read(cls, params: Mapping[str, str]) -> JobListQuery:
         """Read and check the parameters. Raises RequestRefused for an invalid one."""
         if isinstance(params, QueryParams):  # each value of a repeated parameter counts, as on the command line
+            for parameter, name in FILTERS.items():
+                if not CONDITIONS[name].many and len(set(params.getlist(parameter))) > 1:
+                    raise RequestRefused(400, f"{parameter} accepts only one value: use the filter once per value")
             repeatable = (parameter for parameter, name in FILTERS.items() if CONDITIONS[name].many)
             params = {
                 **params,

@@ -124,6 +124,11 @@ def orphaned_child_jobs(schema: str, ids: Sequence[int], start: RestartPoint) ->
     return ask(schema, "orphans", ids=numbers(ids), **start._asdict())
 
 
+def needed_by_cleanups(schema: str, ids: Sequence[int]) -> Operation[set[int]]:
+    """The unfinished compensations and failure handlers among *ids*, and the jobs that any of those need."""
+    return {row[0] for row in (yield from ask(schema, "needed_by_cleanups", ids=numbers(ids)))}
+
+
 def answer_step(schema: str, job_id: int, step: str, value: str | None) -> Operation[bool]:
     """Record a step's result (JSON text), or None to run it again, and retry the job.
 

@@ -59,3 +59,9 @@ select m.id, to_json(m.run_at) #>> '{}',
                     and (s.state = 'waiting' and s.name <> {timer_step} or s.state = 'begun' and s.until is not null)
                   order by s.kind in ('signal', 'jobs', 'message'), s.place limit 1))
   from {schema}.reschedule_job(%(ids)s::bigint[], %(at)s::timestamptz, make_interval(secs => %(delay_s)s::float8)) m
+
+
+-- needed_by_cleanups: find the jobs that a deletion by filter keeps. See features/follow_ups/sql/kept_jobs.sql.
+--
+-- Params   ids.
+select * from {schema}.needed_by_cleanups(%(ids)s::bigint[])

@@ -231,6 +231,7 @@ CASES = [
     case("select only_listens($gathering), keeps_turn($follow_up, $gathering), lenders_to($queued)"),
     case("select wait_for_key($queued, '{$follow_up}')"),
     case("delete_without_cleanup", ids="{$plain}"),
+    case("needed_by_cleanups", ids="{$member,$dead,$follow_up}"),
     case("select names_of_steps($gathering), reverses_children($dead)"),
     case("hand_on_messages", ended="$dead", to="$queued"),
     case("begin_gather", "resume_gather", name="charge", claims=1, members="{$queued}", found="{$queued}"),

@@ -76,6 +76,7 @@ $fn$;
 -- retry_jobs: retry one batch of the dead or cancelled jobs that match a filter. The parameters are those of
 -- `cancel_jobs`, except that `statuses` takes `dead` and `cancelled`. The filter is optional: without one, every dead
 -- job matches. Jobs that were rejected (`Reject`) never match, nor do child jobs that their workflow has replaced.
+-- The child jobs of a compensated workflow are skipped, unless the same call resumes that workflow.
 --
 -- Returns  the number of jobs that were `retried`, the number that were skipped because their unique key is `taken` by
 --          a queued or running job, and the cursor `edge`, as in `cancel_jobs`.
@@ -99,6 +100,7 @@ begin
       from {schema}.matching(false, statuses, null, kind, queue, older_than, key, after,
                              coalesce(upto, 9223372036854775807), most, 20000) m;
     v_ids := array(select d.id from {schema}.dead_letter d where d.id = any (v_ids) and d.reason <> 'rejected' and not {seam.is_replaced(d)});
+    v_ids := array(select unnest(v_ids) except {seam.orphans(v_ids)} order by 1);
     retried := 0;
     taken := 0;
     if dry_run then

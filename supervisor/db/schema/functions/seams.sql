@@ -348,6 +348,10 @@ perform {schema}.go_back($id, $at, true);
 case when $job.headers ? {parent_header} then {schema}.was_replaced($job.id) else false end
 
 
+-- orphans(ids): those of these dead or cancelled jobs whose work nothing would use after a retry of all. A set of ids.
+(select o.id from {schema}.orphans($ids, null, false, false, null) o)
+
+
 -- cancel_later(ids): record the cancellation of those dead jobs that are only suspended. A set of their ids.
 {schema}.record_cancellations($ids)
 
