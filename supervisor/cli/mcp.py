@@ -207,7 +207,8 @@ class ToolRunner:
             extra_args.append("--yes")
         extra_args += [f"--by={_assistant_name()}"] if tool.has_by_option else []
         extra_args += [f"--plan={self._plan_dir / code}"] if tool.has_plan_option else []
-        if tool.command == "doctor":  # its own default is a worker's rights; a role that the call names comes later
+        names_role = any(arg.startswith("--role=") for arg in args)
+        if tool.command == "doctor" and not names_role:  # its own default is a worker's rights
             extra_args.append(f"--role={self._role.value}")
         command_length = len(tool.command.split())
         try:

@@ -109,7 +109,7 @@ def test_rescheduling_a_postponed_compensation_job_says_what_it_reverses(db, sag
 
 
 def test_the_cli_shows_the_consequences_before_it_asks_and_needs_no_new_flag(db, sagas, cli):
-    asked = cli("jobs", "retry", "--kind", "order")
+    asked = cli("jobs", "retry", "--kind", "order", "--status", "dead,cancelled")
     assert (asked.code, REPEATED in asked.err, "skipping 1 job that was rejected" in asked.err) == (
         exit_codes.USAGE,
         True,
@@ -124,7 +124,7 @@ def test_the_cli_shows_the_consequences_before_it_asks_and_needs_no_new_flag(db,
     )
     assert REVERSED in cli("jobs", "compensate", "--kind", "order", "--yes").err
     assert REPEATED in cli("jobs", "correct", str(sagas["compensated"]), "{}", "--priority", "1", "--retry").err
-    cli("jobs", "retry", "--kind", "order", "--yes")
+    cli("jobs", "retry", "--kind", "order", "--status", "dead,cancelled", "--yes")
     assert {state for state, one in sagas.items() if status(db, one) != "queued"} == {"rejected"}
 
 

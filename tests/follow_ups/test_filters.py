@@ -71,6 +71,13 @@ def test_the_command_fails_while_a_compensation_remains(db, cli):
     assert cli("jobs", "delete", str(compensation)).code == 0
 
 
+def test_the_command_names_the_cancelled_jobs_that_it_skips(db, cli):
+    trip = Trip(db)
+    cancel_jobs(trip.conn, trip.id)
+
+    assert "skipping 1 cancelled job" in cli("jobs", "retry", "--kind", "trip", "--yes").err
+
+
 def test_a_cancelled_compensation_has_been_given_up(db):
     trip = Trip(db)
     trip.work()

@@ -14,6 +14,7 @@ from supervisor import (
     correct_job,
     delete_jobs,
     handler,
+    list_jobs,
     retry_jobs,
     send,
     send_or_start,
@@ -242,7 +243,7 @@ def test_the_next_job_of_a_key_waits_for_the_decision(stage, shop, option, decis
 def test_a_retry_still_works_after_the_compensation_job_was_removed(stage, shop, dismiss):
     shop.start()
     shop.break_it()
-    dismiss(stage.conn, kind="order.compensate")
+    dismiss(stage.conn, [job.id for job in list_jobs(stage.conn, kind="order.compensate")])
     assert shop.held() == 0
     shop.deploy(shop.original)
     assert stage.retry().done() == ["charge 1", "ship 1"]
@@ -419,7 +420,7 @@ def test_a_workflow_still_waits_for_code_when_its_diverged_child_is_no_longer_de
     shop.deploy(lambda job, order: with_new_step(shop, job, order))
     stage.signal("approval:1").go()
     shop.deploy(shop.original)
-    assert command(stage.conn, kind="order", status="dead") == (1, 0)
+    assert command(stage.conn, [job.id for job in list_jobs(stage.conn, kind="order", status="dead")]) == (1, 0)
     stage.signal("approval:2").error("jobs")
     assert ("refund 9" in stage.effects, shop.held()) == (False, 1)
 

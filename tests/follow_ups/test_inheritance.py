@@ -58,8 +58,7 @@ def test_child_jobs_are_cancelled_for_a_failure_handler_and_all_have_the_tags(st
     stage.start(parent, declare=workflow, **options).signal("fail")
     assert [one.status for one in list_jobs(conn, kind=parts.kind)] == ["cancelled"]
     assert len(list(list_jobs(conn, tags="customer:7"))) == 3
-    delete_jobs(conn, tags="customer:7")
-    assert list(list_jobs(conn)) == []
+    assert delete_jobs(conn, tags="customer:7") == (0, 3), "the failure handler has not finished"
 
 
 def test_a_cancel_by_filter_skips_a_failure_handler(stage):

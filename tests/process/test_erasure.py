@@ -2,7 +2,7 @@
 
 import pytest
 
-from supervisor import NewJob, delete_jobs, remove_signal, send_or_start, signal
+from supervisor import NewJob, cancel_jobs, delete_jobs, remove_signal, send_or_start, signal
 from tests.db.test_delete import MARK, marked
 
 OTHER = "bob@example.org"
@@ -38,8 +38,9 @@ def test_nothing_of_a_customer_stays(db, service, tagged):
         db.execute(f"update supervisor.{table} set tags = null where kind <> 'erased.order'")
     others = db.rows("select * from supervisor.jobs j where strpos(j::text, %s) > 0 order by id", [OTHER])
 
-    assert delete_jobs(conn, tags=MARK) == (14, 0)
+    assert delete_jobs(conn, tags=MARK) == (14, 2)
     assert db.rows("select kind from supervisor.jobs where %s = any (tags)", [MARK]) == [("erased.undo",)] * 2
+    assert cancel_jobs(conn, kind="erased.undo", tags=MARK).cancelled == 2
     assert delete_jobs(conn, tags=MARK) == (2, 0)
     assert remove_signal(conn, MARK)
 
