@@ -30,6 +30,8 @@ _URGENT: Final = {
     "of the new run",
     "in_doubt": "this child job of step {step!r} is in doubt: it was interrupted, may have taken effect, and has not "
     "been reversed",
+    "saga_in_doubt": "this child saga has succeeded and is in doubt: the compensation of its workflow reverses it only "
+    "if you say so when it asks",
 }
 """These come first."""
 _WARNINGS: Final = {

@@ -83,7 +83,7 @@ def describe(
     )
     kind = next((related["kind"] for related in follow_ups.values()), None)
     notices: tuple[FamilyNotice, ...] = ()
-    if row["waits_for"] in ("parents", "order") or row["parent"] is not None or steps:
+    if row["waits_for"] in ("parents", "order") or row["parent"] is not None or steps or row["follow_up"]:
         notice_rows = PsycopgAdapter(conn).run(follow_ups_sql.family_notices(schema, job_id, MAX_LISTED))
         notices = tuple(map(FamilyNotice._make, notice_rows))
     return JobDescription(row, steps, messages_sql.read_mailbox(conn, schema, job_id, chars=max_chars), kind, notices)

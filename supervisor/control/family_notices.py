@@ -24,15 +24,22 @@ _TEXTS: Final = {
         "child job {related}, because job {id} ({kind}) is dead or cancelled. Run: supervisor jobs show {id}",
     ),
     "cleanup_held": ("not compensated", "child job {id} ({kind}), whose compensation is held until you decide"),
+    "saga_reversed": ("compensated", "{saga} has succeeded, and job {related} has then reversed it"),
+    "saga_pending": ("to be compensated", "{saga} has succeeded, and job {related} has yet to reverse it"),
+    "saga_kept": ("not compensated", "{saga} has succeeded, and an operator has chosen to keep its work"),
+    "saga_in_doubt": (
+        "in doubt",
+        "{saga} has succeeded, and is reversed only after an answer. Run: supervisor jobs show {related}",
+    ),
 }
 
 
 class FamilyNotice(NamedTuple):
-    """A row of the SQL function `family_notices`."""
+    """A row of the SQL function `family_notices` or `saga_notices`."""
 
     what: str
     id: int
-    kind: str
+    kind: str | None
     related: int
     step: str | None
     undone_at: datetime | None
@@ -53,6 +60,7 @@ def lines_of(notices: Sequence[FamilyNotice]) -> Iterator[NoticeLine]:
         label, template = _TEXTS[what]
         listed = [*group][:MAX_LISTED]
         for notice in listed:
-            yield NoticeLine(label, template.format_map(notice._asdict()), notice.id)
+            saga = f"child saga {notice.id}" + (f" ({notice.kind})" if notice.kind else "")
+            yield NoticeLine(label, template.format(saga=saga, **notice._asdict()), notice.id)
         if omitted := listed[0].total - len(listed):
             yield NoticeLine(label, f"{omitted:,} more", None)

@@ -5,6 +5,7 @@ Elsewhere: how the database collects the records (features/follow_ups/sql/failed
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -102,7 +103,7 @@ class ChildRecord(BaseModel):
     @field_validator("payload", mode="before")
     @classmethod
     def _read_payload(cls, data: Any) -> Any:
-        return decrypt_value(data)
+        return json.loads(data) if isinstance(data, str) else decrypt_value(data)
 
     @field_validator("steps", mode="before")
     @classmethod

@@ -99,8 +99,12 @@ class Compensation:
         hook_values: Mapping[str, Any],
         child: ChildJob | None,
     ) -> tuple[Any, ...]:
-        """Return the function and the arguments for a step of *job*. *hook_values* is keyed by hook name."""
-        provided = {name: hook_values[hook.name] for name, hook in self.signature.provided.items()}
+        """Return the function and the arguments for a step of *job*. *hook_values* is keyed by hook name.
+
+        The step supplies the values of the other hooks, which only the compensations of a child saga need.
+        """
+        hooks = self.signature.provided
+        provided = {name: hook_values[hook.name] for name, hook in hooks.items() if hook.name in hook_values}
         arguments = self.bind(job, ended.payload, value, step.item) | provided
         call = _signature_without(self.function, self.child_name).bind(**arguments)
         extra: dict[str, Any] = {} if self.child_name is None else {self.child_name: child}
@@ -117,9 +121,10 @@ class Compensation:
     def _with_arguments(self, arguments: Mapping[str, Any]) -> Callable[..., Any]:
         """Return a function that calls the compensation with *arguments*, whatever its step passes to it."""
         call = inspect_signature(self.function).bind(**arguments)
+        open_hooks = self.signature.provided.keys() - arguments.keys()
         if _is_called_by_name(self.function, call, takes_child=self.child_name is not None):
-            return _with_fixed_arguments(self.function, (), arguments)
-        return _with_fixed_arguments(self.function, call.args, call.kwargs)
+            return _with_fixed_arguments(self.function, (), arguments, open_hooks)
+        return _with_fixed_arguments(self.function, call.args, call.kwargs, open_hooks)
 
     def _codec_of_child(self, kind: str) -> ReturnCodec | None:
         """The codec for the results of *kind*, if the result parameter names their declared type."""
@@ -202,14 +207,14 @@ def _is_called_by_name(function: Callable[..., Any], call: inspect.BoundArgument
 
 
 def _with_fixed_arguments(
-    function: Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]
+    function: Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any], open_names: set[str]
 ) -> Callable[..., Any]:
-    """Wrap *function* so that it gets *args* and *kwargs*, instead of the arguments of the call."""
+    """Wrap *function* so that it gets *args* and *kwargs*, and of the arguments of the call only *open_names*."""
 
-    def plain(*_: object, **__: object) -> Any:
-        return function(*args, **kwargs)
+    def plain(*_: object, **passed: object) -> Any:
+        return function(*args, **kwargs, **{name: passed[name] for name in open_names})
 
-    async def awaited(*_: object, **__: object) -> Any:
-        return await function(*args, **kwargs)
+    async def awaited(*_: object, **passed: object) -> Any:
+        return await plain(**passed)
 
     return wraps(function)(awaited if inspect.iscoroutinefunction(function) else plain)

@@ -164,6 +164,8 @@ class Handler(BoundHandler[P]):
     pass_on_priority = False
     keep_payload: bool | None = None
     compensations: Mapping[str, Compensation] = {}
+    _is_saga = False
+    _compensate_after_s: float | None = None
 
     def __init__(
         self,

@@ -5,7 +5,10 @@ Elsewhere: which compensations get one (rollback.py); the wait (durable/calls/lo
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+from supervisor.model.ended import decrypt_value
 
 
 class LostCall(NamedTuple):
@@ -32,3 +35,9 @@ class StepEnd(NamedTuple):
 
     ended_s: float | None
     is_rejected: bool
+
+    @classmethod
+    def of(cls, step: Mapping[str, Any]) -> StepEnd:
+        """Read an entry of `unfinished` in the payload of a compensation job."""
+        identity = decrypt_value(step.get("identity")) or {}
+        return cls(step.get("stopped_s"), identity.get("rejected", False) and not step.get("interrupted"))

@@ -4,7 +4,7 @@ Always true: a finished or interrupted step or child job that has a compensation
 marked as compensated only after its child jobs have been reversed.
 
 Elsewhere: calling one compensation (compensation.py); what it means for a retry (durable/calls/undo.py); waiting for a
-call that has no result (durable/calls/lost_calls.py).
+call that has no result (durable/calls/lost_calls.py); successful child sagas (child_sagas.py).
 """
 
 from __future__ import annotations
@@ -14,25 +14,24 @@ import math
 from collections.abc import Callable, Generator, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final, TypeAlias, cast
+from typing import Any, Final, cast
 
 from pydantic_core import PydanticUndefined
 
 from supervisor.errors import InvalidHandler, InvalidStep
 from supervisor.model.annotations import inspect_signature
 from supervisor.model.child_job import ChildJob, ChildRecord
+from supervisor.model.child_sagas import Calls, ChildSaga, ChildSagas
 from supervisor.model.compensation import Compensation
 from supervisor.model.ended import Ended, EndedJob, EndedStep
 from supervisor.model.handler import Handler, handler, registry
 from supervisor.model.job import Job
 from supervisor.model.keys import json_form
-from supervisor.model.lost_call import LostCall
+from supervisor.model.lost_call import LostCall, StepEnd
 from supervisor.model.outcome import InDoubt
 from supervisor.model.steps import COMPENSATION_SUFFIX, RESOLVE_CHILD_STEP, inside_step
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.suggestions import quoted
-
-_Calls: TypeAlias = Generator[Any, Any, None]
 
 _END: Final = object()
 _UNDO_CHILD: Final = "reverse child job"
@@ -50,15 +49,16 @@ def declare_compensations(
     by_name = workflow.compensations = {
         name: Compensation(workflow, name, function) for name, function in functions.items()
     }
+    workflow._is_saga, workflow._compensate_after_s = True, wait_s
 
     def plain(job: Job, ended: Ended, **hook_values: Any) -> None:
-        calls = _Rollback(by_name, job, ended, hook_values, wait_s).calls()
+        calls = _all_calls(workflow, job, ended, hook_values)
         answer = None
         while (answer := _next_call(calls, answer)) is not _END:
             pass
 
     async def awaited(job: Job, ended: Ended, **hook_values: Any) -> None:
-        calls = _Rollback(by_name, job, ended, hook_values, wait_s).calls()
+        calls = _all_calls(workflow, job, ended, hook_values)
         answer = None
         while (call := _next_call(calls, answer)) is not _END:
             answer = await call
@@ -75,59 +75,102 @@ def declare_compensations(
     workflow._set_when_dead(compensation_handler)
 
 
+def _all_calls(workflow: Handler[...], job: Job, ended: Ended, hook_values: Mapping[str, Any]) -> Calls:
+    """One run of a compensation job. Questions for an operator come last."""
+
+    def compensate_child(child: Handler[...], saga: ChildSaga) -> Generator[Any, Any, Calls | None]:
+        data = saga.ended or {}
+        return _Rollback(child, job, Ended.model_validate(data), data, {}, sagas, saga).calls()
+
+    data = job._steps().ended_data()
+    sagas = ChildSagas(job, data.get("sagas", ()), compensate_child)
+    yield from (yield from _Rollback(workflow, job, ended, data, hook_values, sagas, None).calls()) or ()
+
+
 class _Rollback:
-    """One run of a compensation job. It yields each call of `job`, for an async handler to await."""
+    """The compensations of one workflow: the failed one, or its child *saga*. *data* is the source of *ended*."""
 
     def __init__(
         self,
-        by_name: Mapping[str, Compensation],
+        workflow: Handler[...],
         job: Job,
         ended: Ended,
+        data: Mapping[str, Any],
         hook_values: Mapping[str, Any],
-        wait_s: float | None,
+        sagas: ChildSagas,
+        saga: ChildSaga | None,
     ) -> None:
-        self._wait_s = wait_s
-        self._compensations = by_name
+        self._wait_s = workflow._compensate_after_s
+        self._compensations = workflow.compensations
         self._job = job
         self._ended = ended
         self._hook_values = hook_values
+        self._sagas = sagas
+        self._saga = saga
         self._children = {child.id: child for child in ended.jobs}
-        self._records = job._steps().child_records() if ended.gathers else {}
+        self._records = {int(key): ChildRecord.model_validate(child) for key, child in data.get("children", {}).items()}
+        self._ends = {(step["name"], step.get("number", 1)): StepEnd.of(step) for step in data.get("unfinished", ())}
+        self._plain_gathers = {
+            (gather.name, gather.number)
+            for gather in ended.gathers
+            if gather.members is None or gather.name not in self._compensations
+        }
         self._reversed_ids: set[int] = set()
         self._resolved_ids: set[int] = set()
 
-    def calls(self) -> _Calls:
-        """Make the calls that compensate the workflow. Questions for an operator come last."""
-        job = self._job
-        undecided: list[tuple[EndedStep, list[int]]] = []
-        unfinished = {(step.name, step.number) for step in self._ended.unfinished}
+    def calls(self) -> Generator[Any, Any, Calls | None]:
+        """Make the calls that need no operator, and return the others."""
+        questions: list[Calls] = []
+        about_children: list[Calls] = []
+        about_sagas: list[Calls] = []
         for step, needs_answer in _steps_to_compensate(self._compensations, self._ended):
-            if step.members is not None:
+            if needs_answer:
+                questions.append(self._ask_about_step(step))
+            elif (step.name, step.number) in self._plain_gathers:
+                if (sagas := self._sagas.of(self._ended.id, step)) and (
+                    rest := (yield from self._sagas.reverse(sagas, partial(self._undo, step, _nothing)))
+                ):
+                    about_sagas.append(rest)
+            elif step.members is not None:
                 in_doubt = yield from self._compensate_failed_children(step)
                 yield from self._compensate_gather(step)
                 if in_doubt:
-                    undecided.append((step, in_doubt))
+                    about_children.append(self._ask_about_children(step, in_doubt))
                 else:
                     yield self._finish_gather(step)
-                continue
-            if not needs_answer and (step.name, step.number) in unfinished:
+            elif (step.name, step.number) in self._ends:
                 yield self._compensate_unfinished(step)
-                continue
-            value = (yield self._ask_operator(step.label)) if needs_answer else step.value
-            if not needs_answer or value is not False:
-                yield job.undo(step, *self._call(step, value))
-        for gather, in_doubt in undecided:
-            for job_id in in_doubt:
-                value = yield self._ask_operator(f"{gather.label} (child job {job_id})")
-                call = (_nothing,) if value is False else self._call(gather, value, self._child(job_id))
-                yield job.step(f"{RESOLVE_CHILD_STEP}{job_id}", *call)
-            yield self._finish_gather(gather)
+            else:
+                yield self._undo(step, *self._call(step, step.value))
+        remaining = [*questions, *about_children, *about_sagas]
+        return _in_turn(remaining) if remaining else None
+
+    def _ask_about_step(self, step: EndedStep) -> Calls:
+        if (value := (yield self._ask_operator(step.label))) is not False:
+            yield self._undo(step, *self._call(step, value))
+
+    def _ask_about_children(self, gather: EndedStep, in_doubt: list[int]) -> Calls:
+        for job_id in in_doubt:
+            value = yield self._ask_operator(f"{gather.label} (child job {job_id})")
+            call = (_nothing,) if value is False else self._call(gather, value, self._child(job_id))
+            yield self._job.step(f"{RESOLVE_CHILD_STEP}{job_id}", *call)
+        yield self._finish_gather(gather)
+
+    def _name(self, name: str) -> str:
+        return name if self._saga is None else self._saga.step_name(name)
+
+    def _undo(self, step: EndedStep, *call: Any) -> Any:
+        return self._undo_with(step, lambda name: self._job.step(name, *call))
+
+    def _undo_with(self, step: EndedStep, as_step: Callable[[str], Any]) -> Any:
+        if self._saga is None:
+            return self._job._steps().undo(step, as_step)
+        return as_step(self._name(f"undo {step.label}"))  # a child saga never runs again, so nothing is marked
 
     def _compensate_unfinished(self, step: EndedStep) -> Any:
-        steps, call = self._job._steps(), self._call(step, step.value)
-        ended_s, is_rejected = steps.lost_calls().end_of_step(step.name, step.number)
-        lost = LostCall(f"step {step.label!r}", ended_s, self._wait_s)
-        return steps.undo(step, lambda name: self._step_for_lost(name, lost, call, is_rejected=is_rejected))
+        call, (ended_s, is_rejected) = self._call(step, step.value), self._ends[step.name, step.number]
+        lost = LostCall(self._name(f"step {step.label!r}"), ended_s, self._wait_s)
+        return self._undo_with(step, lambda name: self._step_for_lost(name, lost, call, is_rejected=is_rejected))
 
     def _step_for_lost(self, name: str, lost: LostCall, call: tuple[Any, ...], *, is_rejected: bool) -> Any:
         if is_rejected:
@@ -160,9 +203,9 @@ class _Rollback:
 
     def _finish_gather(self, gather: EndedStep) -> Any:
         skipped = [job_id for job_id, record in self._failed_children(gather) if record.failure == "interrupted"]
-        return self._job.undo(gather, partial(_report_in_doubt, self._ended.id, gather.label, skipped))
+        return self._undo(gather, partial(_report_in_doubt, self._ended.id, gather.label, skipped))
 
-    def _compensate_gather(self, gather: EndedStep) -> _Calls:
+    def _compensate_gather(self, gather: EndedStep) -> Calls:
         members: list[int | None] = [*(gather.members or ())]
         recorded = gather.value if isinstance(gather.value, list) else []
         if isinstance(gather.value, dict):  # releases before 0.8.0 kept only the first members of a finished gather
@@ -177,15 +220,17 @@ class _Rollback:
                 child = self._child(
                     members[index] if index < len(members) else None, recorded[index][0] if recorded else None
                 )
-                yield self._job.step(_UNDO_CHILD, *self._call(gather, result, child), item=f"{gather.label}[{index}]")
+                yield self._job.step(
+                    self._name(_UNDO_CHILD), *self._call(gather, result, child), item=f"{gather.label}[{index}]"
+                )
 
     def _results_of(self, gather: EndedStep, job_id: int) -> Generator[Any, Any, list[object]]:
         """Return the child job's result in a list, which is empty unless the job has succeeded."""
         child = self._children.get(job_id)
         if child is None or (child.status == "done" and "result" not in child.model_fields_set):
-            child = self._children[job_id] = EndedJob.model_validate(
-                (yield self._job._steps().outcome_of_child(job_id))
-            )
+            current = EndedJob.model_validate((yield self._job._steps().outcome_of_child(job_id)))
+            has_expired = self._saga is not None and current.status == "gone" and (child or gather.ended_s)
+            child = self._children[job_id] = EndedJob(id=job_id) if has_expired else current
         if child.status != "done":
             return []
         compensation = self._compensations[gather.name]
@@ -199,6 +244,7 @@ class _Rollback:
         return [] if answer is False else [answer]
 
     def _ask_operator(self, label: str) -> Any:
+        label = label if self._saga is None else f"{label} (in child job {self._saga.id})"
         return self._job.step(f"result of {label}", _ask, self._job, self._ended.id, label)
 
     def _child(self, job_id: int | None, kind: str | None = None) -> ChildJob:
@@ -225,7 +271,12 @@ def _defaults_of(kind: str | None) -> dict[str, Any]:
     return defaults
 
 
-def _next_call(calls: _Calls, answer: object) -> Any:
+def _in_turn(parts: list[Calls]) -> Calls:
+    for calls in parts:
+        yield from calls
+
+
+def _next_call(calls: Calls, answer: object) -> Any:
     try:
         return calls.send(answer)
     except StopIteration:
@@ -233,7 +284,7 @@ def _next_call(calls: _Calls, answer: object) -> Any:
 
 
 def _nothing() -> None:
-    """The child job has had no effect."""
+    """The child job has had no effect, or the child sagas have been reversed."""
 
 
 def _report_in_doubt(workflow_id: int, step: str, child_ids: list[int]) -> None:
@@ -249,17 +300,17 @@ def _report_in_doubt(workflow_id: int, step: str, child_ids: list[int]) -> None:
 
 
 def _steps_to_compensate(by_name: Mapping[str, Compensation], ended: Ended) -> list[tuple[EndedStep, bool]]:
-    """Return the steps to compensate, in order. The flag is true if an operator must supply the step's result first."""
+    """Return the steps to compensate and all gathers, in order. The flag says that an operator must supply a result."""
     for step in (*ended.steps, *ended.unfinished, *ended.gathers):
         if step.has_compensation and step.name not in by_name:
             remedy = "If the step was renamed, list its former name too. Then retry this job"
             raise InvalidStep(ended.kind, step.name, f"it had a compensation that `compensate` now lacks. {remedy}")
     unfinished = [step for step in reversed(ended.unfinished) if step.name in by_name]
-    gathers = [step for step in ended.gathers if step.members is not None]
-    finished = sorted([*ended.steps, *gathers], key=lambda step: step.ended_s or math.inf)
+    steps = [step for step in ended.steps if step.name in by_name]
+    finished = sorted([*steps, *ended.gathers], key=lambda step: step.ended_s or math.inf)
     return [
         *((step, False) for step in unfinished if by_name[step.name].accepts_missing_result),
-        *((step, False) for step in reversed(finished) if step.name in by_name),
+        *((step, False) for step in reversed(finished)),
         *((step, True) for step in unfinished if step.interrupted and not by_name[step.name].accepts_missing_result),
     ]
 

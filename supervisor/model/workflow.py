@@ -47,7 +47,8 @@ def workflow(
         compensate: A mapping from step names to the functions that reverse those steps. If the workflow becomes dead or
             is cancelled, a job of kind `KIND.compensate` calls these functions for the finished steps, in reverse
             order. For a `gather`, the function is called once for each child job that succeeded, and with a
-            `ChildJob` parameter and a result that accepts `None` also for failed ones.
+            `ChildJob` parameter and a result that accepts `None` also for failed ones. If a `gather` is not listed,
+            its successful child sagas are reversed by their own compensations. Pass `{}` if you need only that.
             You cannot combine this with `when_dead`. See docs/sagas.md.
         compensate_after: How long a call without a result may still take effect at the other system. A compensation
             that would get `None` for a step or a child job waits until this time has passed since the call ended,
@@ -69,9 +70,10 @@ def workflow(
         raise InvalidHandler(kind, "a workflow cannot have `batch` or `steps=False`: use @handler")
     if compensate and handler_options.get("when_dead") is not None:
         raise InvalidHandler(kind, "give `compensate` or `when_dead`, not both. For an alert, use `on_failure`")
+    is_saga = compensate is not None and handler_options.get("when_dead") is None
     wait_s = None
     if compensate_after is not None:
-        if not compensate:
+        if not is_saga:
             raise InvalidHandler(kind, "`compensate_after` delays only the functions in `compensate`, which is missing")
         try:
             wait_s = check_seconds("compensate_after", compensate_after, MAX_DELAY_S, allow_zero=True)
@@ -83,10 +85,10 @@ def workflow(
         new_handler.is_workflow = True
         new_handler.keep_payload = bool(keep_payload)
         new_handler.pass_on_priority = bool(pass_on_priority)
-        if compensate:
+        if is_saga:
             from supervisor.model.rollback import declare_compensations
 
-            declare_compensations(new_handler, compensate, wait_s)
+            declare_compensations(new_handler, compensate or {}, wait_s)
         return new_handler
 
     return cast(HandlerDecorator, declare)

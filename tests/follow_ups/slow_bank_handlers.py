@@ -13,7 +13,9 @@ TABLES = """
 create table charge (key text primary key, order_id int, lands_at timestamptz, refunds text[] default '{}');
 create table undone (id serial, order_id int, what text)
 """
-_OPTIONS = {"max_crashes": 100, "compensate_after": float(os.environ.get("TEST_COMPENSATE_AFTER", MAX_DELAY_S + 1))}
+_OPTIONS = {"max_crashes": 100}
+if "TEST_COMPENSATE_AFTER" in os.environ:
+    _OPTIONS["compensate_after"] = float(os.environ["TEST_COMPENSATE_AFTER"])
 
 
 def _execute(statement: str, *values: object) -> None:
@@ -70,6 +72,8 @@ def sync_order(job: SyncJob, order: int, delay_s: float, way: str) -> None:
         job.gather("pay", [pay.new_job(order, delay_s)])
     elif way == "saga":
         job.gather("pay", [async_payment.new_job(order, delay_s)])
+    elif way in ("nested", "deep"):
+        job.gather("sagas", [(async_payment if way == "nested" else checkout).new_job(order, delay_s)])
     else:
         job.step("charge", charge, job, order, delay_s, timeout=delay_s / 2 if way == "timeout" else None)
     job.wait_for("never")
@@ -82,6 +86,8 @@ async def async_order(job: AsyncJob, order: int, delay_s: float, way: str) -> No
         await job.gather("pay", [pay_async.new_job(order, delay_s)])
     elif way == "saga":
         await job.gather("pay", [async_payment.new_job(order, delay_s)])
+    elif way in ("nested", "deep"):
+        await job.gather("sagas", [(async_payment if way == "nested" else checkout).new_job(order, delay_s)])
     else:
         await job.step("charge", charge_async, job, order, delay_s, timeout=delay_s / 2 if way == "timeout" else None)
     await job.wait_for("never")
@@ -90,3 +96,8 @@ async def async_order(job: AsyncJob, order: int, delay_s: float, way: str) -> No
 @workflow("slow_bank.payment", compensate={"charge": refund}, **_OPTIONS)
 async def async_payment(job: AsyncJob, order: int, delay_s: float) -> str:
     return await job.step("charge", charge_async, job, order, delay_s)
+
+
+@workflow("slow_bank.checkout", compensate={}, **_OPTIONS)
+def checkout(job: SyncJob, order: int, delay_s: float) -> None:
+    job.gather("sagas", [async_payment.new_job(order, delay_s)])

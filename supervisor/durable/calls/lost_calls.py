@@ -11,14 +11,10 @@ Elsewhere: which calls are lost (model/rollback.py); showing the notes (control/
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from supervisor.model.ended import decrypt_value
-from supervisor.model.lost_call import StepEnd
 from supervisor.model.steps import CALL_WAIT_PREFIX, COMPENSATE_AFTER_S
-from supervisor.runtime.encryption import unseal
 from supervisor.runtime.log import get_logger
 
 if TYPE_CHECKING:
@@ -34,19 +30,9 @@ class LostCalls:
 
     def __init__(self, steps: WorkerSteps) -> None:
         self._steps = steps
-        # Users pass `Ended` to steps, so a new field there would change digests.
-        unfinished = json.loads(unseal(steps.run.job.payload))["ended"].get("unfinished", ())
-        self._unfinished = {(step["name"], step.get("number", 1)): step for step in unfinished}
         self._previous: Call | None = None
         self._now_s = 0.0  # the latest time that the database has reported
         self._waited_until_s = 0.0
-
-    def end_of_step(self, name: str, number: int) -> StepEnd:
-        """Return how an unfinished step of the workflow ended."""
-        step = self._unfinished.get((name, number), {})
-        identity = decrypt_value(step.get("identity")) or {}
-        is_rejected = identity.get("rejected", False) and not step.get("interrupted")
-        return StepEnd(step.get("stopped_s"), is_rejected)
 
     def step(self, name: str, lost: LostCall, function: Callable[..., Any], *args: Any) -> Any:
         """Run the compensation *function* of *lost* as the step *name*."""

@@ -128,9 +128,9 @@ class WorkerSteps(Branching, TimeAndRandom):
         """Read a child job of the workflow that is being compensated, as a step. Return the data of an `EndedJob`."""
         return undo.outcome_of_child(self, job_id)
 
-    def child_records(self) -> dict[int, ChildRecord]:
-        """Return what this compensation job's payload says about child jobs, by their ids."""
-        return undo.child_records(self)
+    def ended_data(self) -> dict[str, Any]:
+        """Return the argument of this compensation job, with the fields that `Ended` lacks."""
+        return undo.ended_data(self)
 
     def lost_calls(self) -> LostCalls:
         """Return what runs this compensation job's steps for calls without a result."""

@@ -91,10 +91,10 @@ def outcome_of_child(steps: WorkerSteps, job_id: int) -> Any:
     return StepFunction(steps, call, ANYTHING, function, (), None, 1, None).execute()
 
 
-def child_records(steps: WorkerSteps) -> dict[int, ChildRecord]:
-    """Read the records from the payload. Users pass `Ended` to steps, so a new field there would change digests."""
-    records = json.loads(unseal(steps.run.job.payload))["ended"].get("children", {})
-    return {int(job_id): ChildRecord.model_validate(record) for job_id, record in records.items()}
+def ended_data(steps: WorkerSteps) -> dict[str, Any]:
+    """Read the argument from the payload. Users pass `Ended` to steps, so a new field there would change digests."""
+    data: dict[str, Any] = json.loads(unseal(steps.run.job.payload))["ended"]
+    return data
 
 
 def key_of_child(

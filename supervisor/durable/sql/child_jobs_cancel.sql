@@ -43,7 +43,7 @@ declare
 begin
     with withdrawn as (
         update {schema}.job_after l set withdrawn = true
-          from {schema}.awaited_members(p_ids) m
+          from (select * from {schema}.awaited_members(p_ids) x order by x.id offset 0) m  -- the lock order of keep_sagas
          where l.parent = m.id and l.child - m.workflow = 0 and (m.workflow <> p_ids[1] or m.id not in (select unnest(p_kept)))
         returning l.parent, m.own)
     select array_agg(w.parent order by w.parent) into v_own from withdrawn w where w.own;

@@ -12,7 +12,7 @@ def declaration(handler: Handler[...]) -> dict[str, Any] | None:
     """The row of the table `follow_up` for *handler*, or None if it needs none."""
     # `follow_up` describes the job for `when_dead`, and `alert` the job for `on_failure`.
     row = dict(handler.follow_up or {}) | ({} if handler.alert is None else {"on_failure": handler.alert})
-    if handler.compensations:
+    if handler._is_saga:
         from supervisor.model.sources import fixed_step_names
 
         row["compensates"] = sorted(handler.compensations)
@@ -26,11 +26,7 @@ def declaration(handler: Handler[...]) -> dict[str, Any] | None:
             row |= {"wants_child": sorted(with_child), "wants_kind": sorted(with_child | with_union)}
     if handler.is_workflow and handler.when_dead is not None:
         row["asks"] = True
-    if (
-        handler.pass_on_priority
-        and handler.when_dead
-        and (handler.compensations or not handler.when_dead._has_priority)
-    ):
+    if handler.pass_on_priority and handler.when_dead and (handler._is_saga or not handler.when_dead._has_priority):
         row["pass_on_priority"] = True
     return row or None
 

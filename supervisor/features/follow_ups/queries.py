@@ -54,10 +54,14 @@ def replacing_or_compensated_ancestors(schema: str, job_id: int) -> Operation[Ro
 
 def family_notices(schema: str, job_id: int, limit: int) -> Operation[Rows]:
     """The rows of sql/family_notices.sql. There are none before the migration, or for a role without the right."""
-    [(has_privilege,)] = yield from send(
-        schema, "select has_function_privilege(to_regprocedure('{schema}.family_notices(bigint, integer)'), 'execute')"
-    )
-    return (yield from ask(schema, "family_notices", id=job_id, most=limit)) if has_privilege else []
+    rows: list[Any] = []
+    for name in ("family_notices", "saga_notices"):
+        [(has_privilege,)] = yield from send(
+            schema, f"select has_function_privilege(to_regprocedure('{{schema}}.{name}(bigint, integer)'), 'execute')"
+        )
+        if has_privilege:
+            rows += yield from ask(schema, name, id=job_id, most=limit)
+    return rows
 
 
 def child_counts(schema: str, job_id: int) -> Operation[Rows]:

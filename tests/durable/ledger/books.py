@@ -179,6 +179,8 @@ class Books:
         for one in events:
             if self._is_named(one):
                 self.totals[one.what] += 1
+                if one.what == "reverse" and self.jobs[one.job].status == "done":
+                    self.totals["reverse in a successful child"] += 1
             elif one.what != "reverse" or not self._is_excused(one, events):
                 raise Violation(f"not named: {one.what} of {one.step} in job {one.job}")
         busy = {row.id for row in self.jobs.values() if row.status == "queued"}

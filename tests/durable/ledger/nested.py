@@ -20,19 +20,23 @@ from tests.durable.ledger.incident import expire
 
 _BACKOFF_S = 600
 _MAX_DEPTH = 3
+_NESTED = ("workflow", "saga")
 ChildJob = getattr(supervisor, "ChildJob", str)  # releases before 0.9.0 leave that parameter at its default
 
 Plan = list[tuple[str, Any]]
-"""Each entry is `step`, `async` or `sync` with the name of a resource, or `workflow` with another plan."""
+"""Each entry is `step`, `async` or `sync` with the name of a resource, or `workflow` or `saga` with another plan.
+A `saga` is reversed by its own compensations, and a `workflow` by that of its gather.
+"""
 
 
 def _generate(rng: Random, numbers: Iterator[int], depth: int = 0) -> Plan:
-    ways = rng.choices(("step", "async", "sync", "workflow"), (3, 2, 1, _MAX_DEPTH - depth), k=rng.randint(1, 3))
-    return [(way, _generate(rng, numbers, depth + 1) if way == "workflow" else f"r{next(numbers)}") for way in ways]
+    nesting = _MAX_DEPTH - depth
+    ways = rng.choices(("step", "async", "sync", *_NESTED), (3, 2, 1, nesting / 2, nesting), k=rng.randint(1, 3))
+    return [(way, _generate(rng, numbers, depth + 1) if way in _NESTED else f"r{next(numbers)}") for way in ways]
 
 
 def _names(plan: Plan) -> list[str]:
-    return [name for way, part in plan for name in (_names(part) if way == "workflow" else [part])]
+    return [name for way, part in plan for name in (_names(part) if way in _NESTED else [part])]
 
 
 class Provider:
@@ -95,6 +99,8 @@ async def provision(job: AsyncJob, plan: Plan) -> list[str]:
     for way, part in plan:
         if way == "step":
             await job.step("create", create, job, part, item=part)
+        elif way == "saga":
+            await job.gather("saga", [NewJob("nested.workflow", {"plan": part})])
         else:
             await job.gather("child", [NewJob(f"nested.{way}", {"plan" if way == "workflow" else "name": part})])
     return _names(plan)

@@ -39,7 +39,7 @@ Program = dict[str, tuple[Node, ...]]
 def generate(rng: Random) -> Program:
     program: Program = {}
 
-    def workflow() -> str:
+    def workflow(*, is_child: bool = False) -> str:
         kind = f"{rng.choices(STYLES, (7, 2, 1))[0]}{len(program)}"
         program[kind], numbers = (), {what: count() for what in _WEIGHTS}
 
@@ -48,7 +48,9 @@ def generate(rng: Random) -> Program:
                 what = "charge"
             name, parts = f"{what}{next(numbers[what]) % MOST_NAMES}", ()
             if what == "gather":
-                parts = tuple(workflow() for _ in range(rng.choice((1, 1, 2))) if len(program) < MOST_WORKFLOWS)
+                parts = tuple(
+                    workflow(is_child=True) for _ in range(rng.choice((1, 1, 2))) if len(program) < MOST_WORKFLOWS
+                )
             elif what in ("loop", "branches"):
                 parts = tuple(block(rng.randint(1, 2), depth + 1) for _ in range(1 + (what == "branches")))
             return Node(what, name, rng.random() < (0.5 if what == "loop" else 0.2), parts)
@@ -57,7 +59,11 @@ def generate(rng: Random) -> Program:
             return tuple(node(what, depth) for what in rng.choices([*_WEIGHTS], [*_WEIGHTS.values()], k=size))
 
         first = (node("charge", 0),) if rng.random() < 0.7 else ()
-        program[kind] = (*first, *block(rng.randint(1, 2), 0), node(rng.choice(("verify", "sleep", "signal")), 0))
+        if is_child and rng.random() < 0.5:  # it succeeds by itself, unless its own child does not
+            program[kind] = (*first, node(rng.choice(("charge", "reserve", "legs", "gather")), 0))
+        else:
+            last = rng.choice(("verify", "sleep", "signal"))
+            program[kind] = (*first, *block(rng.randint(1, 2), 0), node(last, 0))
         return kind
 
     workflow()

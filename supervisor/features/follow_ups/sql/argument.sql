@@ -13,6 +13,12 @@ language sql immutable as $fn$
                 else to_jsonb(coalesce(p_value, 'null')) end
 $fn$;
 
+-- step_label: a step's name as commands accept it. Internal.
+create or replace function {schema}.step_label(p_name text, p_number integer) returns text
+language sql immutable as $fn$
+    select p_name || case when p_number > 1 then '#' || p_number else '' end
+$fn$;
+
 -- ended_jobs: a failed workflow's child jobs and their outcomes, for its follow-up. Internal.
 --
 -- Results  are omitted beyond a total of 8 MiB. The job of `compensate=` gets their exact forms.
@@ -81,12 +87,13 @@ $fn$;
 --
 -- Origins  are included for step_undone. A done step with the forgotten origin was repeated by a step that has its key.
 -- Ends     stopped_s is for `compensate_after`. A step that has recorded no end was over when its workflow ended.
+-- Gathers  One that has the name of a step gets child_ids in place of members, so that it gets no compensation.
 create or replace function {schema}.ended_steps(p_id bigint, p_room bigint) returns jsonb
 language plpgsql stable as $fn$
 declare
     -- The job of `compensate=` reads from each identity whether its step had a compensation (model/rollback.py).
     v_is_compensation constant boolean := exists (select from {schema}.follow_up f where f.job -> 'job' ->> 'kind' like '%.compensate'
-                                                     and f.kind = (select d.kind from {schema}.dead_letter d where d.id = p_id));
+                                                     and f.kind = {schema}.kind_of_ended(p_id));
 begin
     if (select sum(100 + octet_length(s.name) + coalesce(octet_length(s.origin), 0) + coalesce(octet_length(s.value::text), 0)
                    + case when s.item is null then 0 else 2 * octet_length(s.identity::text) end)
@@ -100,12 +107,13 @@ begin
                 'unfinished', coalesce(jsonb_agg(n.fields || jsonb_build_object('interrupted',
                                            {durable.was_interrupted(s)})
                                        || case when v_is_compensation then jsonb_build_object('stopped_s', extract(epoch from coalesce(
-                                                   s.ended_at, (select d.finished_at from {schema}.dead_letter d where d.id = p_id))))
+                                                   s.ended_at, (select d.finished_at from {schema}.dead_letter d where d.id = p_id), statement_timestamp())))
                                                else '{}' end order by s.place)
                                        filter (where s.state <> 'done' and s.kind = 'step'), '[]'),
-                'gathers', coalesce(jsonb_agg(n.fields || case when v_is_compensation and s.origin is distinct from {forgotten_origin}
-                                                                   and s.name not in (select unnest({schema}.names_of_steps(p_id)))
-                                                              then {schema}.ended_gather(s.job_id, s.jobs, case when s.state = 'done' then s.value end) else '{}' end order by s.place)
+                'gathers', coalesce(jsonb_agg(n.fields || case when s.kind <> 'jobs' or not v_is_compensation or s.origin = {forgotten_origin} then '{}'
+                                                              when s.name in (select unnest({schema}.names_of_steps(p_id)))
+                                                              then jsonb_build_object('child_ids', {schema}.ended_gather(s.job_id, s.jobs, null) -> 'members')
+                                                              else {schema}.ended_gather(s.job_id, s.jobs, case when s.state = 'done' then s.value end) end order by s.place)
                                     filter (where s.kind = 'jobs'), '[]'))
               from {schema}.step s
              cross join lateral jsonb_build_object('name', s.name, 'number', s.number, 'origin', s.origin,

@@ -157,7 +157,8 @@ begin
     if v_step.jobs is not null and {schema}.is_saga(p_id) then
         perform {schema}.mark_resolved(p_follow_up, v_step.jobs);
         delete from {schema}.unique_hold h
-         where h.job_id = any (v_step.jobs) and not exists (select from {schema}.job j where j.id = h.job_id offset 0)
+         where h.job_id = any ((select {schema}.reversed_jobs(p_id, p_follow_up, p_name, v_step.jobs))::bigint[])
+           and not exists (select from {schema}.job j where j.id = h.job_id offset 0)
            and not exists (select from {schema}.job_after l where l.parent = h.job_id and l.child + 0 = p_id and l.joined offset 0);
     end if;
     perform {schema}.leave_steps(p_id, v_places || v_step.place, p_follow_up);

@@ -11,30 +11,25 @@
 -- Late questions   What an unfinished when_dead handler will compensate is unknown. The header is then set when the
 --                  retried job stops waiting for it, and the next run asks (durable/branches/kept_work.py).
 
--- step_label: a step's name as commands accept it. Internal.
-create or replace function {schema}.step_label(p_name text, p_number integer) returns text
-language sql immutable as $fn$
-    select p_name || case when p_number > 1 then '#' || p_number else '' end
-$fn$;
-
 -- pending_compensations: the steps that the compensation job p_follow_up has yet to reverse. Internal.
 --
 -- It reads the job's own argument and steps, as `_steps_to_compensate` in model/rollback.py does.
+-- Returns  finished is null for a gather that has no compensation, but child sagas (child_sagas.sql).
 create or replace function {schema}.pending_compensations(p_follow_up bigint)
 returns table (name text, number integer, finished boolean)
 language plpgsql stable as $fn$
 begin
     return query
-    select e.name, e.number, coalesce(e.succeeded, e.interrupted is null)
-      from (select j.payload -> 'ended' from {schema}.job j where j.id = p_follow_up
+    select e.name, e.number, e.finished
+      from (select c.name, c.number, c.finished
+              from (select j.payload -> 'ended' from {schema}.job j where j.id = p_follow_up
+                     union all
+                    select d.payload -> 'ended' from {schema}.dead_letter d where d.id = p_follow_up) a (ended)
+             cross join lateral {schema}.compensable_steps(a.ended) c
              union all
-            select d.payload -> 'ended' from {schema}.dead_letter d where d.id = p_follow_up) a (ended)
-      join {schema}.follow_up f on f.kind = a.ended ->> 'kind'
-     cross join lateral jsonb_to_recordset((a.ended -> 'steps') || (a.ended -> 'unfinished')
-                                           || jsonb_path_query_array(a.ended, '$.gathers[*] ? (exists (@.members))'))
-           as e (name text, number integer, interrupted boolean, succeeded boolean)
-     where {follow_ups.compensates(f.job, e.name, e.interrupted is not false)}
-       and not exists (select from {schema}.step s
+            select distinct s.entry ->> 'name', (s.entry ->> 'number')::integer, null::boolean from {schema}.sagas_of_follow_up(p_follow_up) s
+             where s.entry -> 'id' = s.entry -> 'via' and s.outcome is distinct from 'kept') e
+     where not exists (select from {schema}.step s
                         where s.job_id = p_follow_up and s.state = 'done'
                           and s.name = ('undone ' || {schema}.step_label(e.name, e.number)) collate "C" offset 0);
 end

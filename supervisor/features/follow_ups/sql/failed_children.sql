@@ -27,44 +27,47 @@ begin
 end
 $fn$;
 
--- compensated_members: the child jobs in the payload of the compensation job p_id, with the names of their gathers. Internal.
+-- members_of: the child jobs in the argument of a compensation job, with the names of their gathers. Internal.
+create or replace function {schema}.members_of(p_ended jsonb) returns table (id bigint, name text)
+language sql immutable rows 1 as $fn$
+    select m.id, g.name from jsonb_to_recordset(p_ended -> 'gathers') as g (name text, members bigint[]), unnest(g.members) as m (id)
+     where m.id is not null
+$fn$;
+
+-- compensated_members: members_of for the compensation job p_id. Internal.
 create or replace function {schema}.compensated_members(p_id bigint) returns table (id bigint, name text)
 language plpgsql stable rows 1 {pinned_scans} as $fn$
 begin
-    return query
-    select m.id, g.name
-      from {schema}.job j, jsonb_to_recordset(j.payload -> 'ended' -> 'gathers') as g (name text, members bigint[]), unnest(g.members) as m (id)
-     where j.id = p_id and m.id is not null;
+    return query select m.id, m.name from {schema}.job j, {schema}.members_of(j.payload -> 'ended') m where j.id = p_id;
 end
 $fn$;
 
--- describe_children: write `children` into the payload of the compensation job p_id, which has not run yet. Internal.
+-- child_records: the value of `children` in the argument of a compensation job, or null. Internal.
 --
 -- It has a ChildRecord (model/child_job.py) by id, for each child that has failed or whose compensation needs one. An
--- earlier call may have seen links that were then deleted with the workflow p_ended.
+-- earlier call may have seen links that were then deleted with the workflow.
 -- Size     Beyond the limit of a follow-up's payload, arguments are left out, those of successful children first.
-create or replace function {schema}.describe_children(p_id bigint, p_ended bigint) returns void
-language plpgsql {pinned_joins} as $fn$
+create or replace function {schema}.child_records(p_ended jsonb) returns jsonb
+language plpgsql stable {pinned_joins} as $fn$
 declare
-    v_declared jsonb;
-    v_children jsonb;
+    v_id       constant bigint := p_ended ->> 'id';
+    v_declared constant jsonb := (select f.job from {schema}.follow_up f where f.kind = p_ended ->> 'kind');
+    v_children jsonb := p_ended -> 'children';
     v_done     jsonb;
 begin
-    if not exists (select from {schema}.compensated_members(p_id)) then
-        return;
+    if not exists (select from {schema}.members_of(p_ended)) then
+        return null;
     end if;
-    select (select f.job from {schema}.follow_up f where f.kind = j.payload -> 'ended' ->> 'kind'), j.payload -> 'ended' -> 'children'
-      into v_declared, v_children from {schema}.job j where j.id = p_id;
     -- These gathers began before their compensation asked for the child.
     select jsonb_object_agg(h.id, h.record) into v_done
       from (select x.id, {schema}.child_record(x.kind, x.created_at, x.headers,
                                              case when sum(octet_length(x.payload::text)) over (order by x.id) <= {max_ended_bytes} then x.payload end) as record
               from {schema}.done_jobs(array(
-                   select m.id from {schema}.compensated_members(p_id) m
+                   select m.id from {schema}.members_of(p_ended) m
                     where v_declared -> 'wants_child' ? m.name and not exists (
-                          select from {schema}.job_after l where l.parent = m.id and l.child + 0 = p_ended and l.member ->> 'stored' is not null offset 0))) x) h;
+                          select from {schema}.job_after l where l.parent = m.id and l.child + 0 = v_id and l.member ->> 'stored' is not null offset 0))) x) h;
     with members as materialized (
-        select m.id, bool_or(v_declared -> 'wants_child' ? m.name) is true as is_wanted from {schema}.compensated_members(p_id) m group by m.id),
+        select m.id, bool_or(v_declared -> 'wants_child' ? m.name) is true as is_wanted from {schema}.members_of(p_ended) m group by m.id),
     records as materialized (
         select m.id, coalesce(
                (select {schema}.child_record(d.kind, d.created_at, d.headers,
@@ -80,12 +83,23 @@ begin
                                       where m.is_wanted and s.job_id = d.id and s.kind in ('step', 'transaction') and s.identity is not null))
                   from {schema}.dead_letter d where d.id = m.id),
                (v_children -> m.id::text) - 'failure', v_done -> m.id::text,
-               (select l.member from {schema}.job_after l where l.parent = m.id and l.child + 0 = p_ended)) as record
+               (select nullif(l.member - 'sagas', '{}') from {schema}.job_after l where l.parent = m.id and l.child + 0 = v_id)) as record
           from members m)
     select jsonb_object_agg(r.id, case when r.bytes <= {max_ended_bytes} then r.record else r.record - '{stored,steps,created_s}'::text[] end)
       into v_children
       from (select x.*, sum(octet_length(x.record::text)) over (order by x.record ->> 'failure' is null, x.id) as bytes
               from records x where x.record is not null) r;
+    return v_children;
+end
+$fn$;
+
+-- describe_children: write `children` into the payload of the compensation job p_id, which has not run yet. Internal.
+create or replace function {schema}.describe_children(p_id bigint, p_ended bigint) returns void
+language plpgsql {pinned_joins} as $fn$
+declare
+    v_children constant jsonb := (select {schema}.child_records(j.payload -> 'ended') from {schema}.job j
+                                   where j.id = p_id and j.payload -> 'ended' -> 'id' = to_jsonb(p_ended));
+begin
     update {schema}.job j set payload = jsonb_set(j.payload, '{ended,children}', v_children) where j.id = p_id and v_children is not null;
 end
 $fn$;

@@ -49,8 +49,12 @@ begin
                    select from {schema}.job j where j.id = (v_parent.follow_up ->> 'id')::bigint
                     union all select from {schema}.dead_letter d where d.id = (v_parent.follow_up ->> 'id')::bigint) then
                 select max(case when v_child.id = any (s.jobs) then 'replaced' when v_parent.has_ended then 'compensated' end) into fate
-                  from {schema}.step s where s.job_id = workflow and v_parent.compensates ? s.name
-                   and (s.kind <> 'jobs' or s.name not in (select unnest({schema}.names_of_steps(workflow))));
+                  from {schema}.step s where s.job_id = workflow and (v_parent.compensates ? s.name
+                   and (s.kind <> 'jobs' or s.name not in (select unnest({schema}.names_of_steps(workflow))))
+                   or {schema}.step_label(s.name, s.number) in (
+                      select jsonb_array_elements_text(c.headers -> {sagas_header})
+                        from (select j.headers from {schema}.job j where j.id = (v_parent.follow_up ->> 'id')::bigint
+                               union all select d.headers from {schema}.dead_letter d where d.id = (v_parent.follow_up ->> 'id')::bigint) c));
             end if;
             if fate is null and v_parent.has_ended and exists (
                    select from {schema}.past_step s where s.job_id = workflow and s.follow_up = (v_parent.follow_up ->> 'id')::bigint) then

@@ -99,3 +99,36 @@ begin
      where n.nth <= p_most order by n.what, n.id;
 end
 $fn$;
+
+-- saga_notices: what a compensation does with successful child sagas, for their workflow or for one of them. Internal.
+--
+-- Returns  as family_notices. what: `saga_reversed`, `saga_kept`, `saga_in_doubt` or `saga_pending`. related: the
+--          compensation job. Once that job is done, only its steps in the history tell.
+-- Locks    none.
+-- Rights   those of its owner.
+create or replace function {schema}.saga_notices(p_id bigint, p_most integer)
+returns table (what text, id bigint, kind text, related bigint, step text, undone_at timestamptz, total bigint)
+language plpgsql stable security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
+#variable_conflict use_column
+begin
+    return query
+    with follow_ups as materialized (
+        select w.id = p_id as is_own, substring(w.headers -> {follow_up_header} ->> 'id' from '^[0-9]{1,18}$')::bigint as id
+          from {schema}.jobs_of(p_id || case when {schema}.kind_of_ended(p_id) is null then {schema}.ancestors_of(p_id) end) w
+         where w.headers ? {follow_up_header} and not w.headers -> {follow_up_header} ? 'held'),
+    notices (what, id, related, is_own) as (
+        select 'saga_' || coalesce(s.outcome, case when {follow_ups.is_in_doubt(s.entry)} then 'in_doubt' else 'pending' end),
+               (s.entry ->> 'id')::bigint, f.id, f.is_own
+          from follow_ups f cross join lateral {schema}.sagas_of_follow_up(f.id) s
+         union all
+        select 'saga_' || m.parts[2], m.parts[1]::bigint, f.id, f.is_own
+          from follow_ups f cross join lateral {schema}.done_jobs(array[f.id]) h
+         cross join lateral json_to_recordset(h.steps) as s (name text)
+         cross join lateral regexp_match(s.name, format('^' || {child_saga_step} || '$', '([0-9]{1,18})', '(reversed|kept)')) as m (parts)
+         where m.parts is not null)
+    select n.what, n.id, (select j.kind::text from {schema}.jobs_of(array[n.id]) j), n.related, null::text, null::timestamptz, n.total
+      from (select x.*, count(*) over (partition by x.what) as total, row_number() over (partition by x.what order by x.id) as nth
+              from notices x where x.is_own or x.id = p_id) n
+     where n.nth <= p_most order by n.what, n.id;
+end
+$fn$;

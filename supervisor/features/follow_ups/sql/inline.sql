@@ -63,3 +63,17 @@ end if;
 -- is_cleanup_skipped(job): whether an operator has cancelled the job without its failure handlers (skipping.sql).
 (select (mark ->> 'event' = 'compensation_skipped' and coalesce((mark ->> 'until_claims')::bigint >= $job.claims, true)) is true
    from (select jsonb_path_query_array($job.errors, '$[*] ? (@.event == "compensation_skipped" || @.event == "retried")') -> -1) latest (mark))
+
+
+-- has_saga_step(follow_up, id, name): whether this compensation job has finished that step for the child saga `id`.
+exists (select from {schema}.step own
+         where own.job_id = $follow_up and own.name = format({child_saga_step}, $id, $name) collate "C" and own.state || '' = 'done' offset 0)
+
+
+-- is_in_doubt(entry): whether a child saga is reversed only if an operator says so (child_sagas.sql).
+($entry ? 'doubt' or not $entry ? 'ended')
+
+
+-- has_child_workflow(ids): whether one of these jobs has steps, and a workflow has gathered it.
+exists (select from {schema}.job_after l
+         where l.parent = any ($ids) and l.failed = 'gather' and exists (select from {schema}.step s where s.job_id = l.parent offset 0))

@@ -36,6 +36,12 @@ begin
        and (s.kind <> 'jobs' or s.name <> all (i.steps_only))
        and (not f.job ? 'compensates'
             or {follow_ups.compensates(f.job, s.name, not p_sure or e.may_have_effect)});
+    return query
+    select e.id, e.step, e.place, case when p_sure or e.step is null then e.effect else 'parent_compensated' end
+      from (select x.id from unnest(p_ids) as x (id) where case when {follow_ups.has_gathered(x.id)} then {schema}.is_saga(x.id) end offset 0) i
+     cross join lateral jsonb_array_elements({schema}.child_sagas(
+           {schema}.ended_steps(i.id, {max_ended_bytes}) || jsonb_build_object('id', i.id, 'kind', {schema}.kind_of_ended(i.id)))) as s (entry)
+     cross join lateral {schema}.saga_effects(s.entry, null) e;
 end
 $fn$;
 
@@ -81,6 +87,7 @@ $fn$;
 --
 -- Params   p_retried: dead workflows that count as queued. p_ended: workflows that end anyway.
 -- Returns  the workflows that wait for those jobs, recursively, and the child jobs of their other gathers.
+--          Also the unfinished child sagas that they reverse if those succeed first.
 create or replace function {schema}.failing_with(p_lost bigint[], p_retried bigint[], p_ended bigint[]) returns bigint[]
 language plpgsql stable as $fn$
 declare
@@ -100,7 +107,21 @@ begin
         v_failing := v_failing || p_lost;
         v_siblings := v_siblings || v_members;
     end loop;
-    return v_failing || {schema}.cancelled_with(
+    return array(
+        with recursive sagas (id) as (
+            select unnest(v_failing)
+             union
+            select c.id from sagas w
+             cross join lateral (select f.job -> 'compensates' from {schema}.follow_up f
+                                  where f.kind = {schema}.kind_of_ended(w.id) and f.job ? 'compensates' offset 0) f (names)
+             cross join lateral (select x.jobs from {schema}.step x
+                                  where x.job_id = w.id and x.kind = 'jobs'
+                                    and (not f.names ? x.name or x.name = any ({schema}.names_of_steps(w.id))) offset 0) s
+             cross join lateral (select j.id, j.headers from {schema}.job j where j.id = any (s.jobs)
+                                  union all
+                                 select d.id, d.headers from {schema}.dead_letter d where d.id = any (s.jobs) and d.id = any (p_retried) offset 0) c
+             where {follow_ups.parent_of(c)} = w.id and c.id <> all (p_ended) and {schema}.is_saga(c.id))
+        select s.id from sagas s) || {schema}.cancelled_with(
         array(select w.id from unnest(v_failing) as w (id) join {schema}.follow_up f on f.kind = {schema}.kind_of_ended(w.id) where f.job ? 'job'),
         v_siblings || v_failing || p_ended);
 end
@@ -131,6 +152,9 @@ begin
                                where d.id = r.ended and d.headers -> {follow_up_header} @> jsonb_build_object('id', r.id, 'held', true));
         return query
         select r.id, c.name, 0, case when c.finished then 'compensated' else 'maybe_compensated' end from {schema}.pending_compensations(r.id) c
+         where c.finished is not null
+         union all
+        select e.* from {schema}.sagas_of_follow_up(r.id) s, {schema}.saga_effects(s.entry, r.id) e where s.outcome is null
          union all
         select r.id, null, 0, 'handler' from jsonb_each(r.payload) a
          where (a.value -> 'steps' <> '[]' or a.value -> 'unfinished' <> '[]')
@@ -278,7 +302,8 @@ begin
 
     -- A cancelled child job that is still running is compensated when it stops, and then requeued.
     return query
-    select e.id, e.step, e.place, case when e.step is null then 'handler_pending' else 'child_compensated_and_repeated' end
+    select e.id, e.step, e.place,
+           case when e.effect = 'handler' then 'handler_pending' when e.step is null then e.effect else 'child_compensated_and_repeated' end
       from {schema}.cancel_effects(array(select j.id from {schema}.job j where j.id = any (v_members) and j.cancel_at is not null)) e;
 
     -- A deleted child job has no link. A workflow with a diverged child job fails too, but `compensate=` is then held.
@@ -295,7 +320,7 @@ begin
      union all
     select * from {schema}.reversed_steps({schema}.failing_with(v_child_ids || v_cancelled, v_retried, v_ended), false)
      union all
-    select e.* from {schema}.reversed_steps({schema}.failing_with(v_diverged, v_retried, v_ended), false) e where e.step is null;
+    select e.* from {schema}.reversed_steps({schema}.failing_with(v_diverged, v_retried, v_ended), false) e where e.effect = 'parent_handler';
 
     return query select * from {schema}.follow_up_effects(v_requeued);
     return query
@@ -352,6 +377,9 @@ begin
         return query
         select w.id, c.name, -c.ordinality::integer, case when c.finished then 'compensated' else 'maybe_compensated' end
           from unnest(v_related_ids) as w (id), {schema}.pending_compensations({schema}.held_compensation(w.id)) with ordinality c
+         where c.finished is not null
+         union all
+        select e.* from unnest(v_related_ids) as w (id), {schema}.sagas_of_follow_up({schema}.held_compensation(w.id)) s, {schema}.saga_effects(s.entry, null) e
          union all
         select * from {schema}.cancel_effects({schema}.cancelled_with(v_related_ids, '{}'));
         return;

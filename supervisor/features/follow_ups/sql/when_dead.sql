@@ -36,6 +36,7 @@ declare
     v_failed_id bigint;
     v_children  jsonb;
     v_job       record;
+    v_waits     boolean;
 begin
     select j.claims, j.headers, {schema}.key_of(j.id, j.unique_key) as key into v_job from {schema}.job j where j.id = p_id;
     v_failed_id := case when v_job.claims = 0 then {follow_ups.ended_of(v_job)} end;
@@ -49,8 +50,10 @@ begin
         end if;
         return true;
     end if;
+    v_waits := {schema}.wait_behind(p_id, {schema}.unstopped(v_failed_id));  -- first, so that no child stops unnoticed
     perform {schema}.describe_children(p_id, v_failed_id);
-    if {schema}.wait_behind(p_id, {schema}.unstopped(v_failed_id)) then
+    perform {schema}.describe_sagas(p_id);
+    if v_waits then
         return false;
     end if;
     v_children := {schema}.ended_jobs(v_failed_id);

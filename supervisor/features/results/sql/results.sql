@@ -22,12 +22,16 @@ declare
     v_gated   bigint[];
     v_started timestamptz[];
     v_admitted bigint[];
+    v_has_child_workflow boolean;
 begin
     if current_setting('transaction_isolation') <> 'read committed' then
         raise exception 'finish_with_results needs READ COMMITTED, not %', current_setting('transaction_isolation') using errcode = 'QS002';
     end if;
-    if not exists (select from {schema}.session s where s.id = p_session and s.closed_at is null) then
+    select {follow_ups.has_child_workflow(p_ids)} into v_has_child_workflow from {schema}.session s where s.id = p_session and s.closed_at is null;
+    if not found then
         raise exception 'session % is closed', p_session using errcode = 'QS001';
+    elsif v_has_child_workflow then  -- a child job always has a result, so it ends here
+        perform {schema}.keep_sagas(p_session, p_ids, p_claims);
     end if;
     with gone as (
         delete from {schema}.job j
