@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from bench.tools.ports import free_port
-from supervisor import AsyncJob, Cancel, Reject, Retry, get_job, result_of, retry_jobs, workflow
+from supervisor import AsyncJob, Cancel, Reject, Retry, cancel_jobs, get_job, result_of, retry_jobs, workflow
 from supervisor.testing import drain
 from tests.durable.stage import Stage, stage  # noqa: F401
 from tests.support import warm
@@ -235,6 +235,18 @@ def test_a_trip_with_a_bug_is_dead_and_reverses_a_booking_whose_reply_was_lost(s
     trip = (fast_trip if fails_fast else names["book_trip"]).enqueue(conn).id
     drain(conn)
     assert (get_job(conn, trip).status, sorted(cancelled)) == ("dead", ["flight", "hotel"])
+
+
+def test_a_cancelled_tour_releases_its_outbound_flight_and_keeps_the_flight_home(stage, tmp_path):
+    def hold(flight: str) -> str:
+        return flight
+
+    conn, released = stage.conn, []
+    names = declared("sagas.md", "nested", tmp_path, airline=SimpleNamespace(hold=hold, release=released.append))
+    tour = names["book_tour"].enqueue(conn).id
+    drain(conn)
+    cancel_jobs(conn, tour)
+    assert (drain(conn)[-1].status, released) == ("done", ["LH400"])
 
 
 def test_a_conversation(db: Database, terminals: Terminals) -> None:

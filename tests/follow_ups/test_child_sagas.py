@@ -117,6 +117,16 @@ def test_child_sagas_are_reversed_in_order_although_the_history_has_nothing(db, 
     assert agency.released == REVERSED
 
 
+@pytest.mark.parametrize("with_parent", [True, False])
+def test_a_deleted_child_saga_is_reversed_with_its_workflow_or_else_is_in_doubt(db, with_parent):
+    agency = Agency(db, keep_payload=False)
+    agency.start("card", ("legs", "async", ["flight"]), "wait")
+    delete_jobs(agency.conn, [db.value("select id from supervisor.history"), *[agency.id] * with_parent])
+    expected = (None, ["flight", "card"]) if with_parent else ("in_doubt", ["card"])
+    assert (agency.cancel().reason, agency.released) == expected
+    assert db.value("select count(*) from supervisor.job_after") == 0
+
+
 def test_a_child_saga_is_reversed_if_its_sibling_fails_and_a_retry_books_both_again(db):
     agency = Agency(db)
     agency.down = {"hotel"}

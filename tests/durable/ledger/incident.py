@@ -134,7 +134,7 @@ class Incident:
     def _check(self) -> None:
         """Unchanged code passes `supervisor check --dead`."""
         for page in preflight.pages(self._conn, SCHEMA, preflight.Share(0, 1, 2**62, [], [], True)):
-            for job, steps in (one for one in page if one.steps):
+            for job, steps, *_ in (one for one in page if one.steps):
                 replay = Replay(job, [read_step(step) for step in steps])
                 replay.perform()
                 if (found := replay.found()) is not None:

@@ -143,15 +143,19 @@ class Comparison:
         if key:
             enqueue(conn, "nested.workflow", {"plan": plan}, **key)
         else:
-            retry_jobs(conn, root)
+            # A gather that nothing has compensated keeps its failed child saga, which resumes with the workflow.
+            retry_jobs(conn, status=["dead", "cancelled"], dependent="keep")
         drain(conn)
         provider.down.clear()
         drain(conn, ahead=_BACKOFF_S)
         drops = [call for call in provider.calls if call.startswith("drop")]
+        calls, first_run = provider.calls, 2 * len(self._created)
+        if not key and "saga" in str(self._plan):  # a failed child saga resumes at once, beside its workflow
+            calls = calls[:first_run] + sorted(calls[first_run:])
         return {
             "resources": set(provider.keys),
             "reversals": sorted(drops),
             # In an outage, a workflow does not wait with its own reversals for those of its child.
-            "order": [call.split()[0] for call in provider.calls] if self._down else provider.calls,
+            "order": [call.split()[0] for call in calls] if self._down else calls,
             "unfinished jobs": conn.execute("select count(*) from supervisor.job").fetchone()[0],
         }

@@ -152,7 +152,8 @@ begin
      where j.id = any (array(select l.child from {schema}.job_after l where l.parent = any (p_ids) and l.failed <> 'gather'))
      order by j.id for update;
     for r in
-        with deleted as (delete from {schema}.job_after l where l.parent = any (p_ids) returning l.*)
+        with deleted as (  -- a saga that is deleted with its child still needs the child's steps, and prune_gates follows
+            delete from {schema}.job_after l where l.parent = any (p_ids) and (l.member ? 'sagas' and l.child = any (p_ids)) is not true returning l.*)
         select g.child, g.failed = 'gather' as gathers,
                min(g.parent) filter (where g.failed in ('hold', 'cancel') and g.parent = any (p_not_done)) as deleted_parent
           from deleted g where g.child <> all (p_ids) group by 1, 2

@@ -95,8 +95,8 @@ $fn$;
 --
 -- Doubt    `earlier`: a release that left child sagas alone may have begun the workflow. `shared`: another workflow has
 --          gathered the child too. Descendants inherit it.
--- History  A child without kept steps is looked up there. If an earlier release ran it and it has expired, only the
---          gather's value can show that it was no saga.
+-- History  A child without kept steps is looked up there. If it was deleted, or an earlier release ran it and it has
+--          expired, only the kinds in the gather's value tell whether it was a saga.
 create or replace function {schema}.child_sagas(p_ended jsonb) returns jsonb
 language plpgsql stable {pinned_joins} as $fn$
 declare
@@ -114,18 +114,16 @@ begin
     return (
         with gathers as materialized (
             select g.name, g.number, coalesce(g.members, g.child_ids) as ids, g.members is not null and v_compensates ? g.name as is_compensated,
-                   case when v_is_earlier then not exists (
-                        select from {schema}.step s
-                         where s.job_id = v_id and s.name = g.name collate "C" and s.number = g.number and s.state || '' = 'done' and s.value::text ^@ '['
-                           and not exists (select from {schema}.follow_up f
-                                            where f.job ? 'compensates' and strpos(s.value::text, '[' || to_json(f.kind)::text) > 0)) end as may_have_sagas
+                   (select exists (select from {schema}.follow_up f where f.job ? 'compensates' and strpos(s.value::text, '[' || to_json(f.kind)::text) > 0)
+                      from {schema}.step s
+                     where s.job_id = v_id and s.name = g.name collate "C" and s.number = g.number and s.value::text ^@ '[') as names_saga
               from jsonb_to_recordset(p_ended -> 'gathers') as g (name text, number integer, members bigint[], child_ids bigint[])),
         known as materialized (
             select jsonb_object_agg(k.via, k.entries) as by_child
               from (select e.entry ->> 'via', jsonb_agg(e.entry order by e.nth)
                       from jsonb_array_elements(p_ended -> 'sagas') with ordinality as e (entry, nth) group by 1) k (via, entries)),
         children as materialized (
-            select c.id, c.name, c.number, c.may_have_sagas, k.by_child -> c.id::text as known,
+            select c.id, c.name, c.number, c.names_saga, k.by_child -> c.id::text as known,
                    (select l.member -> 'sagas' from {schema}.job_after l where l.parent = c.id and l.child + 0 = v_id) as kept,
                    exists (select from {schema}.job_after l where l.parent = c.id and l.child + 0 = v_id offset 0) as is_linked
               from (select distinct on (m.id) m.id, g.* from gathers g, unnest(g.ids) as m (id)
@@ -143,8 +141,9 @@ begin
                            when exists (select from {schema}.job_after l where l.parent = c.id and l.child <> v_id and l.failed = 'gather' offset 0)
                            then '{"doubt": "shared"}' else '{}' end::jsonb end as entry
               from children c, history h,
-                   jsonb_array_elements(coalesce(c.known, c.kept, h.by_child -> c.id::text, case when c.may_have_sagas and c.is_linked
-                                                 then jsonb_build_array(jsonb_build_object('id', c.id)) end)) with ordinality as e (entry, nth))
+                   jsonb_array_elements(coalesce(c.known, c.kept, h.by_child -> c.id::text,
+                                                 case when case when c.is_linked then v_is_earlier and c.names_saga is not false else c.names_saga end
+                                                      then jsonb_build_array(jsonb_build_object('id', c.id)) end)) with ordinality as e (entry, nth))
         select coalesce(jsonb_agg(case when e.bytes <= {max_ended_bytes} then e.entry else e.entry - 'ended' end order by e.id, e.nth), '[]')
           from (select x.*, sum(octet_length(x.entry::text)) over (order by x.id, x.nth) as bytes from entries x) e);
 end
