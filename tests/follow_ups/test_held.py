@@ -558,4 +558,4 @@ def test_a_compensation_does_not_wait_for_a_replaced_child_that_was_retried(stag
     assert retry_jobs(stage.conn, replaced).retried == 1
     before = len(stage.go().effects)
     cancel_jobs(stage.conn, stage.id)
-    assert sorted(stage.go().effects[before:]) == ["refund 9", "refund 90"]
+    assert sorted(stage.go().effects[before:]) == ["refund 7", "refund 9", "refund 90"]

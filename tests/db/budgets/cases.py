@@ -226,6 +226,7 @@ CASES = [
          "select failure_of_child(d), child_record(kind, now(), null, null) from dead_letter d where id = $dead"),
     case("saga_notices", "select describe_sagas($follow_up), sagas_of_follow_up($follow_up)", id="$dead"),
     case("select keep_sagas($session, '{$running}', '{1}'), reversed_jobs($gathering, $follow_up, 'g', '{$member}')"),
+    case("select compensated_members($follow_up), saga_effects(jsonb_build_object('id', $member), $follow_up)"),
     case("select skipped_effects('{$gathering}')", "cancel_without_cleanup", ids="{$gathering}"),
     case("select family_effects('retry', '{$dead}'), family_effects('compensate', '{$dead}')"),
     case("select ahead_on_key($member, 'gathering')"),
