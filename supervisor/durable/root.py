@@ -103,7 +103,7 @@ class Root:
         tree.loop_thread = threading.get_ident()
         task = tree.root_key = root.task = asyncio.current_task(loop)
         assert task is not None
-        running[task] = root
+        root.coroutine, running[task] = coroutine, root
         current_branch.set(root)
         context_token = None if self.mistakes is None else inside_workflow.set(self.mistakes)
         try:
@@ -128,7 +128,7 @@ class Root:
             assert final_error is not None
             raise final_error
         finally:
-            tree.over, tree.loop_thread, root.task = True, None, None
+            tree.over, tree.loop_thread, root.coroutine, root.task = True, None, None, None
             final_error = None  # its traceback refers to this frame
             del running[task]
             if context_token is not None:

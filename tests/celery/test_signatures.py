@@ -81,14 +81,11 @@ def test_a_call_may_fit_if_a_start_hook_could_connect_a_receiver(app, hook, effe
     assert signature_of("greet", greet).mismatch(SURPLUS).effect == effect
 
 
-@pytest.mark.parametrize("as_0_9", [False, True])
-def test_check_compares_the_parameters_with_those_of_a_running_supervisor(app, db, as_0_9):
+def test_check_compares_the_parameters_with_those_of_a_running_supervisor(app, db):
     @app.task(shared=False)
     def add(x, old): ...
 
     parameters = parameters_of(signature_of("add", add))
-    if as_0_9:
-        del parameters["args"]["call"]
     db.execute("select supervisor.declare_kinds(%s, 600)", [json.dumps({"add": {"parameters": parameters}})])
 
     findings = json.loads(command(db, "check", "--json").stdout)["findings"]

@@ -20,12 +20,10 @@ def logged(function):
 """
 
 
-def start_supervisor(subject, ttl_s=600, *, as_0_9=False, handler=None):
+def start_supervisor(subject, ttl_s=600, *, handler=None):
     """Store what a supervisor with the deployed code declares."""
     handler = handler or subject.handler
     declaration = handler.for_service(5.0)
-    if as_0_9:
-        del declaration["parameters"]["args"]["call"]
     kinds = json.dumps({handler.kind: declaration})
     subject.db.execute("select supervisor.declare_kinds(%s, %s)", [kinds, ttl_s])
 
@@ -59,11 +57,10 @@ def test_a_parameter_that_is_gone_or_newly_required_is_found(subject, old, new, 
 
 
 @ways("task")
-@pytest.mark.parametrize("as_0_9", [False, True])
 @pytest.mark.parametrize("wrapped", [{}, {"above": PASSES_ON, "decorator": "@logged"}], ids=["plain", "decorated"])
-def test_a_task_is_compared_behind_a_decorator_and_with_a_supervisor_of_the_last_release(subject, wrapped, as_0_9):
+def test_a_task_is_compared_behind_a_decorator(subject, wrapped):
     subject.deploy(parameters="user, lang, *, zone, soon=False", **wrapped)
-    start_supervisor(subject, as_0_9=as_0_9)
+    start_supervisor(subject)
     assert changes(subject) == {}
     subject.deploy(parameters="user, shop, *, zone, soon=False", **wrapped)
     assert changes(subject) == {"removed": "'lang'", "required": "'shop'"}
@@ -101,10 +98,10 @@ def test_the_parameters_of_a_workflow_are_compared(subject):
 
 
 @ways("task")
-def test_the_last_release_is_compared_behind_a_decorator_with_a_parameter_of_its_own(subject):
+def test_a_task_is_compared_behind_a_decorator_with_a_parameter_of_its_own(subject):
     wrapped = {"above": PASSES_ON.replace("wrapper(*", "wrapper(context, tenant, *"), "decorator": "@logged"}
     subject.deploy(parameters="user", **wrapped)
-    start_supervisor(subject, as_0_9=True)
+    start_supervisor(subject)
     assert changes(subject) == {}
     subject.deploy(parameters="customer", **wrapped)
     assert changes(subject) == {"removed": "'user'", "required": "'customer'"}

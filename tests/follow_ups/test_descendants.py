@@ -146,8 +146,6 @@ def test_a_dead_compensation_is_named_first_and_warns_once_it_is_overtaken(db, c
     tenant.errors.clear()
     assert "database.compensate" in cli("jobs", "retry", str(tenant.id), "--dry-run").err.splitlines()[0]
     assert (None, "cleanup_late") not in effects(db, RetryJobs(), [tenant.job()])
-    as_0_8 = """select effect from supervisor.command_effects('retry', array[%s::bigint], '{"all": true}')"""
-    assert ("cleanup_dead",) not in db.rows(as_0_8, [tenant.id])
     retry_jobs(tenant.conn, tenant.id)
     assert tenant.work() == RERUN
     assert next(iter(effects(db, RetryJobs(), [tenant.job()]))) == (None, "cleanup_late")

@@ -400,7 +400,9 @@ def test_changed_code_does_not_try_a_step_that_the_job_has_given_up(stage):
         await job.step("refund", stage.do, "refund")
         return await job.wait_for("told")
 
-    stage.start(order).conn.execute("update supervisor.step set origin = regexp_replace(origin, '[^ ]+ $', 'other ')")
+    stage.start(order).conn.execute(
+        "update supervisor.step set origin = regexp_replace(origin, '[^ ]+ $', 's1.other ')"
+    )
     assert "recorded this step next, but the code now calls 'ship'" in stage.signal("told").error("step")
     assert stage.effects == ["ship failed", "refund"]
 

@@ -412,7 +412,7 @@ async def test_an_explicit_prefetch_limits_the_backlog(board: Scoreboard) -> Non
 gates = {1: threading.Event(), 2: threading.Event()}
 
 
-@handler("x.until")
+@handler("x.until", steps=False)
 def until(job: Job) -> None:
     """A plain handler that ignores requests to stop."""
     gates[job.token].wait(20)

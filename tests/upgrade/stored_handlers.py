@@ -17,12 +17,12 @@ async def price(job: Job, n: int) -> tuple[Decimal, date]:
     return Decimal("19.90") * n, date(2026, 12, 24)
 
 
-async def charge(job: Job) -> int:
+async def charge(job: Job, n: int) -> int:
     record(job, "charge ran again")
     return 0
 
 
-async def cannot_tell(job: Job) -> int | None:
+async def cannot_tell(job: Job, n: int) -> int | None:
     raise InDoubt("the provider cannot tell")
 
 
@@ -42,7 +42,7 @@ async def order(job: Job, n: int, waits: str) -> None:
     elif waits == "sleep":
         got = await job.sleep("rest", timedelta(days=3000))
     else:
-        got = await job.step("charge", charge, job, find=cannot_tell)
+        got = await job.step("charge", charge, job, n, find=cannot_tell)
     # Strings could not be summed or formatted like this: the stored values have their types again.
     record(job, f"{sum(amount for amount, _ in prices)} on {prices[0][1]:%d.%m.%Y}, {waits}: {got}")
 

@@ -104,6 +104,7 @@ def test_every_row_of_every_table_and_view_is_as_it_was(stored, release):
     report = migrate(stored.conninfo)
 
     assert (report.before, report.after) == (SCHEMAS[release], known_version())
+    stored.execute("delete from supervisor.past_release where release = '0.10'")  # the only row that a migration adds
     assert content(stored, columns) == before
 
 

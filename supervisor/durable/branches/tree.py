@@ -81,6 +81,7 @@ class Branch:
     awaits: Any = None
     """The future on which the branch's task is suspended."""
     coroutine: Any = None
+    """What its task runs. A stack trace cannot find it through `follow`."""
     task: asyncio.Task[Any] | None = None
     call: Call | None = None
     """The call in which it waits, or whose function it runs."""

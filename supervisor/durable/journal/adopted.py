@@ -55,11 +55,14 @@ def has_other_data(call: Call, recorded_digest: str) -> bool:
     recorded = recorded_digest.partition(".")[0]
     if not recorded or recorded.startswith(NO_DIGEST):  # a closure or a `with` block had the data
         return False
+    without_job = tuple(argument for argument in call.args if not isinstance(argument, Job))  # it may have been added
     try:
-        text = repr(call.args) if _PLAIN.issuperset(map(type, call.args)) else _text_of(call.args, 0)
+        texts = [
+            repr(args) if _PLAIN.issuperset(map(type, args)) else _text_of(args, 0) for args in (call.args, without_job)
+        ]
     except _NotData:
         return False
-    return part_of(call.branch.tree.job_id, text, call.key) != recorded
+    return all(part_of(call.branch.tree.job_id, text, call.key) != recorded for text in texts)
 
 
 class _NotData(Exception):

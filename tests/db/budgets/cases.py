@@ -280,6 +280,7 @@ CASES = [
     case("""select has_arguments('k', jsonb_build_object('args', array[7]),
         jsonb_build_object('json', jsonb_build_object('a', 7)))"""),
     case("select ended_jobs($gathering), was_served()"),
+    case("doctor_held", grows=ALL),  # for people: it reads the jobs that are due within a minute
     case("doctor_follow_ups", older_s=0, grows=UNTIL_ANALYZED),
     case("select add_alerts('{$dead}')"),
     case("select kind_of_ended($dead)"),
