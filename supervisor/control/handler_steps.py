@@ -44,7 +44,7 @@ class HandlerStep:
         item: The step's `item`, if it has one that is not encrypted.
         follow_up, undone_at: The failure handler job that compensated or superseded the step, and the time of the
             compensation.
-        has_child_in_doubt: Whether the compensation of this gather has skipped an interrupted child job.
+        has_child_in_doubt: Whether this gather has an interrupted child job that has not been reversed.
     """
 
     name: str

@@ -230,7 +230,8 @@ def handler(
         when_dead: A failure handler for cleanup or compensation. It is enqueued with an `Ended` whenever a job of this
             kind becomes dead or is cancelled, for any reason. A retry of the failed job, and the next job with the same
             ordering key or unique key, wait for it to finish. The option takes effect when a supervisor first starts
-            with it, and stays in effect while no supervisor is running. See docs/sagas.md.
+            with it, and stays in effect while no supervisor is running. If the deployed code cannot continue the job's
+            steps, the failure handler is held until you retry or compensate the job. See docs/sagas.md.
         on_failure: A failure handler for alerts. It is enqueued with an `Ended` whenever a job of this kind becomes
             dead, but not when a job is cancelled. No other job waits for it. See docs/hooks.md.
         version: The version of the code, starting at 1. Increase it when you change a workflow's steps, and use

@@ -1,7 +1,7 @@
 """Implements `@workflow(compensate=...)` by generating a `when_dead` handler that reverses steps and child jobs.
 
 Always true: a finished or interrupted step or child job that has a compensation is never skipped silently. A gather is
-marked as compensated only after its child jobs have been reversed.
+marked as compensated only after its successful child jobs have been reversed.
 
 Elsewhere: calling one compensation (compensation.py); what it means for a retry (durable/calls/undo.py); waiting for a
 call that has no result (durable/calls/lost_calls.py); successful child sagas (child_sagas.py).
@@ -30,7 +30,6 @@ from supervisor.model.keys import json_form
 from supervisor.model.lost_call import LostCall, StepEnd
 from supervisor.model.outcome import InDoubt
 from supervisor.model.steps import COMPENSATION_SUFFIX, RESOLVE_CHILD_STEP, inside_step
-from supervisor.runtime.log import get_logger
 from supervisor.runtime.suggestions import quoted
 
 _END: Final = object()
@@ -122,6 +121,7 @@ class _Rollback:
         """Make the calls that need no operator, and return the others."""
         questions: list[Calls] = []
         about_children: list[Calls] = []
+        about_skipped: list[Calls] = []
         about_sagas: list[Calls] = []
         for step, needs_answer in _steps_to_compensate(self._compensations, self._ended):
             if needs_answer:
@@ -137,12 +137,15 @@ class _Rollback:
                 if in_doubt:
                     about_children.append(self._ask_about_children(step, in_doubt))
                 else:
-                    yield self._finish_gather(step)
+                    yield self._undo(step, _nothing)
+                # Earlier releases only logged these. Their steps come last, so that such a job can still be replayed.
+                if skipped := [id_ for id_, child in self._failed_children(step) if child.failure == "interrupted"]:
+                    about_skipped.append(self._ask_about_children(step, skipped))
             elif (step.name, step.number) in self._ends:
                 yield self._compensate_unfinished(step)
             else:
                 yield self._undo(step, *self._call(step, step.value))
-        remaining = [*questions, *about_children, *about_sagas]
+        remaining = [*questions, *about_children, *about_skipped, *about_sagas]
         return _in_turn(remaining) if remaining else None
 
     def _ask_about_step(self, step: EndedStep) -> Calls:
@@ -154,7 +157,7 @@ class _Rollback:
             value = yield self._ask_operator(f"{gather.label} (child job {job_id})")
             call = (_nothing,) if value is False else self._call(gather, value, self._child(job_id))
             yield self._job.step(f"{RESOLVE_CHILD_STEP}{job_id}", *call)
-        yield self._finish_gather(gather)
+        yield self._undo(gather, _nothing)
 
     def _name(self, name: str) -> str:
         return name if self._saga is None else self._saga.step_name(name)
@@ -200,10 +203,6 @@ class _Rollback:
                 elif record.failure == "interrupted":
                     in_doubt.append(job_id)
         return in_doubt
-
-    def _finish_gather(self, gather: EndedStep) -> Any:
-        skipped = [job_id for job_id, record in self._failed_children(gather) if record.failure == "interrupted"]
-        return self._undo(gather, partial(_report_in_doubt, self._ended.id, gather.label, skipped))
 
     def _compensate_gather(self, gather: EndedStep) -> Calls:
         members: list[int | None] = [*(gather.members or ())]
@@ -284,19 +283,7 @@ def _next_call(calls: Calls, answer: object) -> Any:
 
 
 def _nothing() -> None:
-    """The child job has had no effect, or the child sagas have been reversed."""
-
-
-def _report_in_doubt(workflow_id: int, step: str, child_ids: list[int]) -> None:
-    for child_id in child_ids:
-        get_logger("worker").warning(
-            "child.in_doubt",
-            child_id=child_id,
-            workflow_id=workflow_id,
-            step=step,
-            reason="the child job is in doubt: it was interrupted, may have taken effect, and has not been reversed",
-            remedy="check its effect by hand. To reverse such jobs, give the compensation a ChildJob parameter",
-        )
+    """A step that only records how far the compensation has got."""
 
 
 def _steps_to_compensate(by_name: Mapping[str, Compensation], ended: Ended) -> list[tuple[EndedStep, bool]]:

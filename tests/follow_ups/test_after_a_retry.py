@@ -1,6 +1,6 @@
 """What a retry has left behind in a job does not change how later failures and retries are handled."""
 
-from supervisor import Cancel, Ended, SyncJob, cancel_jobs, handler, retry_jobs
+from supervisor import Cancel, Ended, SyncJob, cancel_jobs, compensate_jobs, handler, retry_jobs
 from supervisor.testing import drain
 from tests.follow_ups.test_child_jobs import Trip
 from tests.follow_ups.test_dependent_work import own_registry  # noqa: F401
@@ -42,4 +42,6 @@ def test_a_job_that_has_kept_work_runs_its_failure_handler_again_after_an_invali
     drain(conn)
 
     assert db.value("select reason from supervisor.dead_letter where id = %s", [job_id]) == "step"
+    compensate_jobs(conn, job_id)
+    drain(conn)
     assert removed == ["folder", "folder"]

@@ -5,7 +5,6 @@ from dataclasses import dataclass
 
 import pytest
 from cryptography.fernet import Fernet
-from structlog.testing import capture_logs
 
 from supervisor import (
     Cancel,
@@ -112,7 +111,7 @@ def test_a_person_decides_last_if_the_compensation_needs_a_result(db, answer):
     assert ("parts", "in_doubt") not in effects(db, RetryJobs(), [site.id])
 
 
-def test_other_compensations_skip_an_interrupted_child_and_every_front_end_says_so(db, cli, dashboard):
+def test_other_compensations_ask_about_an_interrupted_child_and_every_front_end_says_so(db, cli, dashboard):
     calls = []
 
     def remove(name: str | None) -> None:
@@ -121,16 +120,18 @@ def test_other_compensations_skip_an_interrupted_child_and_every_front_end_says_
     site = Site(db, remove, "done", "raised", "backoff")
     child, show = site.ids["backoff"], ("jobs", "show", str(site.id))
     assert f"1 dead (job {site.ids['raised']}), 2 queued, 1 waiting, 1 done" in cli(*show, COLUMNS="200").out
-    with capture_logs() as logs:
-        site.cancel()
-    assert calls == ["done"]
-    assert [line["child_id"] for line in logs if line["event"] == "child.in_doubt"] == [child]
+    compensation = site.cancel()
+    assert (compensation.reason, calls, len(site.refunds)) == ("in_doubt", ["done"], 2)
     assert next(iter(effects(db, RetryJobs(), [site.id]).items())) == (("parts", "in_doubt"), 1)
     page = dashboard()
     for text in (cli(*show, COLUMNS="200").out, page.get(f"/jobs/{site.id}").text):
         assert f"child job {child} (bucket)" in text
         assert "child in doubt" in text
     assert "In doubt" in page.get(f"/jobs/{child}").text
+
+    answer_step(site.conn, compensation.id, f"result of parts (child job {child})", "found")
+    assert (drain(site.conn)[-1].status, calls) == ("done", ["done", "found"])
+    assert ("parts", "in_doubt") not in effects(db, RetryJobs(), [site.id])
 
 
 @pytest.mark.parametrize("then", ["retry", "unique_key"])

@@ -13,6 +13,7 @@ from supervisor import (
     compensate_jobs,
     correct_job,
     delete_jobs,
+    get_job,
     handler,
     list_jobs,
     retry_jobs,
@@ -309,7 +310,9 @@ def test_child_jobs_go_on_until_the_compensation_is_asked_for(stage, shop):
     assert sorted(stage.go().effects[2:]) == ["refund 1", "refund 9"]
 
 
-def test_when_dead_and_on_failure_are_called_at_once(stage):
+@pytest.mark.parametrize("declare", [workflow, handler])
+@pytest.mark.parametrize("decision", ["compensate", "retry"])
+def test_when_dead_waits_for_a_decision_and_on_failure_alerts_at_once(stage, declare, decision):
     @handler("order.compensate")
     def clean_up(ended: Ended):
         stage.do("when_dead", ended.reason)
@@ -323,15 +326,23 @@ def test_when_dead_and_on_failure_are_called_at_once(stage):
     saga.break_it()
     assert (stage.effects, saga.held()) == (["charge 1", "on_failure saga"], 1)
 
-    @workflow("order", when_dead=clean_up)
+    names = ["charge"]
+
+    @declare("order", when_dead=clean_up, on_failure=alert)
     def fulfil(job: SyncJob):
-        job.step(f"step {job.token}", str)
+        job.step(names[-1], str)
         job.wait_for("late")
 
-    fulfil.enqueue(stage.conn)
+    order = fulfil.enqueue(stage.conn).id
     stage.go()
+    names.append("screen")
     signal(stage.conn, "late")
-    assert stage.go().effects[2:] == ["when_dead step"]
+    assert stage.go().effects[2:] == ["on_failure order"]
+    assert named(stage, CompensateJobs(), order) == [("order", None, "handler")]
+    names.pop()
+    (compensate_jobs if decision == "compensate" else retry_jobs)(stage.conn, order)
+    assert stage.go().effects[3:] == ["when_dead step"] * (decision == "compensate")
+    assert get_job(stage.conn, order).status == ("dead" if decision == "compensate" else "done")
 
 
 def test_an_error_before_a_step_that_waits_for_its_next_attempt_is_held(stage, shop):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from supervisor import cancel_jobs, reschedule_jobs, retry_jobs
+from supervisor import answer_step, cancel_jobs, reschedule_jobs, retry_jobs
 from supervisor.db.schema.migrate import migrate
 from tests.support.logins import OWNER
 from tests.support.service import ROOT, Service
@@ -80,3 +80,36 @@ def test_the_last_release_keeps_and_finishes_the_waits_of_compensate_after(blank
         db.wait_for("select count(*) from supervisor.job", 0, 90)
     undone = db.value("select array_agg(what order by what) from effect where what like 'undo%'")
     assert undone == ["undo box", "undo box", "undo nothing", "undo nothing"]
+
+
+@pytest.mark.timeout(300)
+def test_the_child_saga_of_a_workflow_of_the_last_release_is_reversed_only_after_an_answer(blank_db, old):
+    db = blank_db
+    assert old.command(db, "migrate").returncode == 0
+    conn = db.connect()
+    db.execute("create table effect (id serial, what text); create table outage (what text)")
+    waiting = "select count(*) from supervisor.step where name = 'never'"
+    undone = "select array_agg(what order by id) from effect where what like 'undo%'"
+
+    def supervisor_of(root):
+        return Service(db, handlers="tests.upgrade.nested_handlers", root=root, roles=OWNER, processes=1)
+
+    earlier = db.value("select id from supervisor.enqueue('nested.trip')")
+    with supervisor_of(old.root) as service:
+        db.wait_for(waiting, 1, 90)
+        service.stop()
+    migrate(db.conninfo)
+    later = db.value("select id from supervisor.enqueue('nested.trip')")
+    with supervisor_of(ROOT):
+        db.wait_for(waiting, 2, 90)
+        assert old.command(db, "jobs", "cancel", str(earlier), str(later), "--dry-run").returncode == 0
+        cancel_jobs(conn, earlier)
+        db.wait_for("select count(*) from supervisor.dead_letter where reason = 'in_doubt'", 1, 90)
+        assert db.value(undone) == ["undo card"]
+        assert old.command(db, "jobs", "show", str(earlier)).returncode == 0
+        asking = db.value("select id from supervisor.dead_letter where reason = 'in_doubt'")
+        answer_step(conn, asking, f"reverse child sagas of job {earlier}: legs", True)
+        db.wait_for("select count(*) from supervisor.job", 1, 90)
+        cancel_jobs(conn, later)
+        db.wait_for("select count(*) from supervisor.job", 0, 90)
+    assert db.value(undone) == ["undo card", "undo flight", "undo flight", "undo card"]

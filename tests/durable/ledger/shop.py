@@ -77,9 +77,7 @@ async def release(job: Job, receipt: tuple[int, str, str] | None) -> None:
 
 
 async def clean_up(job: AsyncJob, ended: Ended) -> None:
-    """It reverses only charges. As documented, it does not wait for a decision after a bad deploy."""
-    if Shop.current.had_mistakes and ended.reason in ("step", "jobs"):
-        Shop.current.books.excuse(ended.id)
+    """It reverses only charges."""
     for step in reversed(ended.steps):
         if step.name.startswith("charge"):
             await job.undo(step, refund, job, tuple(step.value))

@@ -48,12 +48,12 @@ begin
 end
 $fn$;
 
--- must_hold: whether the compensation of a job that has just moved to dead_letter waits for a person. Internal.
+-- must_hold: whether the follow-up of a job that has just moved to dead_letter waits for a person. Internal.
 create or replace function {schema}.must_hold(p_id bigint) returns boolean
 language plpgsql stable {pinned_joins} as $fn$
 begin
     return exists (select from {schema}.dead_letter d join {schema}.follow_up f on f.kind = d.kind
-                    where d.id = p_id and d.status = 'dead' and f.job ? 'compensates')
+                    where d.id = p_id and d.status = 'dead' and f.job ? 'job')
            and exists (select from {schema}.step s where s.job_id = p_id) and {schema}.has_diverged(p_id);
 end
 $fn$;

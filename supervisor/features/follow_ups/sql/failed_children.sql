@@ -104,7 +104,7 @@ begin
 end
 $fn$;
 
--- children_in_doubt: the interrupted child jobs of these sagas that their compensation has skipped, or will skip. Internal.
+-- children_in_doubt: the interrupted child jobs of these sagas about which their compensation asks, or that it has skipped. Internal.
 --
 -- Returns  step, undone_at: their gather.
 create or replace function {schema}.children_in_doubt(p_ids bigint[]) returns table (id bigint, workflow bigint, step text, undone_at timestamptz)

@@ -1,5 +1,5 @@
 -- Held compensations. A workflow that is dead because the deployed code cannot continue it may be a perfectly
--- good order, so `compensate=` waits for a person. diverged.sql says when.
+-- good order, so `compensate=` and `when_dead` wait for a person. diverged.sql says when.
 --
 --   follow_up_jobs --hold_compensation--> the compensation job waits, with the dead workflow as its prerequisite
 --       retry_job --withdraw_held--> it is deleted, and the workflow resumes       compensate_job --> it runs

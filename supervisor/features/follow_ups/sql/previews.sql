@@ -306,7 +306,7 @@ begin
            case when e.effect = 'handler' then 'handler_pending' when e.step is null then e.effect else 'child_compensated_and_repeated' end
       from {schema}.cancel_effects(array(select j.id from {schema}.job j where j.id = any (v_members) and j.cancel_at is not null)) e;
 
-    -- A deleted child job has no link. A workflow with a diverged child job fails too, but `compensate=` is then held.
+    -- A deleted child job has no link. A workflow with a diverged child job fails too, but its follow-up is then held.
     v_requeued := array(select d.id from {schema}.dead_letter d where d.id = any (p_ids || v_retried) and d.reason <> 'committed'
                         except select unnest(v_still_dead));
     select array_agg(m.id) filter (where not m.diverged), array_agg(m.id) filter (where m.diverged) into v_child_ids, v_diverged
@@ -318,9 +318,7 @@ begin
     select s.job_id, s.name::text, s.place, 'lacks_child' from {schema}.step s
      where s.job_id = any (v_retried) and {durable.is_open_gather(s)} and s.jobs && (v_child_ids || v_diverged)
      union all
-    select * from {schema}.reversed_steps({schema}.failing_with(v_child_ids || v_cancelled, v_retried, v_ended), false)
-     union all
-    select e.* from {schema}.reversed_steps({schema}.failing_with(v_diverged, v_retried, v_ended), false) e where e.effect = 'parent_handler';
+    select * from {schema}.reversed_steps({schema}.failing_with(v_child_ids || v_cancelled, v_retried, v_ended), false);
 
     return query select * from {schema}.follow_up_effects(v_requeued);
     return query
@@ -380,6 +378,8 @@ begin
          where c.finished is not null
          union all
         select e.* from unnest(v_related_ids) as w (id), {schema}.sagas_of_follow_up({schema}.held_compensation(w.id)) s, {schema}.saga_effects(s.entry, null) e
+         union all
+        select w.id, null, 0, 'handler' from unnest(v_related_ids) as w (id) where {schema}.held_compensation(w.id) is not null and not {schema}.is_saga(w.id)
          union all
         select * from {schema}.cancel_effects({schema}.cancelled_with(v_related_ids, '{}'));
         return;
