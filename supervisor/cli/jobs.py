@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from supervisor.cli.database_options import DatabaseOptions, with_database_options
-from supervisor.cli.options import Decrypt, JobId, Json
+from supervisor.cli.options import Decrypt, JobId, Json, check_ids
 from supervisor.cli.selection import selection_from_options, with_filter_options
 from supervisor.db.schema.job_columns import added_column_texts
 from supervisor.model.steps import COMPENSATED_STEPS_HEADER, DEPENDENT_WORK_HEADER, FOLLOW_UP_HEADER
@@ -39,7 +39,12 @@ def list_(
     limit: Annotated[int, typer.Option("--limit", "-n", min=1, max=10_000, help="Show at most this many jobs.")] = 20,
     before: Annotated[
         int | None,
-        typer.Option(metavar="ID", help="Show only jobs with a lower id. Use this for paging.", show_default=False),
+        typer.Option(
+            metavar="ID",
+            callback=check_ids,
+            help="Show only jobs with a lower id. Use this for paging.",
+            show_default=False,
+        ),
     ] = None,
     as_json: Json = False,
     **filters: Any,

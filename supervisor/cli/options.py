@@ -1,6 +1,6 @@
 """Options that several commands share. Every command imports this module, so it imports little itself."""
 
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
@@ -42,7 +42,16 @@ Plan = Annotated[
 RunDir = Annotated[
     str | None, typer.Option(metavar="DIR", help="Directory of the supervisor's run file.", show_default=False)
 ]
-JobId = Annotated[int, typer.Argument(metavar="ID", help="The job id.", show_default=False)]
+
+
+def check_ids(given: Any) -> Any:
+    """The callback of a parameter that takes an id or a list of ids. It refuses what no bigint can hold."""
+    if any(abs(one or 0) >= 2**63 for one in (given if isinstance(given, list | tuple) else [given])):
+        raise typer.BadParameter(f"an id is at most {2**63 - 1}")
+    return given
+
+
+JobId = Annotated[int, typer.Argument(metavar="ID", callback=check_ids, help="The job id.", show_default=False)]
 Decrypt = Annotated[
     bool, typer.Option("--decrypt", help="Decrypt encrypted values with the keys in SUPERVISOR_PAYLOAD_KEYS.")
 ]

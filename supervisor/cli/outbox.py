@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from supervisor.cli.database_options import DatabaseOptions, with_database_options
-from supervisor.cli.options import DryRun, Json, Plan, Yes
+from supervisor.cli.options import DryRun, Json, Plan, Yes, check_ids
 from supervisor.runtime import exit_codes
 
 if TYPE_CHECKING:
@@ -16,7 +16,10 @@ if TYPE_CHECKING:
     from supervisor.model.connections import SyncConn
 
 Topic = Annotated[str | None, typer.Option("--topic", help="Only events of this topic.", show_default=False)]
-Ids = Annotated[list[int] | None, typer.Argument(metavar="[ID]...", help="Ids of parked events.", show_default=False)]
+Ids = Annotated[
+    list[int] | None,
+    typer.Argument(metavar="[ID]...", callback=check_ids, help="Ids of parked events.", show_default=False),
+]
 All = Annotated[bool, typer.Option("--all", help="Select all parked events, or all in --topic.")]
 _BATCH_SIZE = 500
 
@@ -68,7 +71,7 @@ def list_(
     ] = False,
     pending: Annotated[bool, typer.Option("--pending", help="List events that are not published yet.")] = False,
     topic: Topic = None,
-    after: Annotated[int, typer.Option(help="Start after this id.")] = -1,
+    after: Annotated[int, typer.Option(help="Start after this id.", callback=check_ids)] = -1,
     limit: Annotated[int, typer.Option(min=1, max=10_000, help="Show at most this many events.")] = 50,
     as_json: Json = False,
 ) -> None:

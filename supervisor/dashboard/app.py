@@ -8,6 +8,7 @@ connections when a user opens a page, and closes them after a while without requ
 """
 
 import asyncio
+import re
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from functools import partial
@@ -45,6 +46,7 @@ from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.version import VERSION
 from supervisor.settings import Settings
 
+_HUGE_ID = re.compile("/jobs/[0-9]{20}")
 _USER_SCOPE_KEY = "supervisor.user"  # in the scope of a request
 
 log = get_logger("dashboard")
@@ -148,6 +150,9 @@ class Dashboard:
             )
             return self.answer(request, page_for_error(RequestRefused(403, text)), here="")
         path = _relative_path(request)
+        if _HUGE_ID.search(path):  # the router would convert it, which Python refuses for thousands of digits
+            no_such_id = RequestRefused(404, f"There is no such job: an id is at most {2**63 - 1}.")
+            return self.answer(request, page_for_error(no_such_id), here="")
         if path.startswith("/static/") or path == "/login" or self.guard.is_authenticated(request):
             return None
         if request.headers.get("authorization"):

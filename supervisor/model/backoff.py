@@ -16,7 +16,7 @@ Always true: a delay is finite and not negative, for any attempt number.
 
 from __future__ import annotations
 
-import math
+import sys
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
@@ -53,7 +53,7 @@ class Backoff:
         for name, value in (("base", self.base), ("cap", self.cap)):
             if isinstance(value, bool) or not isinstance(value, int | float):
                 raise TypeError(f"backoff {name} must be seconds as a number, not {type(value).__name__}")
-            if not math.isfinite(value) or value < 0:
+            if not 0 <= value <= sys.float_info.max:
                 raise ValueError(f"backoff {name} must be a finite number of seconds, 0 or more")
         if self.cap > MAX_DELAY_S:
             raise ValueError(f"backoff cap={self.cap:g} s is above the limit of {MAX_DELAY_S:g} s (30 days)")

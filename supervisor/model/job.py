@@ -16,7 +16,6 @@ Elsewhere: the services (run_services.py); the outcome of a run (outcome.py).
 
 from __future__ import annotations
 
-import math
 from asyncio import CancelledError
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -173,7 +172,7 @@ class Job:
                 note = last_note
         if isinstance(share, bool) or not isinstance(share, int | float):
             raise ValueError(f"progress must be a number from 0 to 1, not {type(share).__name__}")
-        if not math.isfinite(share) or not -_ROUNDING_TOLERANCE <= share <= 1 + _ROUNDING_TOLERANCE:
+        if not -_ROUNDING_TOLERANCE <= share <= 1 + _ROUNDING_TOLERANCE:
             raise ValueError(f"progress must be a number from 0 to 1, not {share!r}")
         if note is not None:
             note = str(note).replace("\0", "").encode("utf-8", "replace").decode()

@@ -5,7 +5,6 @@ Elsewhere: the table of options, and the rules for combining them (options.py).
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Coroutine, Iterable
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, overload
@@ -107,7 +106,7 @@ def check_seconds(name: str, value: object, maximum: float, *, allow_zero: bool 
     seconds = value.total_seconds() if isinstance(value, timedelta) else value
     if isinstance(seconds, bool) or not isinstance(seconds, int | float):
         raise InvalidJob(name, f"must be seconds or a timedelta, not {type(value).__name__}")
-    if not math.isfinite(seconds) or seconds > maximum or seconds < 0 or (seconds == 0 and not allow_zero):
+    if not 0 <= seconds <= maximum or (seconds == 0 and not allow_zero):  # NaN compares false with everything
         raise InvalidJob(
             name, f"must be {'0 or more' if allow_zero else 'more than 0'} and at most {maximum:,.0f} seconds"
         )

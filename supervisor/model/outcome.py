@@ -34,7 +34,6 @@ Elsewhere: the effect of an event on the job (model/transitions.py); the retry d
 from __future__ import annotations
 
 import linecache
-import math
 import time
 import traceback
 from asyncio import CancelledError
@@ -122,7 +121,7 @@ def _seconds(after: timedelta | float) -> float:
     seconds = after.total_seconds() if isinstance(after, timedelta) else after
     if isinstance(seconds, bool) or not isinstance(seconds, int | float):
         raise TypeError(f"after must be seconds or a timedelta, not {type(after).__name__}")
-    if not (math.isfinite(seconds) and 0 <= seconds <= MAX_DELAY_S):
+    if not 0 <= seconds <= MAX_DELAY_S:  # NaN compares false with everything
         raise ValueError(f"after must be 0 to {MAX_DELAY_S:g} seconds (366 days)")
     return float(seconds)
 

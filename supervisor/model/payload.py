@@ -41,6 +41,7 @@ _FLOAT_IS_INTEGER: Final = 2.0**53
 
 #: The reason for rejecting JSON text that is valid, but not an object.
 NOT_AN_OBJECT: Final = "must be the JSON text of an object"
+TOO_DEEP: Final = f"is nested deeper than {MAX_DEPTH} levels"
 
 
 class JsonText(str):
@@ -110,6 +111,17 @@ def encode_typed(value: Any, *, field: str, max_bytes: int) -> JsonText:
     return encode_value(plain, field=field, max_bytes=max_bytes)
 
 
+def is_too_deep(value: object) -> bool:
+    """Whether the dicts, lists and tuples of *value* exceed MAX_DEPTH. Serializers fail on those in their own words."""
+    level = [value]
+    for _ in range(MAX_DEPTH + 1):
+        containers = {id(item): item for item in level if isinstance(item, dict | list | tuple)}.values()
+        if not containers:
+            return False
+        level = [item for one in containers for item in (one.values() if isinstance(one, dict) else one)]
+    return True
+
+
 def encode_flat(payload: dict[str, Any], types: Mapping[str, Collection[type]]) -> JsonText | None:
     """A fast path of `encode` for scalar values. *types* has the allowed types for each name.
 
@@ -158,7 +170,7 @@ def parse_json(text: str, field: str) -> Any:
     try:
         return json.loads(text.removeprefix("\ufeff"), parse_int=_parse_int)
     except RecursionError:
-        raise InvalidJob(field, f"is nested deeper than {MAX_DEPTH} levels") from None
+        raise InvalidJob(field, TOO_DEEP) from None
     except json.JSONDecodeError as error:
         place = f"character {error.pos} (line {error.lineno}, column {error.colno})"
         raise InvalidJob(field, syntax_problem(error, place)) from None
@@ -279,7 +291,7 @@ def _plain(value: Any, depth: int, nul: bool) -> Any:
 
 def _check_depth(depth: int) -> None:
     if depth > MAX_DEPTH:
-        raise _Refused(f"is nested deeper than {MAX_DEPTH} levels")
+        raise _Refused(TOO_DEEP)
 
 
 def _plain_member(segment: str | int, item: Any, depth: int, nul: bool) -> Any:

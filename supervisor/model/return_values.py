@@ -29,7 +29,7 @@ from supervisor.model.annotations import raw_annotations_of
 from supervisor.model.conversions import FetchedValue, has_same_data, type_without_lazy_objects
 from supervisor.model.large_floats import accept_large_floats
 from supervisor.model.losses import first_loss, first_type_change, has_iterator, is_same_plain_data
-from supervisor.model.payload import SIMPLE_INT_BITS, JsonText, encode_value
+from supervisor.model.payload import SIMPLE_INT_BITS, TOO_DEEP, JsonText, encode_value, is_too_deep
 from supervisor.runtime.formatting import with_article
 
 DEFAULT_MAX_BYTES: Final = 64 * 1024
@@ -101,6 +101,8 @@ class ReturnCodec:
                 f"{with_article(type(value).__name__)} does not fit its return type: {_first_line(error, quoted=True)}"
             ) from None
         except Exception as error:  # serializers are the user's code
+            if is_too_deep(value):
+                raise Unstorable(f"{field} {TOO_DEEP}") from None
             raise Unstorable(f"writing it as JSON raised {type(error).__name__}") from error
         try:
             return encode_value(plain, field=field, max_bytes=max_bytes, allow_nul=nul)

@@ -33,7 +33,7 @@ from supervisor.model.job_views import AsyncJob, SyncJob
 from supervisor.model.json_round_trip import find_difference
 from supervisor.model.keys import Arguments, arguments_of
 from supervisor.model.large_floats import accept_large_floats
-from supervisor.model.payload import JsonText, encode, encode_flat
+from supervisor.model.payload import TOO_DEEP, JsonText, encode, encode_flat, is_too_deep
 from supervisor.model.payload_bulk import as_columnar_payloads
 from supervisor.runtime import encryption
 
@@ -179,6 +179,8 @@ class Signature:
                 raise InvalidJob(f"payload.{name}", reason) from None
             raise InvalidJob(*_first_problem(error)) from None
         except Exception as error:  # validators and serializers are the user's code
+            if is_too_deep(dict(values)):
+                raise InvalidJob("payload", TOO_DEEP) from None
             raise InvalidJob("payload", f"a parameter type of {self.kind} raised {type(error).__name__}") from error
         text = encode(plain)
         try:

@@ -5,6 +5,7 @@ Counts and waits come from model/transitions.py and model/backoff.py. Tests comp
 
 from __future__ import annotations
 
+import json
 import time
 from typing import TYPE_CHECKING, Final, ParamSpec
 
@@ -19,6 +20,7 @@ from supervisor.model.job_options import check_int
 from supervisor.model.outcome import REJECTED, Outcome
 from supervisor.model.progress_timeout import PROGRESS_HEADER
 from supervisor.model.transitions import JobEvent, Status, apply
+from supervisor.runtime import encryption
 from supervisor.worker.results.result_writer import settlement_of
 
 if TYPE_CHECKING:
@@ -92,8 +94,8 @@ def _inline_run(job: NewJob, attempt: int, cancel: bool, steps: InMemoryStore) -
         kind=job.kind,
         queue=job.queue,
         priority=job.priority,
-        payload=job.payload_json,
-        headers=job.headers_json,
+        payload=job.payload_json if encryption.keyring() else _as_jsonb(job.payload_json),
+        headers=_as_jsonb(job.headers_json),
         attempt=attempt,
         max_attempts=job.max_attempts,
         crashes=0,
@@ -103,6 +105,15 @@ def _inline_run(job: NewJob, attempt: int, cancel: bool, steps: InMemoryStore) -
         run_at=now,
     )
     return InlineRun(claimed, services_without_database(steps), cancel=cancel)
+
+
+def _as_jsonb(text: str) -> str:
+    """*text* with its keys in the order in which PostgreSQL returns them: shorter ones first, and then by bytes."""
+
+    def in_order(members: dict[str, object]) -> dict[str, object]:
+        return {key: members[key] for key in sorted(members, key=lambda key: (len(key.encode()), key.encode()))}
+
+    return json.dumps(json.loads(text, object_hook=in_order), ensure_ascii=False)
 
 
 def _predict_outcome(inline_run: InlineRun, cancel: bool, steps: InMemoryStore) -> Ran:

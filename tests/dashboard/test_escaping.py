@@ -124,6 +124,7 @@ def test_ids_of_any_size_are_shown_and_ordered(db: Database, dashboard: Start) -
     assert [job["id"] for job in page.json("/jobs")["jobs"]] == [biggest, 2**53 + 1, 2**31 + 1]
     assert [job["id"] for job in page.json(f"/jobs?before={biggest}")["jobs"]] == [2**53 + 1, 2**31 + 1]
     assert page.get(f"/jobs/{10**30}").status_code == 404
+    assert "an id is at most" in page.get(f"/jobs/{'9' * 5000}/retry").text
 
 
 _READ: Final = """

@@ -489,12 +489,16 @@ def test_a_child_of_a_forgotten_dead_parent_is_cancelled_and_says_why(db: Databa
     assert "at the end of its retention period" in stored(db, child)["last_error"]
 
 
-def test_pruning_a_dead_job_frees_the_key_it_held_and_its_rows(db: Database, worker: Holder) -> None:
+def test_a_dead_job_is_pruned_only_after_its_key_is_released(db: Database, worker: Holder) -> None:
     first, second = gated(worker.conn, order="a", hold=True), gated(worker.conn, order="a")
     look(worker.conn)
     worker.settle(started(worker, first), "dead", error="E")
     look(worker.conn)
     db.execute("update supervisor.dead_letter set finished_at = now() - interval '40 d'")
+    db.rows(pruning(done_days=30, dead_days=30))
+    look(worker.conn)
+    assert (db.statuses()["dead"], at_gate(db, second)) == (1, "order")
+    db.rows("select supervisor.release_order(%s)", [[first]])
     db.rows(pruning(done_days=30, dead_days=30))
     look(worker.conn)
     started(worker, second)

@@ -10,7 +10,21 @@ import pytest
 from supervisor import Backoff, Cancel, Job, NewJob, Retry, Snooze, handler
 from supervisor.errors import InvalidJob
 from supervisor.inline import own_loop
-from supervisor.testing import run, run_async, run_job, run_job_async
+from supervisor.testing import drain, run, run_async, run_job, run_job_async
+
+
+def test_the_keys_of_a_dict_arrive_in_the_same_order_as_from_the_database(db) -> None:
+    seen: list[str] = []
+
+    @handler("t.columns")
+    def columns(row: dict[str, Any]) -> None:
+        seen.append(repr(row))
+
+    row = {"name": [{"é": 1e22, "z": 0.1, "ab": 2**70}], "id": 1, "at": None}
+    run(columns, row)
+    columns.enqueue(conn := db.connect(), row)
+    drain(conn)
+    assert seen[0] == seen[1] != repr(row)
 
 
 def test_the_handlers_arguments_have_been_through_json() -> None:

@@ -508,6 +508,8 @@ perform {schema}.prune_gates($ids, 0);  -- steps, links and keys
 {durable.keeps_dead($id)}
 or {follow_ups.keeps_dead($id)}
 or {schema}.held_compensation($id) is not null
+or exists (select from {schema}.gated g  -- on_dead="hold": the next job must not run until someone has decided
+            where g.job_id = $id and g.gate = {dead_gate} and coalesce(g.ordering_hold, false) and g.ordering_key is not null offset 0)
 
 
 -- before_prune_dead(ids, limit, links): retention has locked these jobs. Sets `links` to how many links were removed.
