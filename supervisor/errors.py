@@ -8,7 +8,7 @@ A workflow can pass a message to a step, so messages are stored data and must no
       InvalidJob, InvalidEvent, InvalidQueue,
       InvalidSchedule, InvalidHandler,
       InvalidHook                       the caller's input is invalid; nothing was sent to the database
-      UniqueConflict                    the unique key is in use, and the call has on_conflict="raise"
+      UniqueConflict                    the unique key is in use, and the job was neither skipped nor replaced
       UnknownKind, UnknownArguments     the job needs a worker with other handlers or newer code
       CannotDecrypt                     this process does not have the encryption key
       PayloadInvalid                    the payload does not match the handler's parameters
@@ -154,25 +154,31 @@ class InvalidHook(SupervisorError, ValueError):
 
 
 class UniqueConflict(SupervisorError):
-    """A job's unique key is already in use, and you passed `on_conflict="raise"`.
+    """A job's unique key is already in use, and the job can neither be skipped as a duplicate nor replace the holder.
+
+    The holder is of another kind, is the job that makes the call, or is a workflow that has started its steps. With
+    `on_conflict="raise"`, it is any job.
 
     Nothing was enqueued. Your transaction is still usable.
 
     Attributes:
         unique_key: The key. For a bulk enqueue, the first key that is in use.
         job_id: The id of the existing job that holds the key.
-        more: The number of other jobs in the same call whose keys are also in use.
+        more: The number of other jobs in the same call whose keys are also in use, with `on_conflict="raise"`.
+        reason: Why the job was rejected, and what to do. It is empty with `on_conflict="raise"`.
     """
 
-    def __init__(self, unique_key: str, job_id: int, more: int = 0) -> None:
-        super().__init__(unique_key, job_id, more)
+    def __init__(self, unique_key: str, job_id: int, more: int = 0, reason: str = "") -> None:
+        super().__init__(unique_key, job_id, more, reason)
+        self.reason = reason
         self.unique_key = unique_key
         self.job_id = job_id
         self.more = more
 
     def __str__(self) -> str:
         suffix = f"; other conflicts in this call: {self.more}" if self.more else ""
-        return f"unique key {self.unique_key!r} is held by job {self.job_id}{suffix}; nothing was enqueued"
+        text = f"unique key {self.unique_key!r} is held by job {self.job_id}{suffix}; nothing was enqueued"
+        return f"{text}. {self.reason}" if self.reason else text
 
 
 class UnknownKind(SupervisorError):

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Callable
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from contextvars import ContextVar
 from datetime import UTC, datetime
 from fractions import Fraction
@@ -19,6 +19,7 @@ from supervisor.celery import database, internals, send_errors, store, waits
 from supervisor.celery.message import TaskMessage, encode_stored_payload, unique_key_of
 from supervisor.celery.transactions import adapter_of
 from supervisor.client.enqueueing import enqueue
+from supervisor.errors import UniqueConflict
 from supervisor.model.job_options import MAX_DELAY_S
 from supervisor.model.options import MAX_STARTS_PER_S
 from supervisor.model.payload import MAX_PAYLOAD_BYTES
@@ -82,9 +83,10 @@ def _enqueue(conn: Any, task: SentTask, payload: dict[str, Any], options: dict[s
     label = unique_key_of(task.message.headers["id"])
     # The sender's key is free if its lease has expired, but the sender needs that key to reclaim its job.
     if task.sender_job_id is None or not store.execute_on(conn, "celery_owns_key", id=task.sender_job_id, key=label):
-        job = enqueue(conn, name, payload, max_attempts=1, unique_key=label, **options)
-        if job.created:  # Celery lets tasks share an id
-            return int(job.id)
+        with suppress(UniqueConflict):  # Celery lets tasks share an id
+            return int(
+                enqueue(conn, name, payload, max_attempts=1, unique_key=label, on_conflict="raise", **options).id
+            )
     return int(enqueue(conn, name, payload, max_attempts=1, tags=[label], **options).id)
 
 

@@ -63,8 +63,7 @@ def _parameter(name: str, option: Option) -> inspect.Parameter:
         metavar = option.cli_flag.rpartition("-")[2].upper()
     option_info = typer.Option(option.cli_flag, metavar=metavar, help=option.help)
     annotation = cast(Any, Annotated)[python_type | None, option_info]
-    default = "skip" if name == "on_conflict" else None
-    return inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=annotation)
+    return inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=None, annotation=annotation)
 
 
 def _parse_option(option: Option, raw_value: Any) -> Any:
@@ -149,7 +148,9 @@ def enqueue(
         output.console(stderr=True).print(no_handler_warning(kind, served_kinds), style="yellow")
 
 
-def _enqueue_one(db: DatabaseOptions, job: "NewJob", on_conflict: OnConflict, *, as_json: bool) -> Collection[str]:
+def _enqueue_one(
+    db: DatabaseOptions, job: "NewJob", on_conflict: OnConflict | None, *, as_json: bool
+) -> Collection[str]:
     """Enqueue *job*, and print the result. Return the kinds of the running supervisors."""
     from supervisor.cli import output
     from supervisor.cli.task_payloads import as_task_job, needs_conversion, warn_of_unknown_arguments
@@ -175,7 +176,7 @@ def _enqueue_one(db: DatabaseOptions, job: "NewJob", on_conflict: OnConflict, *,
         output.console().print(f"job {enqueued.id} enqueued", style="green")
     else:
         outcome = (
-            "was replaced if it had not started" if on_conflict == "replace" else "is unchanged; no job was enqueued"
+            "was replaced, unless it has finished" if on_conflict == "replace" else "is unchanged; no job was enqueued"
         )
         output.console().print(f"job {enqueued.id} holds the unique key and {outcome}", style="yellow")
     return served_kinds

@@ -31,12 +31,12 @@ from supervisor.cli.task_payloads import (
     needs_conversion,
     warn_of_unknown_arguments,
 )
-from supervisor.client import bulk_parts
+from supervisor.client import bulk_parts, conflicts
 from supervisor.client.enqueueing import enqueue_part_operation
 from supervisor.db.queries import enqueue as enqueue_sql
 from supervisor.db.queries.kinds import options_and_served_kinds
 from supervisor.db.queries.operator import StatementRefused, translate_database_errors
-from supervisor.errors import DatabaseUnavailable, InvalidJob
+from supervisor.errors import DatabaseUnavailable, InvalidJob, UniqueConflict
 from supervisor.model.keys import fill_keys, key_templates, unmatched_placeholders
 from supervisor.model.new_job import NewJob, SimilarJobs
 
@@ -52,7 +52,7 @@ _TIMED_OUT: Final = (
 
 
 def enqueue_file(
-    db: DatabaseOptions, path: str, prototype: NewJob, on_conflict: str, *, as_json: bool
+    db: DatabaseOptions, path: str, prototype: NewJob, on_conflict: str | None, *, as_json: bool
 ) -> Collection[str]:
     """Enqueue a job like *prototype* for each line, and print the result. Return the kinds that supervisors run."""
     outcome = _NOTHING_ENQUEUED
@@ -65,7 +65,7 @@ def enqueue_file(
             options, served_kinds = options_and_served_kinds(conn, db.schema, prototype.kind)
             texts = (payloads[position] for position in range(len(payloads)))
             is_task = needs_conversion(conn, db.schema, prototype.kind, texts)
-            jobs = _Jobs(prototype, payloads, options, on_conflict, is_task=is_task)
+            jobs = _Jobs(prototype, payloads, options, conflicts.conflict_mode(on_conflict), is_task=is_task)
             jobs.fill_keys(stage("checking keys", len(payloads)))
             texts = (payloads[position] for position in range(len(payloads)))
             warn_of_unknown_arguments(conn, db.schema, prototype.kind, texts, by_name=is_task)
@@ -102,7 +102,7 @@ class _Jobs:
     """The jobs of a file, and what has become of each. *options* are those that their handler declares."""
 
     def __init__(
-        self, prototype: NewJob, payloads: PayloadFile, options: Mapping[str, Any], on_conflict: str, *, is_task: bool
+        self, prototype: NewJob, payloads: PayloadFile, options: Mapping[str, Any], mode: str, *, is_task: bool
     ) -> None:
         self._is_task = is_task
         self._prototype = prototype
@@ -112,7 +112,7 @@ class _Jobs:
             **prototype.keys,
             "tags": (*options.get("tags", ()), *prototype.more.get("tags", ())),
         }
-        self._on_conflict = on_conflict
+        self._mode = mode
         self._keys: list[str] = [self._options.get("unique_key") or ""] * len(payloads)
         self._ids = array("q", [0]) * len(payloads)
         self._created = bytearray(len(payloads))
@@ -155,19 +155,19 @@ class _Jobs:
         option_bytes = bulk_parts.option_bytes(self._prototype)
         sent = 0
         sizes = array("q", (option_bytes + self._payloads.size(position) for position in range(len(self._payloads))))
-        relinks = self._on_conflict == "replace" and "after" in self._prototype.more
+        relinks = self._mode == conflicts.REPLACE and "after" in self._prototype.more
         with self._translate_errors(schema, ()):
             plan = adapter.run(bulk_parts.plan(schema, self._keys, relinks=relinks))
-        for positions, reserved in plan.parts(sizes, enqueue_sql.MAX_PART_BYTES, self._on_conflict):
+        for positions, reserved in plan.parts(sizes, enqueue_sql.MAX_PART_BYTES, self._mode):
             with self._translate_errors(schema, positions):
                 results = adapter.run(
-                    enqueue_part_operation(adapter, schema, self._jobs_at(positions), self._on_conflict, reserved)
+                    enqueue_part_operation(adapter, schema, self._jobs_at(positions), self._mode, reserved)
                 )
             for position, result in zip(positions, results, strict=True):
                 self._ids[position], self._created[position] = result
             sent += len(positions)
             progress(sent)
-        if self._on_conflict == "raise" and 0 in self._created:
+        if self._mode == conflicts.RAISE and 0 in self._created:
             raise self._conflict_error()
         if plan.reservation is not None and self._options.get("fair_key"):
             with self._translate_errors(schema, ()):
@@ -192,6 +192,11 @@ class _Jobs:
                 yield
         except InvalidJob as error:  # the options are the same for all lines
             raise InvalidJob(error.field.removeprefix("jobs[0]."), f"{error.reason}. {_NOTHING_ENQUEUED}") from None
+        except UniqueConflict as error:
+            line = next(
+                (f"line {self._payloads.lines[p]}: " for p in positions if self._keys[p] == error.unique_key), ""
+            )
+            raise CommandFailed(f"{line}{error}", exit_code(error)) from None
         except DatabaseUnavailable as error:
             raise CommandFailed(f"{error}. {_NOTHING_ENQUEUED}", exit_code(error)) from None
         except StatementRefused as error:
@@ -217,7 +222,7 @@ class _Jobs:
         """Print what has become of the job of each line."""
         lines = self._payloads.lines
         created = self._created.count(1)
-        conflicts = self._created.count(0)
+        skipped = self._created.count(0)
         if as_json:
             rows = zip(lines, self._ids, self._created, strict=True)
             jobs = (
@@ -226,9 +231,9 @@ class _Jobs:
             output.print_json_with_list({"kind": self._prototype.kind, "created": created}, "jobs", jobs)
             return
         text = "1 job enqueued" if created == 1 else f"{output.count(created)} jobs enqueued"
-        if conflicts:
+        if skipped:
             outcome = "skipped, because another job holds the unique key"
-            if self._on_conflict == "replace":
-                outcome = "replaced the job that holds the unique key, unless that job had started"
-            text += f"; {output.count(conflicts)} {outcome} (first on line {lines[self._created.index(0)]})"
-        output.console().print(text, style="green" if created and not conflicts else "yellow", soft_wrap=True)
+            if self._mode == conflicts.REPLACE:
+                outcome = "replaced the job that holds the unique key, unless that job had finished"
+            text += f"; {output.count(skipped)} {outcome} (first on line {lines[self._created.index(0)]})"
+        output.console().print(text, style="green" if created and not skipped else "yellow", soft_wrap=True)

@@ -15,6 +15,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
+from supervisor.client import conflicts
 from supervisor.db.queries import enqueue as enqueue_sql
 from supervisor.errors import InvalidJob
 from supervisor.model.keys import fill_keys
@@ -43,10 +44,10 @@ class Plan:
     reservation: Reservation | None
 
     def parts(
-        self, sizes: Sequence[int], max_bytes: int, on_conflict: str
+        self, sizes: Sequence[int], max_bytes: int, conflict_mode: str
     ) -> Iterator[tuple[list[int], Reservation | None]]:
         """Yield the positions and the reserved ids of each part. *sizes* has the bytes of each job."""
-        max_jobs = enqueue_sql.PART_JOBS // (_REPLACE_COST if on_conflict == "replace" else 1)
+        max_jobs = enqueue_sql.PART_JOBS // (_REPLACE_COST if conflict_mode == conflicts.REPLACE else 1)
         part: list[int] = []
         part_bytes = 0
         for position in self.order:

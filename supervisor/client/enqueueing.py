@@ -18,23 +18,24 @@ defaults apply, and the payload is validated against the handler's parameters.
 Always true: InvalidJob and UniqueConflict leave the caller's transaction unchanged, so it can continue and commit. This
 module never commits, rolls back or closes anything of the caller's. A bulk is stored atomically.
 
-Elsewhere: checks (model/new_job.py, model/payload.py); statements (db/queries/enqueue.py); trace spans (tracing.py).
+Elsewhere: checks (model/new_job.py, model/payload.py); statements (db/queries/enqueue.py); trace spans (tracing.py);
+unique keys that are in use (conflicts.py).
 """
 
 from __future__ import annotations
 
 from collections.abc import Coroutine, Iterable, Mapping, Sequence
 from itertools import repeat
-from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final, Unpack, cast
 
 from supervisor import adapters
 from supervisor.adapters.operation import RunAtomically
+from supervisor.client import conflicts
 from supervisor.client.inheriting import with_inherited_headers
 from supervisor.client.tracing import EnqueueSpan, trace_enqueue
 from supervisor.db.queries import enqueue as enqueue_sql
 from supervisor.db.statements import queue_schema
-from supervisor.errors import InvalidJob, UniqueConflict
+from supervisor.errors import InvalidJob
 from supervisor.model.bound_handler import BoundHandler, install_enqueuer
 from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.model.django_task import DjangoTask
@@ -98,13 +99,13 @@ def enqueue(
             `ordering_key` or `after`.
 
     Returns:
-        The job's id, and whether the job was created. No job is created if its unique key is already in use.
+        The job's id, and whether the job was created. It is not created if it is skipped or replaces another job.
 
     Raises:
         InvalidJob: An argument is invalid, and the exception's `field` says which. This includes a prerequisite job in
             `after` that never existed, or that would itself wait for this job. Nothing was written, and the transaction
             is still usable.
-        UniqueConflict: The unique key is in use, and `on_conflict` is `"raise"`. Nothing was enqueued, and the
+        UniqueConflict: The unique key is in use, and `on_conflict` does not resolve that. Nothing was enqueued, and the
             transaction is still usable.
         SchemaMissing: The database has not been migrated. The transaction is aborted.
     """
@@ -137,7 +138,7 @@ def enqueue_many(
         enqueue_many(conn, [send_welcome.new_job(user_id=7), NewJob("crm.sync", {"user_id": 7})])
 
     The effect is the same as calling `enqueue` for each job in order, but it is much faster, and either all of the jobs
-    are enqueued or none are. With `on_conflict="raise"`, a single conflict rejects all of them.
+    are enqueued or none are. So a single `UniqueConflict` rejects all of them.
 
     **Large calls.** The jobs are sent in statements of up to 5,000 jobs or 512 KiB, so the server's memory does not
     grow with the call. If several statements are needed, they run in one savepoint, or in their own transaction if
@@ -149,7 +150,7 @@ def enqueue_many(
     time if a job is replaced, if `unique_states` omits `queued` or `running`, or under REPEATABLE READ or SERIALIZABLE.
     That is much slower: replacing jobs can take more than ten times as long as inserting them.
 
-    Each statement with 20 or more unique keys uses a subtransaction, and so may each replaced job. Keep a transaction
+    Each statement with several unique keys uses a subtransaction, and so may each replaced job. Keep a transaction
     short if it has more than 64 subtransactions, because it slightly slows down reads in other sessions while it is
     open.
 
@@ -158,7 +159,7 @@ def enqueue_many(
 
     Raises:
         InvalidJob: An argument is invalid, as for `enqueue`. Each `NewJob` was already validated when it was created.
-        UniqueConflict: A unique key is in use, and `on_conflict` is `"raise"`. The exception reports the first
+        UniqueConflict: A unique key is in use, and `on_conflict` does not resolve that. The exception reports one
             conflict. No job was enqueued, and the transaction is still usable.
         SchemaMissing: The database has not been migrated. The transaction is aborted.
     """
@@ -202,7 +203,7 @@ def enqueue_batch(
     if not isinstance(final_job, NewJob):
         raise InvalidJob("then", f"must be a NewJob, not {type(final_job).__name__}")
     schema_name = queue_schema(schema)
-    conflict_mode = _conflict_mode(on_conflict)
+    conflict_mode = conflicts.conflict_mode(on_conflict)
     adapter = adapters.of(conn, effect="enqueue")
     *new_jobs, final_job = with_inherited_headers([*new_jobs, final_job])
 
@@ -233,7 +234,7 @@ class _Client:
     ) -> Enqueued | Coroutine[Any, Any, Enqueued]:
         """Send a job with the options of *like* and with *payload*."""
         schema_name = queue_schema(schema)
-        conflict_mode = _conflict_mode(on_conflict)
+        conflict_mode = conflicts.conflict_mode(on_conflict)
         [like] = with_inherited_headers([like])
         return adapters.of(conn, effect="enqueue").run(_enqueue_one(schema_name, like, payload, conflict_mode))
 
@@ -242,7 +243,7 @@ class _Client:
     ) -> list[Enqueued] | Coroutine[Any, Any, list[Enqueued]]:
         """Send *jobs* atomically."""
         schema_name = queue_schema(schema)
-        conflict_mode = _conflict_mode(on_conflict)
+        conflict_mode = conflicts.conflict_mode(on_conflict)
         adapter = adapters.of(conn, effect="enqueue")
         return adapter.run(_enqueue_bulk(adapter, schema_name, with_inherited_headers(jobs), None, conflict_mode))
 
@@ -255,10 +256,8 @@ def enqueue_operation(adapter: Adapter, schema: str, jobs: Sequence[NewJob]) -> 
 def enqueue_part_operation(
     adapter: Adapter, schema: str, jobs: Sequence[NewJob], conflict_mode: str, reservation: Reservation | None
 ) -> Operation[list[Enqueued]]:
-    """Send one part of a `bulk_parts.Plan`. The caller provides the transaction, and raises for conflicts."""
-    return _enqueue_bulk(
-        adapter, schema, with_inherited_headers(jobs), None, _sql_conflict_mode(conflict_mode), reservation
-    )
+    """Send one part of a `bulk_parts.Plan`. The caller provides the transaction, and raises in the mode RAISE."""
+    return _enqueue_bulk(adapter, schema, with_inherited_headers(jobs), None, conflict_mode, reservation, is_part=True)
 
 
 def _enqueue_one(schema: str, template: NewJob, payload: JsonText, conflict_mode: str) -> Operation[Enqueued]:
@@ -266,18 +265,22 @@ def _enqueue_one(schema: str, template: NewJob, payload: JsonText, conflict_mode
         [template] = yield from enqueue_sql.fill_keys_before_encryption(schema, [template])
     with trace_enqueue([template]) as span:
         [traced_job] = span.with_trace_headers([template])
-        answer = yield from enqueue_sql.insert_one(
-            schema, traced_job, encrypt_payload(payload), _sql_conflict_mode(conflict_mode)
-        )
-        span.record_enqueued([answer])
+        answer = yield from enqueue_sql.insert_one(schema, traced_job, encrypt_payload(payload), conflict_mode)
         job_id, created = answer
-        if not created:
-            if conflict_mode == "raise":
-                raise UniqueConflict((yield from _stored_key(schema, template)), job_id)
-            from supervisor.client.own_key import warn_of_own_key
-
-            warn_of_own_key([answer])
+        if not created and _is_rejected(answer, conflict_mode):
+            raise (yield from conflicts.rejection(schema, template, job_id, conflict_mode))
+        span.record_enqueued([answer])
         return Enqueued(job_id, created)
+
+
+def _is_rejected(answer: EnqueueAnswer, conflict_mode: str) -> bool:
+    """Whether the *answer* for a single job that was not created is an error."""
+    job_id, created = answer
+    return (
+        cast("bool | None", created) is None
+        or conflict_mode == conflicts.RAISE
+        or (conflict_mode == conflicts.DEFAULT and job_id in conflicts.calling_jobs())
+    )
 
 
 def _enqueue_bulk(
@@ -287,6 +290,8 @@ def _enqueue_bulk(
     final_job: NewJob | None,
     conflict_mode: str,
     reservation: Reservation | None = None,
+    *,
+    is_part: bool = False,
 ) -> Operation[list[Enqueued]]:
     """Send *jobs*, and *final_job*, which runs after all of them. The results are in the same order."""
     if not jobs and final_job is None:
@@ -300,7 +305,6 @@ def _enqueue_bulk(
         jobs, final_job = _with_trace_context(
             span, encrypt_jobs(jobs), None if final_job is None else final_job.sealed()
         )
-        sql_conflict_mode = _sql_conflict_mode(conflict_mode)
         max_bytes = min(adapter.max_part_bytes, enqueue_sql.MAX_PART_BYTES)
         can_copy = (
             final_job is None
@@ -310,7 +314,7 @@ def _enqueue_bulk(
         )
         document = None
         if len(jobs) <= (COPY_ABOVE if can_copy else enqueue_sql.PART_JOBS):
-            document = _bulk_document(jobs, sql_conflict_mode)
+            document = _bulk_document(jobs, conflict_mode)
             if len(jobs) > 1 and reservation is None and _utf8_size(document) > max_bytes:
                 document = None
         if can_copy and document is None:
@@ -320,38 +324,46 @@ def _enqueue_bulk(
         if has_prerequisites := any(
             "after" in job.more for job in _with_final_job(representative_jobs(jobs), final_job)
         ):
-            yield from enqueue_sql.check_prerequisites(schema, jobs, final_job, sql_conflict_mode)
+            yield from enqueue_sql.check_prerequisites(schema, jobs, final_job, conflict_mode)
+
+        raises_for_all = conflict_mode == conflicts.RAISE and not is_part
 
         def insert_jobs() -> Operation[list[Enqueued]]:
             if document is None:
-                relinks = has_prerequisites and conflict_mode == "replace"
-                answers = yield from _enqueue_in_parts(schema, jobs, sql_conflict_mode, max_bytes, relinks=relinks)
+                relinks = has_prerequisites and conflict_mode == conflicts.REPLACE
+                answers = yield from _enqueue_in_parts(schema, jobs, conflict_mode, max_bytes, relinks=relinks)
             else:
-                answers = (yield from enqueue_sql.insert_many(schema, document, reservation)) if jobs else []
+                answers = (yield from _insert_many(schema, jobs, document, conflict_mode, reservation)) if jobs else []
             if final_job is not None:
-                final_answer = yield from enqueue_sql.insert_final_job(
-                    schema, final_job.element(sql_conflict_mode), answers
-                )
-                answers.append(final_answer)
-            if conflict_mode == "raise":
-                conflicts = [index for index, (_, created) in enumerate(answers) if not created]
-                if conflicts:
-                    key = yield from _stored_key(schema, _with_final_job(jobs, final_job)[conflicts[0]])
-                    raise UniqueConflict(key, answers[conflicts[0]][0], len(conflicts) - 1)
-            elif not all(map(itemgetter(1), answers)):
-                from supervisor.client.own_key import warn_of_own_key
-
-                warn_of_own_key(answers)
+                answer = yield from enqueue_sql.insert_final_job(schema, final_job.element(conflict_mode), answers)
+                if not (answer[1] or raises_for_all) and _is_rejected(answer, conflict_mode):
+                    raise (yield from conflicts.rejection(schema, final_job, answer[0], conflict_mode))
+                answers.append(answer)
+            if raises_for_all and (skipped := [index for index, (_, created) in enumerate(answers) if not created]):
+                job, holder = _with_final_job(jobs, final_job)[skipped[0]], answers[skipped[0]][0]
+                raise (yield from conflicts.rejection(schema, job, holder, conflict_mode, len(skipped) - 1))
             return _as_enqueued(answers)
 
-        if document is not None and final_job is None and conflict_mode != "raise":
+        if document is not None and final_job is None and not raises_for_all:
             return (yield from insert_jobs())
         result: list[Enqueued] = yield RunAtomically(insert_jobs())
         return result
 
 
+def _insert_many(
+    schema: str, jobs: Sequence[NewJob], document: str, conflict_mode: str, reservation: Reservation | None
+) -> Operation[list[EnqueueAnswer]]:
+    """Send the *document* of *jobs* in one statement, which adds nothing if one of them is rejected."""
+    callers = conflicts.calling_jobs() if conflict_mode == conflicts.DEFAULT else ()
+    answers = yield from enqueue_sql.insert_many(schema, document, reservation, callers)
+    if cast("bool | None", answers[0][1]) is None:
+        index = next(index for index, (holder, _) in enumerate(answers) if holder)
+        raise (yield from conflicts.rejection(schema, jobs[index], answers[index][0], conflict_mode))
+    return answers
+
+
 def _enqueue_in_parts(
-    schema: str, jobs: Sequence[NewJob], sql_conflict_mode: str, max_bytes: int, *, relinks: bool
+    schema: str, jobs: Sequence[NewJob], conflict_mode: str, max_bytes: int, *, relinks: bool
 ) -> Operation[list[EnqueueAnswer]]:
     """Send *jobs* in statements of about *max_bytes* bytes. The results are in the order of *jobs*."""
     from supervisor.client import bulk_parts
@@ -361,9 +373,10 @@ def _enqueue_in_parts(
     options_by_kind = readable_options or {}
     plan = yield from bulk_parts.plan(schema, bulk_parts.unique_keys(jobs, options_by_kind), relinks=relinks)
     answers = [(0, False)] * len(jobs)
-    for positions, reservation in plan.parts(bulk_parts.sizes(jobs), max_bytes, sql_conflict_mode):
-        document = _bulk_document(bulk_parts.jobs_at(jobs, positions), sql_conflict_mode)
-        part_answers = yield from enqueue_sql.insert_many(schema, document, reservation)
+    for positions, reservation in plan.parts(bulk_parts.sizes(jobs), max_bytes, conflict_mode):
+        part = bulk_parts.jobs_at(jobs, positions)
+        document = _bulk_document(part, conflict_mode)
+        part_answers = yield from _insert_many(schema, part, document, conflict_mode, reservation)
         for position, answer in zip(positions, part_answers, strict=True):
             answers[position] = answer
     options = (*options_by_kind.values(), *(job.more for job in representative_jobs(jobs)))
@@ -374,27 +387,12 @@ def _enqueue_in_parts(
     return answers
 
 
-def _stored_key(schema: str, job: NewJob) -> Operation[str]:
-    """The unique key of *job* for an error: filled in, and taken from its handler if the job has none."""
-    from supervisor.client import bulk_parts
-
-    if job.unique_key is not None and (job.as_given or "{" not in job.unique_key):
-        return job.unique_key
-    options_by_kind = (yield from enqueue_sql.read_declared_options_if_allowed(schema, [job.kind])) or {}
-    return bulk_parts.unique_key(job, options_by_kind.get(job.kind, {}))
-
-
 def _as_created(ids: Sequence[int]) -> list[Enqueued]:
     return _as_enqueued(zip(ids, repeat(True), strict=False))
 
 
 def _as_enqueued(answers: Iterable[EnqueueAnswer]) -> list[Enqueued]:
     return list(map(tuple.__new__, repeat(Enqueued), answers))  # `_make` would call Python code for each
-
-
-def _sql_conflict_mode(conflict_mode: str) -> str:
-    # A database error would abort the caller's transaction. So the database skips the job, and the client raises.
-    return "skip" if conflict_mode == "raise" else conflict_mode
 
 
 def _with_final_job(jobs: Sequence[NewJob], final_job: NewJob | None) -> Sequence[NewJob]:
@@ -411,22 +409,15 @@ def _with_trace_context(
     return (traced_jobs, None) if final_job is None else (traced_jobs[:-1], traced_jobs[-1])
 
 
-def _bulk_document(jobs: Sequence[NewJob], sql_conflict_mode: str) -> str:
+def _bulk_document(jobs: Sequence[NewJob], conflict_mode: str) -> str:
     """The argument of the SQL function `enqueue_many`."""
     if len(jobs) >= _MIN_SIMILAR_JOBS and (similar_jobs := as_similar_jobs(jobs)):
-        return similar_jobs.document(sql_conflict_mode)
-    return f"[{','.join(json_elements(jobs, sql_conflict_mode))}]"
+        return similar_jobs.document(conflict_mode)
+    return f"[{','.join(json_elements(jobs, conflict_mode))}]"
 
 
 def _utf8_size(text: str) -> int:
     return len(text) if text.isascii() else len(text.encode())
-
-
-def _conflict_mode(on_conflict: str | None) -> str:
-    conflict_mode = "skip" if on_conflict is None else on_conflict
-    if conflict_mode not in ("skip", "replace", "raise"):
-        raise InvalidJob("on_conflict", "must be 'skip', 'replace' or 'raise'")
-    return conflict_mode
 
 
 _CLIENT: Final = _Client()

@@ -32,7 +32,7 @@ from supervisor.client.enqueueing import enqueue
 from supervisor.db.queries import tasks as tasks_sql
 from supervisor.db.statements import queue_schema
 from supervisor.django import backport
-from supervisor.django.declaration import JOB_OPTIONS, Task, options_of, parameters_of_task
+from supervisor.django.declaration import JOB_OPTIONS, Task, options_of, parameters_of_task, with_checked_keys
 from supervisor.django.interface import (
     BaseTaskBackend,
     InvalidTask,
@@ -86,7 +86,8 @@ class Backend(BaseTaskBackend):
     def enqueue(self, task: AnyTask[..., Any], args: Any, kwargs: Any) -> Any:
         """Enqueue a job for *task* in the current transaction.
 
-        If another job holds the task's unique key, this returns the result of that job.
+        If another job holds the task's unique key, and the task is skipped or replaces it, this returns the result of
+        that job. The rules and `UniqueConflict` are those of `supervisor.enqueue`.
 
         If transactions are open on several databases, your own `atomic()` blocks take precedence over ATOMIC_REQUESTS,
         and blocks on other databases take precedence over blocks on the default database. Among the blocks on other
@@ -145,6 +146,8 @@ class Backend(BaseTaskBackend):
         try:
             if keys := key_templates(options):
                 options |= fill_keys(keys, encode(payload), parameters.arguments)
+                if any("{" in options[name] for name in keys):  # Django's own decorator has not checked them
+                    with_checked_keys(declared_task)
         except InvalidJob as error:
             raise backport.error(InvalidTask, f"{task.module_path}: {error.field}: {error.reason}") from None
         return payload, options, dict.fromkeys(marks, OWN_MARK)

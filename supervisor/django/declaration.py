@@ -38,6 +38,7 @@ from supervisor.django import backport, immediate, interface
 from supervisor.django.context import TaskContext
 from supervisor.errors import InvalidJob
 from supervisor.model.job import Job
+from supervisor.model.keys import key_templates, template_arguments
 from supervisor.model.options import OPTIONS, DeclaredOptions, OptionScope, merge_options
 from supervisor.model.task_parameters import TaskParameters, own_signature
 
@@ -262,15 +263,25 @@ def task(function: Callable[..., Any] | None = None, /, **options: Any) -> Any:
     def decorate(func: Callable[..., Any]) -> Any:
         task_class: Any = interface.task_backends[arguments["backend"]].task_class
         if task_class.__module__ in _DJANGO_MODULES:
-            return Task(func=func, **arguments)
+            return with_checked_keys(Task(func=func, **arguments))
         if issubclass(task_class, Task):
-            return task_class(func=func, **arguments)
+            return with_checked_keys(task_class(func=func, **arguments))
         ignored_options = TASK_OPTIONS - task_class.__dataclass_fields__.keys()  # the backend needs its own class
         return task_class(
             func=func, **{name: value for name, value in arguments.items() if name not in ignored_options}
         )
 
     return decorate if function is None else decorate(function)
+
+
+def with_checked_keys(task: interface.Task[P, R]) -> interface.Task[P, R]:
+    """Return *task*, or raise InvalidTask if a placeholder in one of its keys names no parameter."""
+    if keys := key_templates({**options_of(task), "tags": None}):
+        try:
+            template_arguments(keys, parameters_of_task(task.func, task.takes_context).arguments)
+        except InvalidJob as error:
+            raise backport.error(interface.InvalidTask, f"{task.module_path}: {error.field}: {error.reason}") from None
+    return task
 
 
 def declare(task: interface.Task[..., Any]) -> Handler[Any]:

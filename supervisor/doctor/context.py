@@ -27,6 +27,7 @@ class Thresholds:
         long_s, very_long_s: A transaction that holds back vacuum for this long is a warning, or a problem.
         late_s: Supervisors clean up expired leases and the like. What is this late is reported.
         paused_s: A queue that has been paused for longer is reported.
+        lacking_s: A job that has failed for longer for lack of a dependency is reported.
         waited_s: It is a problem if a due job waits for longer and no supervisor runs.
         max_rows_per_lane: The most rows read per lane.
         max_gate_rows: The most rows read of jobs with gates, and of links to parents.
@@ -46,6 +47,7 @@ class Thresholds:
     very_long_s: float = 3600.0
     late_s: float = 300.0
     waited_s: float = 60.0
+    lacking_s: float = 600.0
     paused_s: float = 3 * 86_400.0
     max_rows_per_lane: int = 1000
     max_gate_rows: int = 10_000

@@ -97,6 +97,7 @@ CHECKS: Final[tuple[Check, ...]] = (
     Check("served", Prerequisite.SCHEMA, jobs.served),
     Check("keys", Prerequisite.SCHEMA, gates.keys),
     Check("parents", Prerequisite.SCHEMA, gates.parents),
+    Check("needs", Prerequisite.SCHEMA, gates.needs),
     Check("follow-ups", Prerequisite.SCHEMA, follow_ups.blocking),
     Check("compensations", Prerequisite.SCHEMA, follow_ups.held),
     Check("rollbacks", Prerequisite.SCHEMA, follow_ups.stranded),

@@ -18,8 +18,8 @@ from contextlib import asynccontextmanager, contextmanager, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final, cast
 
+from supervisor.client.conflicts import drained_run
 from supervisor.client.inheriting import hidden_from_hooks, parent_headers
-from supervisor.client.own_key import drained_run
 from supervisor.errors import InvalidHandler, WorkflowWarning
 from supervisor.inline import own_loop
 from supervisor.inline.hooks import hooks_needed_for, start_value_overrides

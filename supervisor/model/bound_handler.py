@@ -117,7 +117,8 @@ class BoundHandler(Generic[P]):
 
         Raises:
             InvalidJob: An argument or option is invalid. The transaction is still usable.
-            UniqueConflict: The unique key is in use, and `on_conflict` is `"raise"`. The transaction is still usable.
+            UniqueConflict: The unique key is in use, and `on_conflict` does not resolve that. The transaction is still
+                usable.
         """
         signature = self._owner.signature
         try:

@@ -352,6 +352,7 @@ class Handler(BoundHandler[P]):
         diagnostics: dict[str, Any] = {"timeout_s": min(timeouts)} if timeouts else {}
         diagnostics |= {} if self.batch is None else {"batch": self.batch}
         diagnostics |= {"item": fields} if (fields := item_fields_of(self.signature)) else {}
+        diagnostics |= {"names": [self.kind, *self.aliases]} if self.aliases else {}
         run_details |= {"diagnostics": diagnostics} if diagnostics else {}
         # A batch handler's item is no `parameters` for SQL, because only the item class knows which fields it accepts.
         return (

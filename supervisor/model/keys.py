@@ -5,7 +5,8 @@
     by name, from Python or SQL   --> filled by the database
 
 Always true: this module and the database produce the same key from the same arguments. Substitution is not recursive,
-and braces that name no argument are kept. A key that names an argument is either filled or rejected. The exceptions are
+and braces that name no argument are kept, except that a handler cannot declare such a key.
+A key that names an argument is either filled or rejected. The exceptions are
 a fair_key and tags, where a wrong value cannot lose a job: they keep their braces, with a warning.
 
 Only a default of plain data is read in advance. Any other may be a proxy or a lazy object, so it is read only when its
@@ -47,6 +48,7 @@ the payload has the form {"args": [...], "kwargs": {...}}, and is the index in a
 
 _BRACES: Final = re.compile(r"\{([^{}.\[!:]+)([.\[!:][^{} ]*)?\}")
 _PLACEHOLDER: Final = re.compile(r"\{([^\W\d]\w*)([.\[!:][^{}]*)?\}")
+_MEANT_AS_PLACEHOLDER: Final = re.compile(r"\{([\w -]*)([.\[!:][^{}]*)?\}")  # also {}, {0} and { name }
 _KEPT_CHARACTERS: Final = 200  # an overlong key is cut to this length, followed by a digest of the whole key
 
 
@@ -119,8 +121,7 @@ def template_arguments(keys: Mapping[str, Any], arguments: Arguments) -> dict[st
     """Return the *arguments* that the templates in a handler's *keys* refer to.
 
     Raises:
-        InvalidJob: A key refers to an argument, but also has braces that cannot be filled. In a fair_key all braces
-            must refer to arguments, because a constant fair_key is useless.
+        InvalidJob: A key has a placeholder that names no argument, so that unrelated jobs would share the key.
     """
     used_arguments: dict[str, Mapping[str, Any]] = {}
     for option, key in keys.items():
@@ -129,10 +130,7 @@ def template_arguments(keys: Mapping[str, Any], arguments: Arguments) -> dict[st
                 name: dict(arguments[name]) for tag in key for name, _ in _BRACES.findall(tag) if name in arguments
             }
             continue
-        placeholders = _PLACEHOLDER.findall(key)
-        if option != "fair_key" and not any(name in arguments for name, _ in placeholders):
-            continue
-        for name, suffix in placeholders:
+        for name, suffix in _MEANT_AS_PLACEHOLDER.findall(key):
             if suffix or name not in arguments:
                 rule = "braces must hold the name of an argument, as in 'sync:{account}'"
                 raise InvalidJob(option, f"{key!r}: {rule}; {name + suffix!r} is not an argument")

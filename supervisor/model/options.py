@@ -185,8 +185,7 @@ _TABLE: Final = (
            f"The job is dead after this many crashes; with 0, no crash is retried{_DEFAULT_HELP}"),
     Option("timeout", _duration(MAX_TIMEOUT_S), f"How long one run may take{_DEFAULT_HELP}"),
     Option("unique_key", _KEY, "Prevent duplicates: at most one job holds this key at a time."),
-    Option("on_conflict", _one_of(OnConflict), "What to do if another job holds the key.", OptionScope.JOB,
-           default="'skip'"),
+    Option("on_conflict", _one_of(OnConflict), "What to do if another job holds the key.", OptionScope.JOB),
     Option("headers", OptionType("jsonb"), "A header to store with the job; repeatable.",
            OptionScope.JOB | OptionScope.SCHEDULE, default="'{}'", flag="header"),
     Option("ordering_key", _KEY, "Jobs with the same key run one at a time, in order."),
@@ -388,7 +387,7 @@ class JobOptions(ScheduledOptions, total=False):
         max_delay: The longest total delay of a debounced job. However often `on_conflict="replace"` postpones the job,
             it is due at most this long after the first of these calls. It never shortens the first call's own `in_` or
             `run_at`. Once the limit has passed, a replacement still updates the payload, but the job keeps its
-            position and deadlines, unless the call changes the kind, queue, priority or keys, or has `after`. The
+            position and deadlines, unless the call changes the queue, priority or keys, or has `after`. The
             period restarts once a worker has claimed the job. Pass it in every call, or declare it on the handler. It
             is stored in the `supervisor-due-by` header. The database raises an error if neither the call nor the
             handler has a `unique_key`.
@@ -409,7 +408,8 @@ class JobOptions(ScheduledOptions, total=False):
             `cancelled` require `unique_for`. A workflow that has started counts as running, and a job whose row was
             deleted counts as done. If you leave out `queued` or `running`, the key is stored in the `unique_hold`
             table, and does not appear in the `jobs` view.
-        unique_for: How long a finished job keeps its `unique_key`, measured from when it was enqueued.
+        unique_for: How long a finished job keeps its `unique_key`, measured from when it was enqueued. For a run of a
+            schedule, it counts from the scheduled time.
         start_within: How long after its due time the job may still start. After that, it is cancelled with the reason
             `expired`, and releases its `unique_key`. Rescheduling the job restarts this period.
         finish_within: The deadline for the whole job, measured from its due time and including all waits and retries. A
@@ -441,9 +441,11 @@ class EnqueueOptions(JobOptions, total=False):
     """The options of `enqueue` and `Handler.at`: all of `JobOptions`, plus `on_conflict` and `schema`.
 
     Attributes:
-        on_conflict: What happens if the unique key is already in use. `"skip"` (the default) keeps the existing job.
-            `"replace"` overwrites the existing job if it is queued, and keeps it if it is running or finished.
-            `"raise"` raises `UniqueConflict`.
+        on_conflict: What happens if the unique key is already in use. By default, the existing job is kept, but the
+            call raises `UniqueConflict` if that job is of another kind, or is the job that makes the call. `"skip"`
+            keeps any job, and `"raise"` always raises. `"replace"` overwrites a queued job, and enqueues a successor
+            that waits for a running one. It raises for another kind, and for a workflow that has started a step or a
+            child job. Except with `"raise"`, a job that is being cancelled gets a successor.
         schema: The PostgreSQL schema of the queue. The default is `SUPERVISOR_SCHEMA`, or else `"supervisor"`.
     """
 

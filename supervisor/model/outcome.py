@@ -86,6 +86,8 @@ UNPRINTABLE: Final = "(its message could not be printed)"
 REJECTED: Final = "rejected"
 #: Precedes the reason on its way to the database, if the run's replay did not match the recorded steps.
 DIVERGED_PREFIX: Final = "~"
+#: Precedes the name of a dependency in `settle`, if the handler itself has raised Unavailable.
+REPORTED_PREFIX: Final = "~reported:"
 
 RECEIVER_FAILED_NOTE: Final = "The task itself had succeeded. This error came from a receiver of task_finished."
 """It is read back from stored errors, so it must never be reworded."""
@@ -189,7 +191,7 @@ class Snooze(Exception):
 class Unavailable(Exception):
     """Raise this in a handler to report that an external dependency is down.
 
-    The job waits until the dependency has recovered, and does not use an attempt. Other jobs that declare the
+    The job waits until the dependency has recovered, and never uses an attempt. Other jobs that declare the
     dependency in `needs=` wait too. See docs/retries.md#outages-of-external-services.
 
     **Recovery in workflows.** A workflow can succeed without contacting the dependency, because a replay uses recorded
@@ -310,6 +312,7 @@ class Outcome:
         backoff: The backoff that `retry_on` declares for this error. None means the handler's usual backoff.
         need: The unavailable dependency, if the event is "unavailable" or "held".
         diverged: Whether the run failed because its replay did not match the recorded steps.
+        reported: Whether the handler raised Unavailable, and not an error that only indicates an outage.
     """
 
     event: JobEvent
@@ -319,10 +322,13 @@ class Outcome:
     backoff: Backoff | BackoffFunction | None = None
     need: str | None = None
     diverged: bool = False
+    reported: bool = False
 
     @property
     def sql_reason(self) -> str | None:
         """The reason as `move_jobs` takes it in SQL."""
+        if self.need:
+            return f"{REPORTED_PREFIX}{self.need}" if self.reported else self.need
         return f"{DIVERGED_PREFIX}{self.reason}" if self.diverged else self.reason
 
     @classmethod
@@ -410,7 +416,8 @@ class Outcome:
             if isinstance(exc, Snooze):
                 return cls(JobEvent.SNOOZED, None, _seconds(exc.after), None)
             if isinstance(exc, Unavailable):
-                return cls(JobEvent.UNAVAILABLE, _headline(exc), exc.retry_after, "need", need=need_name(exc.need))
+                need = need_name(exc.need)
+                return cls(JobEvent.UNAVAILABLE, _headline(exc), exc.retry_after, "need", need=need, reported=True)
             if isinstance(exc, Cancel):
                 return cls(JobEvent.DEAD, _headline(exc), None, REJECTED if isinstance(exc, Reject) else "cancel")
             if isinstance(exc, UnknownArguments):

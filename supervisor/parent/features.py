@@ -59,9 +59,7 @@ class ParentFeatures:
         )
         dispatch.before_first_claim.add(need_states.send_to_new_worker)
 
-        key_priority = keys.KeyPriority(links, settings)
-        maintenance.timers.before_check.append(key_priority.tick)
-        maintenance.timers.on_checked.add(lambda result: key_priority.note_timers(result.processed_count))
+        maintenance.timers.before_check.append(keys.KeyAgeing(links, settings).tick)
 
         self._stacks = stacks.StackRequests(
             links, settings, periodic=periodic, workers=fleet.live_workers, health=common.health

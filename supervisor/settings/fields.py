@@ -253,12 +253,6 @@ class Fields(BaseSettings):
         "this, oldest first. `0` disables this.",
         300.0,
     )
-    key_priority: bool = _setting(
-        "Let urgent jobs [overtake the jobs that wait](../queues.md#run-urgent-jobs-first) for the same "
-        "`concurrency_key` or `rate_key`. It applies to all queues while any supervisor has it, and for up to a minute "
-        "afterwards.",
-        False,
-    )
     kill_after_s: SecondsOrZero = _setting(
         "Time that a job has to stop after its timeout. If the job is still running after that, its worker is killed.",
         5.0,

@@ -152,6 +152,15 @@ class BlockingFollowUp(NamedTuple):
     blocked: int
 
 
+class LackingJobs(NamedTuple):
+    """The jobs that have long failed for lack of one dependency."""
+
+    need: str
+    jobs: int
+    first_id: int
+    failing_s: float
+
+
 class DeadParent(NamedTuple):
     """A job (`child`) that waits for a dead or cancelled prerequisite job (`parent`)."""
 
@@ -357,6 +366,11 @@ class DoctorQueries:
     async def dead_parents(self, *, limit: int) -> list[DeadParent]:
         """Jobs that are blocked by dead prerequisite jobs. At most *limit* links between jobs are read."""
         return [DeadParent(*row) for row in await self._rows("doctor_parents", pin_plans=True, limit=limit)]
+
+    async def lacking_jobs(self, *, older_s: float, limit: int) -> list[LackingJobs]:
+        """The jobs that have long failed for lack of a dependency. At most *limit* waiting jobs are read."""
+        rows = await self._rows("doctor_needs", pin_plans=True, older_s=older_s, limit=limit)
+        return [LackingJobs(*row) for row in rows]
 
     async def blocking_follow_ups(self, *, older_s: float, limit: int) -> list[BlockingFollowUp]:
         """Failure handlers' jobs that block other jobs. At most *limit* held keys and links between jobs are read."""

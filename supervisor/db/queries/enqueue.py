@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation, Row
 
 EnqueueAnswer: TypeAlias = "tuple[int, bool]"
+"""A job's id, and whether it was created. After a rejection the second is None, and only the rejected job has an id."""
 T = TypeVar("T")
 
 #: Default values are inlined in the statement's text, which is as cheap as omitting them.
@@ -131,8 +132,16 @@ def check_prerequisites(schema: str, jobs: Sequence[NewJob], last: NewJob | None
             raise_first_problem((yield from send(schema, CHECK_PREREQUISITES, document)), fields)
 
 
-def insert_many(schema: str, document: str, reserved: Reservation | None) -> Operation[list[EnqueueAnswer]]:
-    """Insert the jobs of *document*, an argument of the function `enqueue_many`. Return (id, created) for each."""
+def insert_many(
+    schema: str, document: str, reserved: Reservation | None, callers: Sequence[int] = ()
+) -> Operation[list[EnqueueAnswer]]:
+    """Insert the jobs of *document*, an argument of the function `enqueue_many`. Return (id, created) for each.
+
+    Args:
+        callers: Reject the jobs if one of them has the unique key of one of these running jobs.
+    """
+    if callers:
+        document = f'{{"callers":{json.dumps(callers)},"jobs":{document}}}'
     if reserved is not None:
         document = f'{{"part":{document},"ids":{json.dumps(reserved.ids)},"at":"{reserved.at}"}}'
     return [(row[0], row[1]) for row in (yield from send(schema, ENQUEUE_MANY, document))]
@@ -141,6 +150,12 @@ def insert_many(schema: str, document: str, reserved: Reservation | None) -> Ope
 def insert_final_job(schema: str, element: str, prerequisites: Sequence[EnqueueAnswer]) -> Operation[EnqueueAnswer]:
     """Insert the job *element*, which runs after all *prerequisites*."""
     return parse_answer((yield from send(schema, ENQUEUE_LAST, element, id_array(prerequisites))))
+
+
+def holder_kind(schema: str, job_id: int) -> Operation[str | None]:
+    """Read the kind of the job that holds a unique key. None if it no longer exists."""
+    [(kind,)] = yield from send(schema, "select {schema}.holder_kind(%s::bigint)", job_id)
+    return None if kind is None else str(kind)
 
 
 def reserve_ids(schema: str, count: int, *, relinks: bool) -> Operation[Reservation]:

@@ -72,7 +72,7 @@ select case when g.gate = {parents_gate} and exists (select from lenders) and no
        coalesce(g.gate = {dead_gate} and g.ordering_hold and g.ordering_key is not null, false) as holds,
        g.ordering_key, g.concurrency_key, g.concurrency_limit, g.rate_key, g.rate_limit,
        extract(epoch from g.rate_period)::float8 as rate_period_s,
-       case when g.gate in ({concurrency_gate}, {rate_gate}) and {key_priority_is_on} then (
+       case when g.gate in ({concurrency_gate}, {rate_gate}) then (
            select count(*) filter (where x.due_at <= greatest(g.due_at, now())) from (
                select w.due_at from {schema}.gated w
                 where w.gate = g.gate and w.gate in ({concurrency_gate}, {rate_gate}) and w.priority + 0 is not null

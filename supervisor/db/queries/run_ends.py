@@ -62,7 +62,7 @@ def _settle_parameters(
         "claims": numbers([item.token for item in settlements]),
         "events": quoted([outcome.event for outcome in outcomes]),
         "errors": quoted([outcome.error for outcome in outcomes]),
-        "reasons": quoted([outcome.need or outcome.sql_reason for outcome in outcomes]),
+        "reasons": quoted([outcome.sql_reason for outcome in outcomes]),
         "delays_s": numbers([outcome.delay for outcome in outcomes]),
         "bases_s": numbers([item.base_s for item in settlements]),
         "caps_s": numbers([item.cap_s for item in settlements]),

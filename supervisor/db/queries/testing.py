@@ -93,6 +93,12 @@ update {schema}.need n
 returning n.name, n.state
 """
 
+# A job that lacks a dependency alone uses attempts after some days.
+_AGE_FAILURES: Final = """
+update {schema}.need_job w set first_at = w.first_at - make_interval(secs => %s::float8)
+ where w.first_at > clock_timestamp() - {lone_failure_limit}
+"""
+
 # The pause before the first probe is part of the time that is skipped.
 _ADVANCE_FIRST_PROBE: Final = """
 with closed as (
@@ -225,6 +231,8 @@ def bring_forward(schema: str, seconds: float, queue: str | None, *, in_outages:
     yield from send(schema, _ADVANCE_JOBS, seconds, queue, queue)
     yield from send(schema, _ADVANCE_GATES, seconds, seconds)
     needs = yield from send(schema, _ADVANCE_NEEDS, outage_s, seconds)
+    if needs:
+        yield from send(schema, _AGE_FAILURES, seconds)
     if available := [name for name, state in needs if state != "closed"]:
         yield from let_in(schema)  # this may find that a dependency is unavailable
         yield from send(schema, _ADVANCE_FIRST_PROBE, outage_s, array(available))
@@ -357,7 +365,7 @@ def settle(schema: str, session: int, settlement: Settlement) -> Operation[Settl
         claims=numbers([settlement.token]),
         events=array([outcome.event]),
         errors=array([outcome.error]),
-        reasons=array([outcome.need or outcome.sql_reason]),
+        reasons=array([outcome.sql_reason]),
         delays_s=numbers([outcome.delay]),
         bases_s=numbers([settlement.base_s]),
         caps_s=numbers([settlement.cap_s]),

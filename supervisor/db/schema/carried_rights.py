@@ -33,7 +33,8 @@ from supervisor.db.schema.rights import FUNCTIONS, LOOKUPS, PURPOSES, SEQUENCES,
 
 #: For a function that a role may call, or a table that it may read: the functions that clients call along with it.
 _CLIENT_CALLS: Final = {
-    "enqueue_many": ("reserve_ids", "order_turns"),
+    "enqueue": ("holder_kind",),
+    "enqueue_many": ("reserve_ids", "order_turns", "holder_kind"),
     "finish_job": ("prepare_commit",),
     "refuse_commit": ("prepare_commit",),
     "celery_put": ("celery_swap", "celery_expire"),

@@ -10,7 +10,7 @@ from supervisor.model import options
 from supervisor.model.backoff import JITTER
 from supervisor.model.claims import CLAIM_BYTES, SUSPECTS
 from supervisor.model.job_options import MAX_DELAY_S, MAX_PREREQUISITES
-from supervisor.model.outcome import DIVERGED_PREFIX, MAX_NEED_BYTES, NOT_BEGUN_PREFIX, RECYCLED_PREFIX, TIMEOUT_PREFIX
+from supervisor.model.outcome import DIVERGED_PREFIX, MAX_NEED_BYTES, NOT_BEGUN_PREFIX, RECYCLED_PREFIX, REPORTED_PREFIX, TIMEOUT_PREFIX
 from supervisor.model.payload import MAX_DEPTH, MAX_HEADERS_BYTES, MAX_KEY_BYTES, MAX_NAME_BYTES, MAX_PAYLOAD_BYTES
 from supervisor.model.progress_timeout import PROGRESS_HEADER
 from supervisor.model.steps import (
@@ -152,8 +152,6 @@ PLACEHOLDERS: Final = {
     # Whether the queued job x is shown as waiting: it is parked, or it is due later because of one of its steps.
     "is_waiting": "(x.run_at = {parked_at} or x.gated and x.run_at > now() and exists (select from {schema}.step s"
     " where s.job_id = x.id and (s.state = 'waiting' or s.state = 'begun' and s.until > now()) offset 0))",
-    "key_priority_is_on": "exists (select from {schema}.key_priority o"
-    " where o.one and o.until > statement_timestamp())",
     # Whether the job of g, a row of gated, is at its gate only because a step is waiting, and not yet competing.
     "in_step": "(g.due_at > now() and exists (select from {schema}.step s"
     " where s.job_id = g.job_id and (s.state = 'waiting' or s.state = 'begun' and s.until > now()) offset 0))",
@@ -201,7 +199,12 @@ PLACEHOLDERS: Final = {
     "claim_bytes": str(CLAIM_BYTES),
     # The constraint name of the error for a key template that cannot be filled in from an encrypted payload.
     "encrypted_code": "'encrypted_payload'",
+    # The values of on_conflict, with those of the Python client (functions/029_unique_keys.sql).
+    "conflict_modes": "'{skip,replace,raise,try,try_replace,keep}'",
+    "replacing": "'{replace,try_replace}'",
     "diverged_prefix": f"'{DIVERGED_PREFIX}'",
+    "reported_prefix": f"'{REPORTED_PREFIX}'",
+    "lone_failure_limit": "interval '72 hours'",  # for how long a job may lack a dependency alone without using attempts
     "timeout_prefix": f"'{TIMEOUT_PREFIX}'",
     "not_begun_prefix": f"'{NOT_BEGUN_PREFIX}'",
     "recycled_prefix": f"'{RECYCLED_PREFIX}'",

@@ -1,4 +1,4 @@
-"""Checks of what holds jobs back: paused queues, limits, ordering keys that dead jobs hold, and dead parents."""
+"""Checks of what holds jobs back: paused queues, limits, ordering keys that dead jobs hold, dead parents and outages."""
 
 import shlex
 from collections.abc import Iterable, Sequence
@@ -99,6 +99,20 @@ async def parents(context: Context) -> Iterable[Verdict]:
             "jobs are deleted",
         )
     ]
+
+
+async def needs(context: Context) -> Iterable[Verdict]:
+    """Finds jobs that have long failed for lack of a dependency. They use no attempts, so no dead job shows them."""
+    limits = context.limits
+    found = await context.db.lacking_jobs(older_s=limits.lacking_s, limit=limits.max_gate_rows)
+    return [
+        warning(
+            f"{count_with_noun(row.jobs, 'job has', 'jobs have')} failed for up to {format_duration(row.failing_s)}, "
+            f"because the dependency {_shorten_key(row.need)} seems unavailable",
+            f"read the error: `supervisor jobs show {row.first_id}`. If the job itself is at fault, edit or cancel it",
+        )
+        for row in found[:_MAX_NAMES]
+    ] or [ok("no job has long failed for lack of a dependency")]
 
 
 async def damaged_gates(context: Context) -> Iterable[Verdict]:

@@ -178,3 +178,7 @@ regexp_replace($branch, '/?[^/]*$', '')
 
 -- branch_functions(branch): the name without its items and ordinals, which all tasks of one pool share.
 regexp_replace($branch, '(~[^/#]*)?#[0-9]+', '', 'g')
+
+
+-- has_started_work(id): whether a workflow has started a step or a child job, and has not only slept or waited.
+exists (select from {schema}.step s where s.job_id = $id and s.kind in ('step', 'transaction', 'jobs') offset 0)

@@ -227,7 +227,8 @@ begin
                and not exists (select from {schema}.dead_letter d where d.id = v_id)
              order by m.id limit 1 for update;
             if found then
-                select e.id, e.created into v_new_job from {schema}.enqueue_many(jsonb_build_array(v_first.starts - 'after' - 'after_failed')) e;
+                select e.id, e.created into v_new_job from {schema}.enqueue_many(jsonb_build_array(
+                    {schema}.unattended(v_first.starts - 'after' - 'after_failed'))) e;
                 if v_new_job.id <> v_id then
                     perform {schema}.adopt_messages(v_new_job.id, v_first.unique_key, v_new_job.created);
                 end if;
@@ -265,7 +266,8 @@ begin
     end if;
     begin
         select e.id, e.created into v_job from {schema}.enqueue_many((
-            select jsonb_build_array(m.starts - 'after' - 'after_failed') from {schema}.message m where m.job_id = p_id and m.id = v_ids[1])) e;
+            select jsonb_build_array({schema}.unattended(m.starts - 'after' - 'after_failed'))
+              from {schema}.message m where m.job_id = p_id and m.id = v_ids[1])) e;
     exception when invalid_parameter_value then
         raise warning 'job % keeps its messages, because no job could be started for them: %', p_id, sqlerrm;
         return;

@@ -20,7 +20,6 @@ _WEEKDAYS: Final = ("Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Fri
 _COMPARED_TICKS: Final = 400  # for a daily schedule, these include both changes of the clocks
 _COMPARED_PERIOD: Final = timedelta(days=800)  # includes a February of 28 days
 _SHORTEST_DAY_S: Final = 22 * 3600.0  # clocks go forward by up to two hours
-_USUAL_LATENESS_S: Final = 0.5  # a key is held from the enqueue, which comes a little after the tick
 
 
 def year_field_warning(line: str | None) -> str | None:
@@ -82,10 +81,9 @@ def pitfalls(line: str | None, stored: str, zone: str | None) -> Iterator[str]:
 
 def holds_key_until_next_run(stored: str, zone: str, options: Mapping[str, Any]) -> bool:
     """Whether a finished job with *options* may still hold its unique key at the valid schedule's next tick."""
-    unique_for_s: float | None = options.get("unique_for")
-    if unique_for_s is None or set(options.get("unique_states") or ["done"]) <= {"queued", "running"}:
+    held_s: float | None = options.get("unique_for")
+    if held_s is None or set(options.get("unique_states") or ["done"]) <= {"queued", "running"}:
         return False
-    held_s = unique_for_s + _USUAL_LATENESS_S
     has_one_time_of_day = interval_of(stored) is None and all(field.isdecimal() for field in stored.split()[:-3])
     if has_one_time_of_day and held_s <= _SHORTEST_DAY_S:
         return False
@@ -95,8 +93,8 @@ def holds_key_until_next_run(stored: str, zone: str, options: Mapping[str, Any])
 def warn_of_held_key(kind: str) -> None:
     """Report `holds_key_until_next_run`. The text names only *kind*, so thousands of its schedules cause one line."""
     warn(
-        f"a schedule of {kind!r} can skip runs: unique_for keeps a finished job's unique_key until the next run is "
-        "due. Make unique_for clearly shorter than the time between two runs, such as half of it, or remove it"
+        f"a schedule of {kind!r} can skip runs: unique_for keeps a finished job's unique_key after the next run is "
+        "due. Make unique_for no longer than the shortest time between two runs, or remove it"
     )
 
 

@@ -5,11 +5,6 @@ from psycopg import AsyncConnection
 from supervisor.db.fetch import rows
 
 
-async def declare_priority(conn: AsyncConnection, schema: str, *, ageing_s: float, ttl_s: float) -> None:
-    """Make keys follow priorities for the next *ttl_s* seconds."""
-    await rows(conn, schema, "declare_key_priority", seconds=ageing_s, ttl_s=ttl_s)
-
-
-async def ignored_priority(conn: AsyncConnection, schema: str) -> tuple[int, str] | None:
-    """A job that waits behind a less urgent one, and the name of the option that causes this."""
-    return next(((job_id, option) for job_id, option in await rows(conn, schema, "ignored_priority")), None)
+async def declare_ageing(conn: AsyncConnection, schema: str, *, ageing_s: float) -> None:
+    """Let a job that has waited for *ageing_s* seconds pass its key ahead of more urgent ones, now and then."""
+    await rows(conn, schema, "declare_key_ageing", seconds=ageing_s)

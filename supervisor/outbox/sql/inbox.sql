@@ -76,7 +76,7 @@ declare
     v_jobs      jsonb;
     v_new_count integer;
 begin
-    select jsonb_agg(p_jobs -> (n.ord - 1)::integer order by n.ord), count(*) into v_jobs, v_new_count
+    select jsonb_agg((p_jobs -> (n.ord - 1)::integer) || '{"on_conflict": "skip"}' order by n.ord), count(*) into v_jobs, v_new_count
       from {schema}.note_received(p_consumer, p_event_ids, v_sources) as n;
     if v_new_count > 0 then
         if v_jobs @? '$[*].ordering_key' then
@@ -122,7 +122,7 @@ begin
     if exists (select from {schema}.note_received(v_event.consumer, array[p_event_id], array[c_source]))
        or v_event.event_id = p_event_id and (c_source is null or c_source = v_event.source) then
         perform {schema}.note_overtaken(v_event.consumer, array[c_key], p_id);
-        perform from {schema}.enqueue_many(jsonb_build_array(p_job));
+        perform from {schema}.enqueue_many(jsonb_build_array({schema}.unattended(p_job)));
     end if;
     return true;
 end

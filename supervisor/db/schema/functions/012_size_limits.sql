@@ -79,10 +79,8 @@ exception when data_exception then
 end
 $fn$;
 
--- warn_of_unknown: raise a warning for keys in a JSON array of jobs that are not job options. Internal.
---
--- Unknown keys are not rejected, because earlier releases ignored them and a later release may support them.
-create or replace function {schema}.warn_of_unknown(p_jobs jsonb) returns void
+-- reject_unknown: raise 22023 if a JSON array of jobs has keys that are not job options. Internal.
+create or replace function {schema}.reject_unknown(p_jobs jsonb) returns void
 language plpgsql as $fn$
 declare
     v_names text := (
@@ -91,9 +89,18 @@ declare
          cross join lateral jsonb_object_keys(e.job - array['kind', 'payload', {all_texts}]) as k);
 begin
     if v_names is not null then
-        raise warning 'ignoring unknown job options: %', left(v_names, 500);
+        raise exception 'unknown job options: %', left(v_names, 500) using errcode = '22023',
+            hint = 'the options have the names of the parameters of enqueue';
     end if;
 end
+$fn$;
+
+-- unattended: a job in JSON as it is enqueued where no caller could handle an error, such as for a schedule. Internal.
+--
+-- It is skipped if its unique key is held. Unknown options, which earlier releases accepted and stored, are removed.
+create or replace function {schema}.unattended(p_job jsonb) returns jsonb
+language sql immutable as $fn$
+    select p_job - array(select jsonb_object_keys(p_job - array['kind', 'payload', {all_texts}])) || '{"on_conflict": "skip"}'
 $fn$;
 
 -- delay_problem: an error text if a delay is too long, otherwise null. Internal; inlined.

@@ -6,8 +6,8 @@
 -- Params   kinds: a JSON object that maps each kind, including former names, to its handler's options in the format of
 --          enqueue_many. These keys are not job options: `arguments` (filled_key), `when_dead`
 --          (features/follow_ups/sql/when_dead.sql), `kill_after` (features/deadlines/sql/finish_within.sql),
---          `parameters` (083_edit_job.sql) and `diagnostics` (for the doctor and the stuck-job check). ttl_s: seconds
---          until the declaration expires unless it is repeated.
+--          `parameters` (083_edit_job.sql) and `diagnostics` (for the doctor, the stuck-job check and are_aliases).
+--          ttl_s: seconds until the declaration expires unless it is repeated.
 -- Rule     If two sets of handlers declare a kind differently, the newer set wins until its last supervisor stops. A
 --          set that was absent for 15 minutes counts as new. The old release therefore cannot override the new one
 --          during a deploy, but applies again after a rollback.
@@ -227,6 +227,12 @@ language sql stable security definer set search_path = pg_catalog, pg_temp as $f
                   cross join lateral jsonb_object_keys(v.kinds) as k (kind)
                   where v.expires_at > clock_timestamp()
                   order by k.kind)
+$fn$;
+
+-- are_aliases: whether a supervisor has declared both kinds as names of one handler. Internal.
+create or replace function {schema}.are_aliases(p_kind text, p_other text) returns boolean
+language sql stable as $fn$
+    select exists (select from {schema}.handler_version v where v.kinds -> p_kind -> 'diagnostics' -> 'names' ? p_other)
 $fn$;
 
 -- was_served: whether any supervisor has ever declared its kinds here. Only a later supervisor removes an expired set.

@@ -41,8 +41,8 @@ create or replace function {schema}.problem(
 language sql stable as $fn$
     select case
         when p_both then 'give run_at or delay, not both'
-        when p_on_conflict is null or p_on_conflict not in ('skip', 'replace', 'raise')
-            then 'on_conflict is ' || coalesce(quote_literal(p_on_conflict), 'null') || ', must be skip, replace or raise'
+        when p_on_conflict <> all ({conflict_modes})
+            then 'on_conflict is ' || quote_literal(p_on_conflict) || ', must be skip, replace or raise'
         when jsonb_typeof(p_payload) is distinct from 'object'
             then 'payload must be a JSON object, not ' || coalesce(jsonb_typeof(p_payload), 'null')
         when jsonb_typeof(p_headers) is distinct from 'object'
@@ -138,7 +138,7 @@ language sql stable as $fn$
     select coalesce(
                {schema}.problem(x.kind, coalesce(p_job -> 'payload', '{}'), x.queue, x.priority,
                                 coalesce(x.run_at, now() + make_interval(secs => x.delay)), x.run_at is not null and x.delay is not null,
-                                x.max_attempts, x.max_crashes, x.timeout, x.unique_key, coalesce(x.on_conflict, 'skip'),
+                                x.max_attempts, x.max_crashes, x.timeout, x.unique_key, x.on_conflict,
                                 coalesce(p_job -> 'headers', '{}')),
                {schema}.delay_problem(x.delay), {schema}.options_problem(x.unique_key, {x.extra_names}))
       from jsonb_to_record(p_job) as x (kind text, {plain_record}, {unique_and_extra_record})

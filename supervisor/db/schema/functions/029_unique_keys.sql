@@ -1,16 +1,29 @@
 -- Unique keys: finding the job that holds a key, and handling a new job that conflicts with it.
+--
+--   on_conflict   a duplicate   running       being cancelled   another kind   a workflow that has started a step
+--   null          skipped       skipped       a successor       refused        skipped
+--   skip          skipped       skipped       a successor       skipped        skipped
+--   replace       replaced      a successor   a successor       refused        refused
+--   raise         refused       refused       refused           refused        refused
+--
+-- A refusal is an error, which would abort the transaction of the Python client's caller. So that client has three
+-- values of its own. `try` and `try_replace` are null and `replace`, except that a refused job is returned with
+-- created = null. `keep` skips in every case, and the client raises.
+--
+-- Elsewhere: how a successor waits for the key (features/keys/sql/successors.sql).
 
--- key_holder: the job that holds a key through unique_hold, and its state. No row if there is none. Internal.
+-- key_holder: the job that holds a key through unique_hold. No row if there is none. Internal.
 --
 -- A queued workflow that has begun steps counts as running for unique_states, because it will not read again what its
 -- steps have read. Its returned state is still queued, so it can be replaced.
-create or replace function {schema}.key_holder(p_key text) returns table (id bigint, state text)
+create or replace function {schema}.key_holder(p_key text) returns table (id bigint, state text, kind text, cancel_at timestamptz)
 language sql stable as $fn$
-    select h.job_id, s.state
+    select h.job_id, s.state, coalesce(j.kind, h.kind), j.cancel_at
       from {schema}.unique_hold h
+      left join lateral (select x.id, x.lease, x.kind, x.cancel_at from {schema}.job x where x.id = h.job_id offset 0) j on true
      cross join lateral (
            select coalesce(
-               (select case when j.lease is null then 'queued' else 'running' end from {schema}.job j where j.id = h.job_id),
+               case when j.lease is not null then 'running' when j.id is not null then 'queued' end,
                (select d.status from {schema}.dead_letter d where d.id = h.job_id),
                'done') as state) s
      where h.unique_key = p_key
@@ -34,6 +47,30 @@ language sql stable as $fn$
     select coalesce(p_key, (select h.unique_key from {schema}.unique_hold h where h.job_id = p_id)) collate "C"
 $fn$;
 
+-- holder_kind: the kind of a job that holds a unique key, or null. A client asks this to explain a refusal. Internal.
+create or replace function {schema}.holder_kind(p_id bigint) returns text
+language sql stable security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+    select coalesce((select j.kind from {schema}.job j where j.id = p_id), (select h.kind from {schema}.unique_hold h where h.job_id = p_id))
+$fn$;
+
+-- is_skipped: whether a new job is simply skipped because of the holder of its key. Internal; inlined.
+create or replace function {schema}.is_skipped(p_on_conflict text, p_kind text, p_holder_kind text, p_cancel_at timestamptz)
+returns boolean
+language sql immutable as $fn$
+    select case coalesce(p_on_conflict, 'try')
+               when 'try' then p_cancel_at is null and p_kind = coalesce(p_holder_kind, p_kind)
+               when 'skip' then p_cancel_at is null
+               else p_on_conflict = 'keep' end
+$fn$;
+
+-- replacement_refusal: why a job that is not being cancelled cannot be replaced, or null. Internal.
+create or replace function {schema}.replacement_refusal(p_id bigint) returns text
+language plpgsql stable as $fn$
+begin
+    return case when {seam.has_started_work(p_id)} then 'a workflow with this unique_key has started its steps' end;
+end
+$fn$;
+
 -- add_keyed: insert one job with a unique_key, or find the job that holds the key. Internal. It sends no wake-up for a
 -- job that it replaces.
 --
@@ -46,7 +83,8 @@ $fn$;
 -- then reads the job that holds the key. If that job finishes in between, the loop starts over.
 -- Params   p_id, p: as in add_job. p_gated: whether the job has gates. If so, p_gate has its keys, without id and gate.
 -- Returns  one row: the id of the new job or of the key's holder, and whether a job was created or replaced.
---          A job that keeps its position because of its max_delay does not count as replaced.
+--          A job that keeps its position because of its max_delay does not count as replaced. created is null
+--          if `try` or `try_replace` was refused.
 create or replace function {schema}.add_keyed(p_id bigint, p record, p_gated boolean, p_gate {schema}.gated)
 returns table (id bigint, created boolean, replaced boolean)
 language plpgsql {pinned_scans} as $fn$
@@ -56,8 +94,14 @@ declare
     v_key_in_hold boolean := p.unique_for is not null or not v_key_in_row;
     v_run_at      timestamptz := case when p_gated then {schema}.parked_at() else p.run_at end;
     v_id          bigint := p_id;
+    c_replaces    constant boolean := p.on_conflict = any ({replacing});
     v_holder      bigint;
     v_state       text;
+    v_kind        text;
+    v_cancel_at   timestamptz;
+    v_refusal     text;
+    v_hint        text;
+    v_ahead       bigint[];  -- the jobs with this key that the replaced job was waiting for
     v_key         text;  -- the key in the row of the other job
     v_was_gated   boolean;
     v_problem     text;
@@ -68,7 +112,7 @@ begin
     for attempt in 1 .. 100 loop
         v_holder := null;
         if exists (select from {schema}.unique_hold h where h.unique_key = p.unique_key) then
-            select h.id, h.state into v_holder, v_state from {schema}.key_holder(p.unique_key) h;
+            select h.* into v_holder, v_state, v_kind, v_cancel_at from {schema}.key_holder(p.unique_key) h;
         end if;
         if v_holder is null then
             v_id := coalesce(v_id, nextval('{schema}.job_id_seq'));
@@ -84,11 +128,14 @@ begin
                     delete from {schema}.unique_hold h where h.unique_key = p.unique_key and h.job_id = v_id;
                 end if;
                 if exists (select from {schema}.unique_hold h where h.unique_key = p.unique_key) then
-                    select h.id, h.state into v_holder, v_state from {schema}.key_holder(p.unique_key) h;
+                    select h.* into v_holder, v_state, v_kind, v_cancel_at from {schema}.key_holder(p.unique_key) h;
                 end if;
                 if v_holder is null then
                     if v_key_in_hold then
-                        perform {schema}.reserve_unique_key(p.unique_key, v_id, p.created_at, p.unique_for, p.unique_states);
+                        if not {schema}.hold_key(p.unique_key, v_id, p.kind, p.created_at, p.unique_for, p.unique_states, null) then
+                            delete from {schema}.job j where j.id = v_id;
+                            continue;
+                        end if;
                     end if;
                     if not v_key_in_row then
                         update {schema}.job j set unique_key = null where j.id = v_id;
@@ -105,11 +152,45 @@ begin
         end if;
 
         if v_holder is null then
-            select j.id, case when j.lease is null then 'queued' else 'running' end into v_holder, v_state
+            select j.id, case when j.lease is null then 'queued' else 'running' end, j.kind, j.cancel_at
+              into v_holder, v_state, v_kind, v_cancel_at
               from {schema}.job j where j.unique_key = p.unique_key;
             continue when not found;
         end if;
-        if p.on_conflict = 'replace' and v_state = 'queued' then
+        id := v_holder;
+        if {schema}.is_skipped(p.on_conflict, p.kind, v_kind, v_cancel_at) then
+            return next;
+            return;
+        end if;
+        if p.on_conflict = 'raise' then
+            v_refusal := 'a job with this unique_key is ' || case when v_state in ('queued', 'running') then 'queued or running'
+                                                                  else v_state || ', and it is taken for some time' end;
+            v_hint := 'on_conflict => ''skip'' returns that job''s id instead';
+            exit;
+        end if;
+        if v_kind <> p.kind and p.on_conflict is distinct from 'skip' then
+            if not {schema}.are_aliases(v_kind, p.kind) then
+                v_refusal := format('a job of another kind, %s, has this unique_key', quote_literal(v_kind));
+                v_hint := 'give each kind its own keys. If they are meant to share a key, pass on_conflict => ''skip''';
+                exit;
+            end if;
+        end if;
+        if v_state = 'running' and (c_replaces or v_cancel_at is not null) then
+            if v_cancel_at is null then
+                v_refusal := {schema}.replacement_refusal(v_holder);
+                exit when v_refusal is not null;
+            end if;
+            v_id := coalesce(v_id, nextval('{schema}.job_id_seq'));
+            continue when not {schema}.hold_key(
+                p.unique_key, v_id, p.kind, p.created_at, p.unique_for,
+                case when not p.unique_states @> '{queued}' then p.unique_states || '{queued}' else p.unique_states end, v_holder);
+            insert into {schema}.job (id, run_at, gated, {new_columns}, {column_option_names})
+            values (v_id, v_run_at, nullif(p_gated, false), {p.new_columns}, {p.column_option_stored});
+            {seam.inserted(v_id, p, p_gated, p_gate)}
+            {seam.awaits_key(v_id, array[v_holder])}
+            id := v_id;
+            created := true;
+        elsif c_replaces and v_state = 'queued' then
             -- If a claim commits after our statement has read the job, the statement locks the running job, even with
             -- SKIP LOCKED. Its acknowledgement would then wait for us or deadlock. The lock is therefore taken in a
             -- block, so that an error can release it. The block costs a subtransaction, so it is skipped for a job that
@@ -134,6 +215,10 @@ begin
             -- Another producer that had locked the job may have replaced it, which changes or clears its key.
             continue when v_key is distinct from p.unique_key
                       and not exists (select from {schema}.key_holder(p.unique_key) h where h.id = v_holder);
+            if v_was_gated then
+                v_refusal := {schema}.replacement_refusal(v_holder);
+                exit when v_refusal is not null;
+            end if;
             v_problem := {seam.validate_replacement(v_holder, p.after)};
             if v_problem is not null then
                 raise exception '%', v_problem using errcode = '22023';
@@ -151,10 +236,11 @@ begin
                     -- This job keeps its key in unique_hold instead.
                     v_key_in_row := false;
                     v_key_in_hold := true;
+                    v_ahead := array(select j.id from {schema}.job j where j.unique_key = p.unique_key);
                 end;
             end if;
             if v_key_in_hold then
-                perform {schema}.reserve_unique_key(p.unique_key, v_holder, p.created_at, p.unique_for, p.unique_states);
+                continue when not {schema}.hold_key(p.unique_key, v_holder, p.kind, p.created_at, p.unique_for, p.unique_states, v_holder);
             else
                 delete from {schema}.unique_hold h where h.unique_key = p.unique_key and h.job_id = v_holder;
             end if;
@@ -186,7 +272,7 @@ begin
                     end if;
                 end if;
             end if;
-            {seam.before_replace(v_holder, v_was_gated)}
+            {seam.before_replace(v_holder, v_key, v_was_gated, v_ahead)}
             -- The row becomes a new job with the same id, so attempts and crashes are reset. created_at changes too: it
             -- is part of idempotency keys, and a run may have used one without recording a step.
             update {schema}.job j
@@ -199,35 +285,51 @@ begin
              where j.id = v_holder;
             {seam.inserted(v_holder, p, p_gated, p_gate)}
             {seam.replaced(v_holder, p.unique_key, v_was_gated)}
-            id := v_holder;
+            if v_ahead is not null then
+                {seam.awaits_key(v_holder, v_ahead)}
+            end if;
             replaced := true;
-            return next;
-            return;
         end if;
-        if p.on_conflict = 'raise' then
-            raise exception 'a job with this unique_key is %', case when v_state in ('queued', 'running') then 'queued or running'
-                                                                    else v_state || ', and it is taken for some time' end
-                using errcode = '23505', detail = format('job %s holds it', v_holder),
-                      hint = 'on_conflict => ''skip'' returns that job''s id instead';
-        end if;
-        id := v_holder;
         return next;
         return;
     end loop;
-    raise exception 'unique_key changed hands 100 times during one enqueue' using errcode = '40001',
-        hint = 'retry the transaction';
+    if v_refusal is null then
+        raise exception 'unique_key changed hands 100 times during one enqueue' using errcode = '40001',
+            hint = 'retry the transaction';
+    elsif p.on_conflict in ('try', 'try_replace') then
+        created := null;
+        return next;
+    else
+        raise exception '%', v_refusal using errcode = '23505', detail = format('job %s holds it', v_holder),
+            hint = coalesce(v_hint, 'cancel it first, so that its compensations run');
+    end if;
 end
 $fn$;
 
--- reserve_unique_key: record which job holds a key, until when, and in which states. Internal; the caller owns the
--- index entry.
-create or replace function {schema}.reserve_unique_key(p_key text, p_id bigint, p_now timestamptz, p_keep interval, p_states text[])
-returns void
-language sql as $fn$
-    insert into {schema}.unique_hold as h (unique_key, job_id, until, states)
-    values (p_key, p_id, p_now + coalesce(p_keep, '0'), coalesce(p_states, array['queued', 'running', 'done']))
-        on conflict (unique_key) do update
-       set job_id = excluded.job_id, until = excluded.until, states = excluded.states
+-- hold_key: record in unique_hold which job holds a key, until when, and in which states. Internal.
+--
+-- A successor is added without the key's index entry. So this waits for any transaction that is writing the key's row,
+-- and then checks again who holds the key.
+-- Params   p_from: the holder that gives the key up, or null if the key should be free.
+-- Returns  false, without a change, if another job holds the key.
+create or replace function {schema}.hold_key(
+    p_key text, p_id bigint, p_kind text, p_now timestamptz, p_keep interval, p_states text[], p_from bigint
+) returns boolean
+language plpgsql {pinned_scans} as $fn$
+begin
+    p_states := coalesce(p_states, case when p_keep is null then '{queued,running}' else '{queued,running,done}' end::text[]);
+    insert into {schema}.unique_hold as h (unique_key, job_id, kind, until, states)
+    values (p_key, p_id, p_kind, p_now + coalesce(p_keep, '0'), p_states)
+        on conflict (unique_key) do update  -- this locks the row even if the condition is false
+       set job_id = excluded.job_id, kind = excluded.kind, until = excluded.until, states = excluded.states
+     where h.job_id = p_from;
+    if found then
+        return true;
+    end if;
+    update {schema}.unique_hold h set job_id = p_id, kind = p_kind, until = p_now + coalesce(p_keep, '0'), states = p_states
+     where h.unique_key = p_key and not exists (select from {schema}.key_holder(p_key));
+    return found;
+end
 $fn$;
 
 -- prune_holds: delete a small batch of expired rows of unique_hold. Internal; called by prune_piece.

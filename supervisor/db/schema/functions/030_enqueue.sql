@@ -15,8 +15,11 @@
 --          dead. as_given: ignore the handler's declared options and leave templates as they are. Use it if your client
 --          has already applied both.
 --          unique_key: at most one queued or running job can have this key. on_conflict: what to do if the key is
---          taken. `skip` keeps the existing job, and `raise` raises an error. `replace` overwrites a queued job with
---          the new kind, payload and options and discards its recorded steps, but keeps a running or finished job.
+--          taken. By default, a job of the same kind is kept, and a job of another kind causes an error (23505). `skip`
+--          keeps any job, and `raise` always raises that error. `replace` overwrites a queued job with the new payload
+--          and options, and adds a job that waits for a running one. It raises the error for another kind, and for a
+--          workflow that has started a step or a child job. Except with `raise`, a job that is being cancelled gets a
+--          successor that waits for it.
 --          unique_states: the states in which the job holds its key, out of `queued`, `running`, `done`, `dead` and
 --          `cancelled`. The default is the first two, or the first three with `unique_for`. A workflow that has begun a
 --          step counts as running until it finishes. unique_for: how long a finished job holds its key, counted from
@@ -74,7 +77,7 @@ begin
     -- Fast path. PostgreSQL prepares every node of an expression again in each transaction, so these checks are small
     -- and cover only the common case. If the result is false or null, the full checks follow below.
     v_is_common_case := array[enqueue.after_failed, jsonb_typeof(enqueue.payload), jsonb_typeof(enqueue.headers)] = '{hold,object,object}'
-        and enqueue.on_conflict = any ('{skip,replace,raise}')
+        and coalesce(enqueue.on_conflict, 'skip') = any ({conflict_modes})
         and 1 <= all (array[octet_length(enqueue.kind), octet_length(enqueue.queue), enqueue.max_attempts, enqueue.max_crashes])
         and {max_name_bytes} >= all (array[octet_length(enqueue.kind), octet_length(enqueue.queue)])
         and {small_json} > greatest(pg_column_size(enqueue.payload), pg_column_size(enqueue.headers))
@@ -133,7 +136,8 @@ begin
     select enqueue.kind, enqueue.payload, enqueue.queue, enqueue.priority, v_run_at as run_at, v_now as created_at,
            enqueue.max_attempts, enqueue.max_crashes, enqueue.timeout, enqueue.headers, {enqueue.unique_and_extra_names}
       into v_job;
-    if v_option_count = num_nonnulls(enqueue.run_at, enqueue.delay, enqueue.timeout, enqueue.unique_key) and enqueue.on_conflict <> 'replace' then
+    if v_option_count = num_nonnulls(enqueue.run_at, enqueue.delay, enqueue.timeout, enqueue.unique_key)
+       and (enqueue.on_conflict = any ({replacing})) is not true then
         return query select k.id, k.created from {schema}.add_keyed(null, v_job, false, null) k;  -- all that add_job would do
         return;
     end if;
@@ -169,7 +173,7 @@ begin
         {seam.inserted(id, p, v_gated, v_gate)}
     else
         select x.id, x.created, x.replaced into id, created, v_replaced from {schema}.add_keyed(p_id, p, v_gated, v_gate) x;
-        if not (created or v_replaced) then
+        if (created or v_replaced) is not true then
             claimable := false;
             return;
         elsif v_replaced and not v_gated and p_id is null then

@@ -93,7 +93,7 @@ $fn$;
 -- Params   p_jobs, p_each, p_now: as in new_jobs. p_ids: an id for each job. p_keyed: how many have a key. Their
 --          unique_states must include queued and running, and the transaction must be READ COMMITTED.
 -- Returns  ids: p_ids, with the holder's id for each skipped job. Null if nothing was done, because a conflict needs
---          `replace` or `raise`, or a key changed hands meanwhile. The other arrays: the lanes to wake.
+--          more than a skip, or a key changed hands meanwhile. The other arrays: the lanes to wake.
 create or replace function {schema}.add_all_keyed(
     p_jobs jsonb, p_each jsonb, p_now timestamptz, p_ids bigint[], p_keyed integer,
     out ids bigint[], out queues text[], out priorities smallint[], out ats timestamptz[]
@@ -101,7 +101,7 @@ create or replace function {schema}.add_all_keyed(
 declare
     v_any_holds     constant boolean := exists (select from {schema}.unique_hold h order by h.unique_key);
     v_all_new       boolean := not v_any_holds;  -- as far as is known
-    v_prior_holders bigint[];                    -- each key's holder when the insert began, or 0. Null if all jobs were inserted
+    v_prior_holders bigint[];                    -- as id_if_skipped, when the insert began. Null if all jobs were inserted
     v_is_resolved   boolean;
 begin
     loop
@@ -131,8 +131,8 @@ begin
                     select a.queue, a.priority, min(a.run_at) filter (where a.gated is null) as at, count(*) as jobs from added a group by 1, 2)
                 select array_agg(l.queue), array_agg(l.priority), array_agg(l.at),
                        case when coalesce(sum(l.jobs), 0) < p_keyed then array(
-                           select coalesce((select h.id from {schema}.key_holder(n.unique_key) h where v_any_holds),
-                                           (select j.id from {schema}.job j where j.unique_key = n.unique_key), 0)
+                           select coalesce((select {core.id_if_skipped(n, h)} from {schema}.key_holder(n.unique_key) h where v_any_holds),
+                                           (select {core.id_if_skipped(n, j)} from {schema}.job j where j.unique_key = n.unique_key), 0)
                              from {schema}.new_jobs(p_jobs, p_each, p_now) n order by n.ord) end
                   into queues, priorities, ats, v_prior_holders
                   from lanes l;
@@ -147,22 +147,27 @@ begin
             ids := p_ids;
             if v_prior_holders is not null or exists (select from {schema}.unique_hold h order by h.unique_key) then
                 select array_agg(k.id order by k.ord),
-                       bool_and(case when k.added then k.id = p_ids[k.ord] else k.id <> 0 and (k.id = p_ids[k.ord] or k.skips) end)
+                       bool_and(case when k.added then k.id = p_ids[k.ord] else k.id <> 0 end)
                   into ids, v_is_resolved
-                  from (select n.ord, n.skips, n.in_row = p_ids[n.ord] as added,
+                  from (select n.ord, n.in_row = p_ids[n.ord] as added,
                                case when n.unique_key is null then p_ids[n.ord] else coalesce(n.held, n.in_row, v_prior_holders[n.ord], 0) end as id
-                          from (select n.ord, n.unique_key, coalesce(n.on_conflict, 'skip') = 'skip' as skips,
-                                       (select h.id from {schema}.key_holder(n.unique_key) h) as held,
-                                       (select j.id from {schema}.job j where j.unique_key = n.unique_key) as in_row
+                          from (select n.ord, n.unique_key,
+                                       (select {core.id_if_skipped(n, h)} from {schema}.key_holder(n.unique_key) h) as held,
+                                       (select case when j.id = p_ids[n.ord] then j.id else {core.id_if_skipped(n, j)} end
+                                          from {schema}.job j where j.unique_key = n.unique_key) as in_row
                                   from {schema}.new_jobs(p_jobs, p_each, p_now) n offset 0) n) k;
                 if not v_is_resolved then
                     raise exception 'undecided' using errcode = 'QS003';
                 end if;
             end if;
             if p_jobs @? '$[*].unique_for' then
-                perform {schema}.reserve_unique_key(n.unique_key, ids[n.ord], n.created_at, n.unique_for, n.unique_states)
-                   from {schema}.new_jobs(p_jobs, p_each, p_now) n
-                  where n.unique_for is not null and ids[n.ord] = p_ids[n.ord];
+                select bool_and({schema}.hold_key(n.unique_key, ids[n.ord], n.kind, n.created_at, n.unique_for, n.unique_states, null))
+                  into v_is_resolved
+                  from {schema}.new_jobs(p_jobs, p_each, p_now) n
+                 where n.unique_for is not null and ids[n.ord] = p_ids[n.ord];
+                if not v_is_resolved then
+                    raise exception 'a successor has taken a key' using errcode = 'QS003';
+                end if;
             end if;
             return;
         exception
@@ -182,6 +187,27 @@ begin
 end
 $fn$;
 
+-- own_key_conflict: the first job of a bulk enqueue whose key is held by a job that is making this call. Internal.
+--
+-- Params   p_callers: the ids of those jobs. The others: as in new_jobs.
+-- Returns  its position and the holder, or nulls.
+create or replace function {schema}.own_key_conflict(p_jobs jsonb, p_each jsonb, p_callers jsonb, out ord integer, out id bigint)
+language plpgsql stable {pinned_joins} as $fn$
+declare
+    v_ids  bigint[];
+    v_keys text[];
+begin
+    select array_agg(j.id), array_agg(j.key) into v_ids, v_keys
+      from jsonb_array_elements(p_callers) as c (id)
+     cross join lateral (select x.id, {schema}.key_of(x.id, x.unique_key) as key from {schema}.job x where x.id = c.id::bigint offset 0) j
+     where j.id = coalesce((select h.id from {schema}.key_holder(j.key) h), (select x.id from {schema}.job x where x.unique_key = j.key));
+    if v_keys is not null then
+        select n.ord, v_ids[array_position(v_keys, n.unique_key)] into ord, id from {schema}.new_jobs(p_jobs, p_each, now()) n
+         where n.unique_key = any (v_keys) order by n.ord limit 1;
+    end if;
+end
+$fn$;
+
 -- enqueue_many: enqueue many jobs in one statement. The result is the same as calling `enqueue` for each.
 --
 -- The server needs up to a few kilobytes of memory for each job of a call, so send at most about 10,000 at a time.
@@ -189,9 +215,9 @@ $fn$;
 -- Params   jobs: a JSON array of objects whose keys are the parameter names of `enqueue`. Write `run_at` as ISO 8601
 --          text, `after` as an array of ids, and every interval as a number of seconds. If the jobs differ only in
 --          their payloads and keys, this form is much faster: `{"like": {"kind": "mail"}, "each": {"payload": [...],
---          "unique_key": [...]}}`. A key in `each` must also be set in `like`, and overrides it.
+--          "unique_key": [...]}}`. A key in `each` must also be set in `like`, and overrides it. An unknown option is an error.
 -- Returns  one row per job, with its position `ord` (from 1), its `id` and whether it was `created`.
--- Order    Ids increase with the position. Jobs with a unique_key are inserted last, sorted by key, so two calls with
+-- Order    Ids increase with the position. Jobs with a unique_key are inserted sorted by key, so two calls with
 --          overlapping keys cannot deadlock.
 -- Sends    at most one notification per queue, and one for gates.
 -- Rights   as enqueue.
@@ -207,6 +233,8 @@ declare
     v_now           timestamptz := clock_timestamp();
     v_template      jsonb;
     v_each          jsonb;                   -- the payloads and keys that go with v_template
+    v_callers       jsonb;                   -- the ids of the running jobs that make this call
+    v_given         jsonb;                   -- the jobs without their handlers' options
     v_problem       text;
     v_all_plain     boolean;
     v_has_extra     boolean := false;
@@ -227,6 +255,10 @@ begin
         v_now := enqueue_many.jobs ->> 'at';
         perform {schema}.check_reserved(v_ids, v_now);
         enqueue_many.jobs := enqueue_many.jobs -> 'part';
+    end if;
+    if enqueue_many.jobs -> 'callers' is not null then  -- only with on_conflict = try
+        v_callers := enqueue_many.jobs -> 'callers';
+        enqueue_many.jobs := enqueue_many.jobs -> 'jobs';
     end if;
     if enqueue_many.jobs ?& '{like,each}' and jsonb_typeof(enqueue_many.jobs) = 'object' then
         v_each := enqueue_many.jobs -> 'each';
@@ -251,10 +283,11 @@ begin
      where jsonb_typeof(e.value) <> 'object'
      order by e.ordinality limit 1;
     if v_problem is null then
-        enqueue_many.jobs := {schema}.all_declared(enqueue_many.jobs);
+        v_given := enqueue_many.jobs;
+        enqueue_many.jobs := {schema}.all_declared(v_given);
         v_all_plain := not exists (select from jsonb_array_elements(enqueue_many.jobs) as e (value) where e.value - c_plain_options <> '{}');
         if not v_all_plain then
-            perform {schema}.warn_of_unknown(enqueue_many.jobs);
+            perform {schema}.reject_unknown(v_given);
             v_has_extra := exists (select from jsonb_array_elements(enqueue_many.jobs) as e (value) where e.value ?| c_extra_options);
         end if;
     end if;
@@ -265,7 +298,7 @@ begin
                        coalesce({schema}.problem(
                            x.kind, coalesce(e.value -> 'payload', '{}'), x.queue, x.priority,
                            coalesce(x.run_at, v_now + make_interval(secs => x.delay)), x.run_at is not null and x.delay is not null,
-                           x.max_attempts, x.max_crashes, x.timeout, x.unique_key, coalesce(x.on_conflict, 'skip'),
+                           x.max_attempts, x.max_crashes, x.timeout, x.unique_key, x.on_conflict,
                            coalesce(e.value -> 'headers', '{}')), {schema}.delay_problem(x.delay)) as problem
                   from jsonb_array_elements(enqueue_many.jobs) with ordinality as e (value, ordinality)
                  cross join lateral jsonb_to_record(e.value) as x (
@@ -320,6 +353,13 @@ begin
       from jsonb_array_elements(enqueue_many.jobs) as e (job),
            (select coalesce(jsonb_array_length(v_each -> 'payload'), 1) as times offset 0) k;
 
+    if v_callers is not null and v_has.keyed > 0 then
+        v_added := {schema}.own_key_conflict(enqueue_many.jobs, v_each, v_callers);
+        if v_added.id is not null then
+            {core.return_refusal(v_added.ord, v_added.id, v_has.jobs)}
+        end if;
+    end if;
+
     -- Unique keys need several inserts, so silence the trigger and send one wake-up per queue at the end. An error
     -- rolls this setting back too.
     if v_has.keyed > 0 then
@@ -331,19 +371,6 @@ begin
         raise exception 'ids must have one id for each job' using errcode = '22023';
     end if;
     v_result_ids := v_ids;
-    if v_has.keyed < v_has.jobs then
-        {seam.before_insert_many()}
-        insert into {schema}.job (id, run_at, gated, {new_columns}, {column_option_names})
-        select v_ids[n.ord], case when n.gated then {schema}.parked_at() else coalesce(nullif(v_places[n.ord], '-infinity'), n.run_at) end,
-               nullif(n.gated, false), {n.new_columns}, {n.column_option_stored}
-          from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
-         where n.unique_key is null;
-        if v_has.keyed > 0 then
-            select array_agg(l.queue), array_agg(l.priority), array_agg(l.at) into v_queues, v_priorities, v_run_ats
-              from (select n.queue, n.priority::smallint, min(n.run_at) as at from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
-                     where n.unique_key is null and not n.gated group by 1, 2) l;
-        end if;
-    end if;
     v_one_by_one := v_has.keyed > 0;
     if v_has.keyed >= c_min_set_size and v_has.keys_in_rows and current_setting('transaction_isolation') = 'read committed' then
         v_added := {schema}.add_all_keyed(enqueue_many.jobs, v_each, v_now, v_ids, v_has.keyed::integer);
@@ -353,24 +380,39 @@ begin
         v_priorities := v_priorities || v_added.priorities;
         v_run_ats := v_run_ats || v_added.ats;
     end if;
-
-    {seam.inserted_many()}
-
-    if v_one_by_one then
-        for r in
-            select n.* from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
-             where n.unique_key is not null
-             order by n.unique_key collate "C", n.ord
-        loop
-            v_added := {schema}.add_job(v_ids[r.ord], r);
-            v_result_ids[r.ord] := v_added.id;
-            if v_added.claimable then
-                v_queues := v_queues || r.queue;
-                v_priorities := v_priorities || r.priority::smallint;
-                v_run_ats := v_run_ats || r.run_at;
+    if v_one_by_one and v_has.keyed = 1 then  -- a refusal has nothing to undo, so this needs no subtransaction
+        {core.add_keyed_jobs()}
+    elsif v_one_by_one then
+        begin
+            {core.add_keyed_jobs()}
+            if v_added.created is null then
+                raise exception 'refused' using errcode = 'QS003';
             end if;
-        end loop;
+        exception when sqlstate 'QS003' then
+            null;  -- v_added still has the refusal
+        end;
     end if;
+    if v_one_by_one then
+        if v_added.created is null then
+            perform set_config('pg_supervisor.quiet', 'off', true);
+            {core.return_refusal(r.ord, v_added.id, v_has.jobs)}
+        end if;
+    end if;
+    if v_has.keyed < v_has.jobs then
+        {seam.before_insert_many()}
+        insert into {schema}.job (id, run_at, gated, {new_columns}, {column_option_names})
+        select v_ids[n.ord], case when n.gated then {schema}.parked_at() else coalesce(nullif(v_places[n.ord], '-infinity'), n.run_at) end,
+               nullif(n.gated, false), {n.new_columns}, {n.column_option_stored}
+          from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
+         where n.unique_key is null;
+        if v_has.keyed > 0 then
+            select v_queues || array_agg(l.queue), v_priorities || array_agg(l.priority), v_run_ats || array_agg(l.at)
+              into v_queues, v_priorities, v_run_ats
+              from (select n.queue, n.priority::smallint, min(n.run_at) as at from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
+                     where n.unique_key is null and not n.gated group by 1, 2) l;
+        end if;
+    end if;
+    {seam.inserted_many()}
     {seam.added_many()}
     perform set_config('pg_supervisor.quiet', 'off', true);
     perform {schema}.wake(b.queue, array_agg(distinct b.priority), min(b.at))

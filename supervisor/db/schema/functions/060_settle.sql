@@ -106,6 +106,7 @@ $fn$;
 --          p_events: any of RUN_ENDS except done. A queued job can only expire. p_errors: the error texts to store.
 --          p_reasons: why the job is dead, or the name of its unavailable dependency. A prefix says that the run
 --          diverged from its recorded steps (model/outcome.py), which its entry in the event history then records.
+--          Another says that the handler itself has reported the dependency as unavailable.
 --          p_delays_s: an explicit delay, or null. For a waiting workflow, it is the longest time until it is due.
 --          p_bases_s, p_caps_s: the backoff. p_limit_s: for how many seconds a job of an unknown kind is requeued.
 --          p_front: the new run_at of a released or interrupted job. null: it keeps its run_at, or moves up to its
@@ -143,7 +144,7 @@ begin
             select j.tid, j.id, j.queue, j.run_at, j.started_at, j.claims, j.attempts, j.max_attempts, j.crashes, j.max_crashes,
                    j.priority, j.unknown_since, j.cancel_at, j.kind, j.gated, j.fair_key,
                    m.event, m.delay_s, m.base_s, m.cap_s, o.overdue, w.diverged,
-                   case when w.diverged then substr(m.reason, length({diverged_prefix}) + 1) else m.reason end as reason,
+                   w.reason,
                    coalesce({seam.deadline_error(j, m.event, m.error, o.overdue)}, left(m.error, 10000),
                             case when o.at_most_once and m.reason = 'result_lost'
                                  then 'its handler finished, but its worker died before the result was stored'
@@ -159,7 +160,7 @@ begin
                    or o.at_most_once and (m.event = 'released' and m.reason = 'result_lost'
                                   or m.event in ('interrupted', 'suspect') and j.cancel_at is null
                                      and m.reason is distinct from 'need' and m.error ^@ {not_begun_prefix} is not true) as is_fatal_crash,
-                   case when m.event = 'unavailable' then {seam.fails_alone(j.id, j.started_at, m.reason)}
+                   case when m.event = 'unavailable' then {seam.fails_alone(j.id, j.started_at, w.reason, w.reason <> m.reason)}
                         -- Its worker was recycled during this run and the previous two, and no step finished meanwhile.
                         when m.event = 'interrupted' and starts_with(m.error, {recycled_prefix})
                              and starts_with(j.errors -> -1 ->> 'error', {recycled_prefix})
@@ -169,7 +170,11 @@ begin
               from unnest(p_ids, p_events, p_errors, p_reasons, p_delays_s, p_bases_s, p_caps_s)
                    as m (id, event, error, reason, delay_s, base_s, cap_s)
              cross join lateral (select x.ctid as tid, x.* from {schema}.job x where x.id = m.id offset 0) j
-             cross join lateral (select m.event in ('failed', 'dead') and m.reason ^@ {diverged_prefix} as diverged) w
+             cross join lateral (select m.event in ('failed', 'dead') and m.reason ^@ {diverged_prefix} as diverged,
+                                        case when m.event in ('failed', 'dead') and m.reason ^@ {diverged_prefix}
+                                             then substr(m.reason, length({diverged_prefix}) + 1)
+                                             when m.reason ^@ {reported_prefix} then substr(m.reason, length({reported_prefix}) + 1)
+                                             else m.reason end as reason) w
              cross join lateral (select {seam.is_overdue(j, m.event)} as overdue,
                                         j.max_attempts = 1 and j.max_crashes = 0 as at_most_once) o),
         counted as (
@@ -265,7 +270,7 @@ begin
             return next;
             continue;
         end if;
-        if r.ends in ('failed', 'crashed') and r.error is not null then
+        if r.ends in ('failed', 'crashed', 'unavailable') and r.error is not null then
             v_failed := v_failed || id;
             v_failed_kinds := v_failed_kinds || r.kind;
             v_failed_errors := v_failed_errors || r.error;

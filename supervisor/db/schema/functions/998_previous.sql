@@ -66,3 +66,36 @@ create or replace function {schema}.celery_expected_release() returns text
 language sql stable security definer set search_path = pg_catalog, pg_temp as $fn$
     select coalesce(max(m.as_release), '0.5') from {schema}.migration m
 $fn$;
+
+-- reserve_unique_key: hold_key, without the kind and without a result. Internal.
+--
+-- Callers  function bodies of release 0.10.0 that are under way during the migration.
+create or replace function {schema}.reserve_unique_key(p_key text, p_id bigint, p_now timestamptz, p_keep interval, p_states text[])
+returns void
+language sql as $fn$
+    select {schema}.hold_key(p_key, p_id, null, p_now, p_keep, p_states, p_id)
+$fn$;
+
+-- warn_of_unknown: reject_unknown. Internal.
+--
+-- Callers  function bodies of release 0.10.0 that are under way during the migration.
+create or replace function {schema}.warn_of_unknown(p_jobs jsonb) returns void
+language sql as $fn$
+    select {schema}.reject_unknown(p_jobs)
+$fn$;
+
+-- lacks_alone for a run that has not raised Unavailable. Internal.
+--
+-- Callers  function bodies of release 0.10.0 that are under way during the migration.
+create or replace function {schema}.lacks_alone(p_id bigint, p_started timestamptz, p_need text) returns boolean
+language sql as $fn$
+    select {schema}.lacks_alone(p_id, p_started, p_need, false)
+$fn$;
+
+-- ignored_priority: no key ignores a priority.
+--
+-- Callers  supervisors of release 0.10.0 without SUPERVISOR_KEY_PRIORITY.
+create or replace function {schema}.ignored_priority() returns table (job_id bigint, option text)
+language sql stable as $fn$
+    select null::bigint, null::text where false
+$fn$;

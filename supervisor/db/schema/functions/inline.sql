@@ -31,3 +31,31 @@ jsonb_build_object({due_by_header}, jsonb_build_array(extract(epoch from $at), $
 -- headers_after(job, end): the headers of a job that is queued again. If it was passed on, its max_delay does not restart.
 case when {core.was_passed_on($end)} and $job.headers -> {due_by_header} -> 1 = to_jsonb($job.claims - 1)
      then jsonb_set($job.headers, array[{due_by_header}, '1'], to_jsonb($job.claims)) else $job.headers end
+
+
+-- id_if_skipped(new, holder): the id of a unique key's holder if the new job is simply skipped for it, otherwise 0.
+case when {schema}.is_skipped($new.on_conflict, $new.kind, $holder.kind, $holder.cancel_at) then $holder.id else 0 end
+
+
+-- add_keyed_jobs(): add the jobs of a bulk enqueue that have a unique key one by one, until one is refused.
+--
+-- Uses     the variables of enqueue_many.
+for r in
+    select n.* from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
+     where n.unique_key is not null
+     order by n.unique_key collate "C", n.ord
+loop
+    v_added := {schema}.add_job(v_ids[r.ord], r);
+    exit when v_added.created is null;
+    v_result_ids[r.ord] := v_added.id;
+    if v_added.claimable then
+        v_queues := v_queues || r.queue;
+        v_priorities := v_priorities || r.priority::smallint;
+        v_run_ats := v_run_ats || r.run_at;
+    end if;
+end loop;
+
+
+-- return_refusal(position, holder, jobs): end a bulk enqueue that has added nothing. Only the refused job's row has an id.
+return query select n::integer, case when n = $position then $holder end, null::boolean from generate_series(1, $jobs) n;
+return;

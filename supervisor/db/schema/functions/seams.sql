@@ -37,7 +37,7 @@ case when $after is not null then {schema}.parents_problem($after) end
 
 
 -- before_enqueue(job): a valid job is about to be added. No key is locked yet.
-if $job.unique_key is not null and $job.on_conflict = 'replace' and cardinality($job.after) > 0 then
+if $job.unique_key is not null and $job.on_conflict = any ({replacing}) and cardinality($job.after) > 0 then
     perform {schema}.order_links();
 end if;
 
@@ -56,6 +56,14 @@ end if;
 if exists (select from {schema}.key_hold h where h.key = $key and not h.ordering) then
     perform {schema}.await_key($id, $key);
 end if;
+
+
+-- awaits_key(id, ahead): a job has its unique key only in unique_hold, and must not run before the jobs `ahead` finish.
+perform {schema}.await_predecessors($id, $ahead);
+
+
+-- has_started_work(id): whether a job is a workflow that has started a step or a child job.
+{durable.has_started_work($id)}
 
 
 -- added(id, job, place): a job was created or replaced. place: its fair position, if before_insert computed one.
@@ -83,8 +91,13 @@ $job.fair_key is not distinct from $new.fair_key and coalesce($new.after, '{}') 
       from (select) as single_row left join {schema}.gated g on g.job_id = $job.id)
 
 
--- before_replace(id, was_gated): a locked, queued job is about to be overwritten, so its old state is discarded.
+-- before_replace(id, key, was_gated, ahead): a locked, queued job is about to be overwritten, so its old state is discarded.
+--
+-- Params   key: the unique key in its row. ahead: a variable. The jobs that it waits for as a successor are added to it.
 if $was_gated then
+    if $key is null then
+        $ahead := $ahead || (select array_agg(l.parent) from {schema}.job_after l where l.child = $id and l.failed = 'run' and l.joined);
+    end if;
     perform {schema}.cancel_gathered($id);
     perform {schema}.forget_received($id);
     perform {schema}.take_back_all($id);
@@ -218,8 +231,8 @@ v_waiting  bigint[];       -- the workflows that are suspended
 {deadlines.error($job, $event, $error, $overdue)}
 
 
--- fails_alone(id, started, dependency): whether the job reports a dependency as unavailable that works for others.
-{schema}.lacks_alone($id, $started, $dependency)
+-- fails_alone(id, started, dependency, reported): whether a run that lacked a dependency uses an attempt.
+{schema}.lacks_alone($id, $started, $dependency, $reported)
 
 
 -- made_progress(id, since): whether a step of the job has succeeded since that time.
@@ -277,6 +290,7 @@ if v_waiting is not null then
 end if;
 if exists (select from {schema}.job_after l where l.parent = any (p_ids) and l.failed = 'run') then
     perform {schema}.note_delayed_cleanups(p_ids);
+    perform {schema}.drop_replaced(array(select m.id from unnest(p_ids, p_events) as m (id, event) where m.event in ('snoozed', 'waiting')));
 end if;
 
 
@@ -301,6 +315,7 @@ begin
     end if;
     v_has_follow_up := exists (select from {schema}.follow_up f where f.kind = any (v_buried_kinds) and f.job ? 'job');
     if v_gated is not null then
+        perform {schema}.keep_unique_keys(v_gated);
         perform {schema}.cancel_gathered(b.id) from unnest(v_gated, v_gated_statuses) as b (id, status)
           where b.status = 'cancelled'
              or p_reasons[array_position(p_ids, b.id)] = 'deadline' and not (v_has_follow_up and {schema}.must_hold(b.id))

@@ -20,7 +20,7 @@ begin
         raise exception 'callback must be a JSON object, not %', coalesce(jsonb_typeof(enqueue_batch.callback), 'null') using errcode = '22023';
     end if;
     enqueue_batch.callback := {schema}.completed_one(enqueue_batch.callback, 'callback: ');
-    perform {schema}.warn_of_unknown(jsonb_build_array(enqueue_batch.callback));
+    perform {schema}.reject_unknown(jsonb_build_array(enqueue_batch.callback));
     v_problem := {schema}.type_problem(enqueue_batch.callback);
     if v_problem is null then
         v_problem := {schema}.problem(enqueue_batch.callback);
@@ -38,7 +38,7 @@ begin
     if v_problem is not null then
         raise exception '%', v_problem using errcode = '22023';
     end if;
-    if v_callback.unique_key is not null and v_callback.on_conflict = 'replace' then
+    if v_callback.unique_key is not null and v_callback.on_conflict = any ({replacing}) then
         -- Serialize the transactions that give existing jobs new prerequisites.
         perform {schema}.order_links();
     end if;

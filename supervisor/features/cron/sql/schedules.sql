@@ -147,7 +147,7 @@ $fn$;
 -- Params   p_headers: added to the schedule's headers.
 create or replace function {schema}.schedule_job(p_row {schema}.schedule, p_headers jsonb) returns jsonb
 language sql stable as $fn$
-    select (p_row.options - 'filled') || jsonb_build_object(
+    select {schema}.unattended(p_row.options) || jsonb_build_object(
                'kind', p_row.kind, 'payload', p_row.payload,
                'headers', coalesce(p_row.options -> 'headers', '{}') || p_headers)
            || case when p_row.added_at is null then jsonb_build_object(
@@ -162,6 +162,16 @@ language sql stable as $fn$
                            from (select p_row.options -> 'filled' -> 'from', p_row.options -> 'filled' -> 'keys') as f (made_from, keys),
                                 {schema}.keys_to_fill(p_row.options || jsonb_build_object('kind', p_row.kind, 'payload', p_row.payload))
                                 as k (declared)) end
+$fn$;
+
+-- hold_from_tick: make the unique_for of a schedule's new job count from its tick. Internal.
+--
+-- Counted from the enqueue, a unique_for of one period would still hold the key at the next tick.
+-- Rights   those of its owner.
+create or replace function {schema}.hold_from_tick(p_id bigint, p_tick timestamptz) returns void
+language sql security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
+    update {schema}.unique_hold h set until = p_tick + (h.until - j.created_at)
+      from {schema}.job j where h.job_id = p_id and j.id = p_id and j.created_at >= transaction_timestamp()
 $fn$;
 
 -- fire_ticks: enqueue the jobs for a schedule's due ticks and store its next tick, in one statement.
@@ -207,6 +217,9 @@ begin
                           'run_at', v_jitter_delay + case when v_tick < v_now - interval '1 minute' then v_now else v_tick end)))) e;
         if v_created then
             v_last_fired := v_tick;
+            if exists (select from {schema}.unique_hold h where h.job_id = job) then
+                perform {schema}.hold_from_tick(job, v_tick);
+            end if;
         else
             held := held + 1;
         end if;
@@ -400,7 +413,7 @@ begin
         raise exception 'options must not have run_at, delay, after, after_failed, kind, payload or on_conflict'
             using errcode = '22023';
     end if;
-    perform {schema}.warn_of_unknown(jsonb_build_array(add_schedule.options - 'filled'));
+    perform {schema}.reject_unknown(jsonb_build_array(add_schedule.options - 'filled'));
     v_problem := {schema}.type_problem(add_schedule.options);
     if v_problem is not null then
         raise exception '%', v_problem using errcode = '22023';

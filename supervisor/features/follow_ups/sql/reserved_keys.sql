@@ -39,6 +39,18 @@ begin
 end
 $fn$;
 
+-- park_behind_links: put a job at the prerequisites gate. Internal; the caller has inserted or locked it.
+create or replace function {schema}.park_behind_links(p_id bigint) returns void
+language plpgsql as $fn$
+begin
+    insert into {schema}.gated (job_id, gate, due_at, fair_key)
+    select j.id, {parents_gate}, j.run_at, j.fair_key from {schema}.job j where j.id = p_id
+        on conflict (job_id) do update set gate = excluded.gate;
+    update {schema}.job j set gated = true, run_at = {parked_at} where j.id = p_id;
+    perform {schema}.announce_timer({schema}.add_gate_timers(array[p_id]));
+end
+$fn$;
+
 -- wait_behind: block a job until p_parents finish, successfully or not. Internal; the caller has inserted or locked it.
 --
 -- Returns  false if p_parents is empty.
@@ -49,11 +61,7 @@ begin
         return false;
     end if;
     insert into {schema}.job_after (parent, child, failed) select unnest(p_parents), p_id, 'run' on conflict do nothing;
-    insert into {schema}.gated (job_id, gate, due_at, fair_key)
-    select j.id, {parents_gate}, j.run_at, j.fair_key from {schema}.job j where j.id = p_id
-        on conflict (job_id) do update set gate = excluded.gate;
-    update {schema}.job j set gated = true, run_at = {parked_at} where j.id = p_id;
-    perform {schema}.announce_timer({schema}.add_gate_timers(array[p_id]));
+    perform {schema}.park_behind_links(p_id);
     return true;
 end
 $fn$;

@@ -38,7 +38,12 @@ declare
     v_job       record;
     v_waits     boolean;
 begin
-    select j.claims, j.headers, {schema}.key_of(j.id, j.unique_key) as key into v_job from {schema}.job j where j.id = p_id;
+    select j.claims, j.headers, j.unique_key, {schema}.key_of(j.id, j.unique_key) as key into v_job from {schema}.job j where j.id = p_id;
+    if v_job.unique_key is null and v_job.key is not null then
+        if not {schema}.take_unique_key(p_id, v_job.key) then
+            return false;
+        end if;
+    end if;
     v_failed_id := case when v_job.claims = 0 then {follow_ups.ended_of(v_job)} end;
     if v_failed_id is null then
         if (case when v_job.claims > 0 then {schema}.wait_behind(p_id, {schema}.ahead_of_retry(p_id, '{}'))
@@ -88,7 +93,7 @@ begin
              from {schema}.gated g
             where g.job_id = d.id and g.concurrency_key is not null and d.claims > 0
               and f.job -> 'job' ->> 'concurrency_key' is null offset 0) k on true
-     where d.id = any (p_ids) and (d.errors -> -1 ? 'purged') is not true
+     where d.id = any (p_ids) and (d.errors -> -1 ? 'purged') is not true and d.reason <> 'replaced'
        and not {follow_ups.is_followed_up(d)} and not {follow_ups.is_asking(d)} and not {follow_ups.is_cleanup_skipped(d)};
     if v_failed_ids is null then
         return;

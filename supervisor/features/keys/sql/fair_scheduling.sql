@@ -141,9 +141,7 @@ language sql immutable as $fn$ select 1::bigint << 47 $fn$;
 --
 -- Turns    A job comes one round after the last job of its fair_key at this gate, or after the job at the head. With
 --          weight n, a key gets n turns per round. A job loses its turn when it passes the gate or is rescheduled.
--- Celery   Under a Celery rate limit, each priority has its own range of turns, within which the queues alternate. An
---          urgent task thus overtakes a backlog, as with a broker. SUPERVISOR_KEY_PRIORITY does the same for all keys.
---          Otherwise, all jobs share one range.
+-- Levels   Each priority has its own range of turns, so an urgent job overtakes a backlog.
 -- Locks    the jobs, with SKIP LOCKED. A timer causes another call for those that are left.
 -- Index    gated_turn_wanted, gated_turn_next; gated_turn_last once per fair_key.
 create or replace function {schema}.deal_turns(p_gate integer, p_key text, p_now timestamptz) returns void
@@ -152,7 +150,6 @@ declare
     c_round       constant integer := 2520;  -- every weight divides it
     c_max_jobs    constant integer := 1000;
     c_range       constant bigint := {schema}.turns_per_priority();
-    v_by_priority boolean := p_gate = {rate_gate} and starts_with(p_key, 'celery:');
     v_ids         bigint[];
     v_assigned    integer;
 begin
@@ -164,10 +161,9 @@ begin
     if v_ids = '{}' then
         return;
     end if;
-    v_by_priority := v_by_priority or {key_priority_is_on};
     with locked_jobs as materialized (
         select j.id, coalesce(j.fair_key, (select g.fair_key from {schema}.gated g where g.job_id = j.id)) as fair_key,
-               c_round / coalesce(j.fair_weight, 1) as step, case when v_by_priority then {schema}.own_priority(j.priority) * c_range else 0 end as low
+               c_round / coalesce(j.fair_weight, 1) as step, {schema}.own_priority(j.priority) * c_range as low
           from {schema}.job j where j.id = any (v_ids) for no key update skip locked),
     head_turns as materialized (
         select r.low, r.high, coalesce((
@@ -175,7 +171,7 @@ begin
                 where g.gate = p_gate and case when g.gate = {concurrency_gate} then g.concurrency_key else g.rate_key end = p_key
                   and g.turn between r.low and r.high
                 order by g.turn limit 1), r.low) as turn
-          from (select distinct f.low, case when v_by_priority then f.low + c_range - 1 else 9223372036854775807 end as high from locked_jobs f) r),
+          from (select distinct f.low, f.low + c_range - 1 as high from locked_jobs f) r),
     last_turns as materialized (
         select k.fair_key, k.low, greatest(n.turn, (
                select g.turn from {schema}.gated g

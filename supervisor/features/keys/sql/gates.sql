@@ -181,7 +181,7 @@ $fn$;
 --
 -- Order    oldest due time first. A position that belongs to a job with a fair_key goes to the job whose fair turn is
 --          next (fair_scheduling.sql). Such jobs only swap with each other, so a job without a fair_key is never
---          delayed. With SUPERVISOR_KEY_PRIORITY, priorities come first (priority.sql).
+--          delayed. Priorities come first (priority.sql).
 -- Params   p_most: how many jobs of each key.
 -- Returns  the jobs, in order within each key. n: the key's position in p_keys. tid: the ctid in gated. most, period:
 --          the job's limit at this gate.
@@ -205,7 +205,7 @@ declare
 begin
     for n in
         select k.n from unnest(p_keys, p_most) with ordinality as k (key, most, n)
-         where {key_priority_is_on} and k.most > 0
+         where k.most > 0
            and (select g.priority from {schema}.waiting_at(p_gate, k.key) g order by g.priority limit 1)
                < (select g.priority from {schema}.waiting_at(p_gate, k.key) g order by g.priority desc limit 1)
     loop

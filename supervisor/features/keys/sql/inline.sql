@@ -10,7 +10,7 @@ if v_gated then
 end if;
 -- Compute the fair position first. Moving the job later leaves a dead index entry for later enqueues to read.
 if p.fair_key is not null and not v_gated and p.run_at <= p.created_at then
-    if p.on_conflict = 'replace' then
+    if p.on_conflict = any ({replacing}) then
         v_holders := {schema}.unique_holders(p.unique_key);
     end if;
     v_place := ({schema}.turn_places(array[p.queue], array[p.priority], array[p.fair_key], array[p.fair_weight], v_holders))[1];
@@ -71,7 +71,7 @@ if v_has.turns and (v_places is null or '-infinity' = any (v_places)) then
     perform {schema}.take_turns(array_agg(v_result_ids[n.ord]))
        from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
       where n.fair_key is not null and not n.gated and coalesce(v_places[n.ord], '-infinity') = '-infinity'
-        and (v_result_ids[n.ord] = v_ids[n.ord] or n.on_conflict = 'replace' and not n.headers ? {due_by_header})
+        and (v_result_ids[n.ord] = v_ids[n.ord] or n.on_conflict = any ({replacing}) and not n.headers ? {due_by_header})
         and (n.unique_key is null or not v_one_by_one or n.run_at <= v_now)
      having count(*) > 0;
 end if;

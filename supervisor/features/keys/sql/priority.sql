@@ -1,9 +1,10 @@
--- Priorities at a concurrency_key or a rate_key (SUPERVISOR_KEY_PRIORITY). gates.sql explains the terms.
+-- Priorities at a concurrency_key or a rate_key. gates.sql explains the terms.
 --
 -- Order    The jobs of one key and priority are a "level". Levels pass in ascending order, and each keeps the usual
 --          order of in_line, including fair turns.
 -- Ageing   One check in ten begins with the level of the key's oldest job, if that job has waited for the ageing time.
---          The check's time decides which checks these are, so no counter has to be stored.
+--          The check's time decides which checks these are, so no counter has to be stored. The table key_priority
+--          has the ageing time of the supervisor that started last.
 
 -- waiting_at: the jobs that wait at a concurrency_key or a rate_key, with the columns of in_line. Internal; inlined.
 --
@@ -93,25 +94,4 @@ language sql stable as $fn$
     union all
     (select g.priority, g.due_at from {schema}.gated g
       where p_gate = {rate_gate} and g.gate = {rate_gate} and g.rate_key = p_key order by g.due_at, g.job_id limit 1)
-$fn$;
-
--- ignored_priority: find a job that waits for its key behind a less urgent job, among the newest 200 jobs with keys.
---
--- Returns  at most one row. Celery's rate limits always follow priorities (deal_turns).
-create or replace function {schema}.ignored_priority() returns table (job_id bigint, option text)
-language plpgsql stable {pinned_joins} as $fn$
-begin
-    return query
-        select w.job_id, case when w.gate = {concurrency_gate} then 'concurrency_key' else 'rate_key' end
-          from (select distinct on (n.gate, n.key) n.*
-                  from (select g.job_id, g.gate, g.priority, g.due_at,
-                               case when g.gate = {concurrency_gate} then g.concurrency_key else g.rate_key end as key
-                          from {schema}.gated g order by g.job_id desc limit 200) n
-                 where n.due_at <= statement_timestamp()
-                   and (n.gate = {concurrency_gate} or n.gate = {rate_gate} and not starts_with(n.key, 'celery:'))
-                 order by n.gate, n.key, n.priority) w
-         cross join lateral {schema}.longest_waiting(w.gate, w.key) f
-         where f.priority > w.priority and not {key_priority_is_on}
-         limit 1;
-end
 $fn$;

@@ -14,18 +14,32 @@
 --                  began before an outage is therefore no evidence of recovery.
 -- Evidence         A workflow can succeed without calling the provider, because an earlier run made the call. Its
 --                  success counts only at a call site where jobs have lacked the dependency (need_site).
--- Own fault        If a job keeps lacking a dependency that works for others, that is an ordinary failure
---                  (lacks_alone).
+-- Own fault        If a job keeps lacking a dependency that works for others, or has lacked it alone for days, that is
+--                  an ordinary failure (lacks_alone).
 
--- lacks_alone: whether a job lacks a dependency again although other jobs have succeeded since its previous run. If so,
--- the failure counts as an attempt. Internal; called by move_jobs.
-create or replace function {schema}.lacks_alone(p_id bigint, p_started timestamptz, p_need text) returns boolean
+-- lacks_alone: whether a run that lacked a dependency counts as a failed attempt. Internal; called by move_jobs.
+--
+-- It does if other jobs have succeeded since the job's previous run. It also does if the job has lacked the dependency
+-- for three days, and too few jobs have failed to show an outage. The first job of an ordering_key is such a job,
+-- because it blocks those that could show that the dependency works.
+-- Params   p_reported: the handler has raised Unavailable. Such a run never counts.
+create or replace function {schema}.lacks_alone(p_id bigint, p_started timestamptz, p_need text, p_reported boolean) returns boolean
 language plpgsql as $fn$
 begin
-    update {schema}.need_job w set began_at = p_started, waits = false
+    update {schema}.need_job w set began_at = p_started, first_at = p_started, waits = false, works_for_others = true
       from {schema}.need n
      where w.job_id = p_id and w.need = p_need and n.name = p_need and n.state = 'watched'
        and n.ok_at > w.began_at and (n.closed_at is null or n.closed_at < w.began_at);
+    if found or p_reported then
+        return not p_reported;
+    end if;
+    update {schema}.need_job w set began_at = p_started, waits = false
+      from {schema}.need n
+     where w.job_id = p_id and w.need = p_need and n.name = p_need
+       and case when {needs.is_overdue(w, n)} then 3 > (select count(*) from (
+                select from {schema}.need_job o
+                 where o.need = p_need and o.tries > 0 and exists (select from {schema}.job j where j.id = o.job_id offset 0)
+                 limit 3) failing) end;
     return found;
 end
 $fn$;
@@ -48,12 +62,16 @@ language plpgsql as $fn$
 declare
     v_now timestamptz := clock_timestamp();
 begin
-    insert into {schema}.need_job as w (job_id, need, waits, since, tries, began_at, not_before)
-    values (p_id, p_need, true, v_now, p_tried::integer, case when p_tried then p_started end,
+    insert into {schema}.need_job as w (job_id, need, waits, since, tries, first_at, began_at, not_before)
+    values (p_id, p_need, true, v_now, p_tried::integer, case when p_tried then p_started end, case when p_tried then p_started end,
             case when p_after_s > 0 then v_now + make_interval(secs => least(p_after_s, 86400)) end)
         on conflict (job_id) do update
        set need = excluded.need, waits = true, since = excluded.since, not_before = excluded.not_before,
            tries = excluded.tries + case when w.need = excluded.need then w.tries else 0 end,
+           works_for_others = w.works_for_others and w.need = excluded.need,
+           first_at = coalesce(case when w.need = excluded.need and not exists (
+                                    select from {schema}.need n where n.name = p_need and n.ok_at > w.began_at) then w.first_at end,
+                               excluded.first_at),
            began_at = coalesce(excluded.began_at, case when w.need = excluded.need then w.began_at end);
     {core.add_timer({need_gate}, p_need)};
     -- If other jobs are already waiting, supervisors check the dependency often enough without a notification.
@@ -227,7 +245,8 @@ begin
         v_ids := array(
             select w.job_id from {schema}.need_job w
              where w.need = p_name and w.waits
-               and (w.tries = 0 or w.began_at < v_need.ok_at or w.since + least(30, 2 ^ least(w.tries - 1, 5)) * interval '1 second' <= v_now)
+               and (w.tries = 0 or w.began_at < v_need.ok_at and not w.works_for_others
+                    or w.since + least(30, 2 ^ least(w.tries - 1, 5)) * interval '1 second' <= v_now)
              order by w.tries, w.since limit c_max_batch);
         v_recheck_at := case when cardinality(v_ids) = c_max_batch then v_now
                         when exists (select from {schema}.need_job w where w.need = p_name and w.waits) then v_now + c_report_delay / 2
@@ -257,10 +276,12 @@ begin
     if v_ids <> '{}' then
         v_admitted := {schema}.admit_needing(v_ids, p_name, v_now);
     elsif v_need.state = 'watched' or greatest(v_need.since, v_need.held_until) < v_now - interval '1 hour' then
-        -- Forget jobs that have finished, or have not lacked the dependency for an hour.
+        -- Forget jobs that have finished, or have not lacked the dependency for an hour. An overdue job stays, because its
+        -- backoff may be longer than that, and it would wait for days again.
         delete from {schema}.need_job w
          where w.need = p_name and not w.waits
-           and (w.since < v_now - interval '1 hour' or not exists (select from {schema}.job j where j.id = w.job_id));
+           and (w.since < v_now - interval '1 hour' and {needs.is_overdue(w, v_need)} is not true
+                or not exists (select from {schema}.job j where j.id = w.job_id));
         if not exists (select from {schema}.need_job w where w.need = p_name) then
             delete from {schema}.need n where n.name = p_name;
             return '{}';

@@ -9,6 +9,11 @@ delete from {schema}.need_job w where w.job_id = $id;
 delete from {schema}.need_job w where w.job_id = any ($ids);
 
 
+-- is_overdue(job, need): whether a job has lacked a need for days, without a success or a planned closure since.
+(greatest($job.first_at, $need.held_until) < clock_timestamp() - {lone_failure_limit} and $job.first_at is not null
+ and $job.began_at >= coalesce($need.ok_at, '-infinity'))
+
+
 -- park_held(): park the jobs that a worker did not start because their dependency is unavailable, and return them.
 --
 -- Uses     the parameters of settle.

@@ -50,9 +50,7 @@ begin
     with locked as materialized (
         select j.ctid as tid, j.id, j.run_at, j.gated,
                {schema}.release_rank(
-                   case when j.gated and not {key_priority_is_on} and exists (
-                            select from {schema}.gated g where g.job_id = j.id and num_nonnulls(g.concurrency_key, g.rate_key) > 0 offset 0)
-                        then 0 else {schema}.own_priority(j.priority) end,
+                   {schema}.own_priority(j.priority),
                    j.claims > 0 and j.attempts = 0, coalesce(v_sparse_keys ? j.fair_key, false)) as rank
           from {schema}.job j where j.id = any (v_ids)),
     in_lanes as (
