@@ -39,7 +39,7 @@ _LEFT: Final = "select exists (select from limited.job)"
 
 
 class Workload(NamedTuple):
-    """The jobs of a case, and the size of its pooler. Several *priorities* turn on SUPERVISOR_KEY_PRIORITY."""
+    """The jobs of a case, and the size of its pooler."""
 
     jobs: int
     pooler: int = 0
@@ -93,7 +93,7 @@ def _round(ground: Ground, case: Workload, trees: dict[str, Path], tree: str, _:
         conn = stack.enter_context(psycopg.connect(direct, autocommit=True))
         url = stack.enter_context(pooler(conn.info, case.pooler)) if case.pooler else direct
         settings = {"handlers": "limited_jobs", "processes": 2, "concurrency": 20, "pool_size": "auto"}
-        service = BenchService(url, env, listen_database_url=direct, key_priority=case.priorities > 1, **settings)
+        service = BenchService(url, env, listen_database_url=direct, **settings)
         stack.enter_context(service)
         application = stack.enter_context(psycopg.connect(url, autocommit=True, prepare_threshold=None))
         conn.execute("select from limited.enqueue_many(%s)", [json.dumps([*map(case.job, range(case.jobs))])])

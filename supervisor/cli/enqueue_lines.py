@@ -193,10 +193,9 @@ class _Jobs:
         except InvalidJob as error:  # the options are the same for all lines
             raise InvalidJob(error.field.removeprefix("jobs[0]."), f"{error.reason}. {_NOTHING_ENQUEUED}") from None
         except UniqueConflict as error:
-            line = next(
-                (f"line {self._payloads.lines[p]}: " for p in positions if self._keys[p] == error.unique_key), ""
-            )
-            raise CommandFailed(f"{line}{error}", exit_code(error)) from None
+            lines = (self._payloads.lines[at] for at in positions if self._keys[at] == error.unique_key)
+            place = next((f"line {line}: " for line in lines), "")
+            raise CommandFailed(f"{place}{error}", exit_code(error)) from None
         except DatabaseUnavailable as error:
             raise CommandFailed(f"{error}. {_NOTHING_ENQUEUED}", exit_code(error)) from None
         except StatementRefused as error:

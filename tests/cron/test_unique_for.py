@@ -1,15 +1,16 @@
-"""A schedule whose `unique_for` can block its own next run causes one warning for its kind."""
+"""A scheduled run's `unique_for` counts from its tick. One that can block the next run causes a warning for its kind."""
 
 import json
 from datetime import timedelta
 
 import pytest
 
-from supervisor import handler
+from supervisor import enqueue, handler
 from supervisor.features.cron.pitfalls import holds_key_until_next_run
 from supervisor.features.cron.timetable import Timetable
 from supervisor.runtime.advice import redirected
 from supervisor.schedules import add_schedule
+from tests.support.queue import Holder
 
 HOUR = 3600
 
@@ -17,7 +18,8 @@ HOUR = 3600
 @pytest.mark.parametrize(
     ("options", "warnings"),
     [
-        ({"every": 4, "unique_for": 4}, 1),
+        ({"every": 4, "unique_for": 5}, 1),
+        ({"every": 4, "unique_for": 4}, 0),
         ({"every": 4, "unique_for": 2}, 0),
         ({"every": 4}, 0),
         ({"every": 4, "unique_for": 60, "unique_states": ["queued", "running"]}, 0),
@@ -36,7 +38,7 @@ def test_a_schedule_warns_if_its_key_outlasts_the_shortest_gap(db, options, warn
 
 @pytest.mark.parametrize(
     ("cron", "hours", "holds", "most_ticks"),
-    [("1 3 * * *", 1, False, 0), ("2 3 1 * *", 27 * 24, False, 30), ("3 3 1 * *", 28 * 24, True, 30)],
+    [("1 3 * * *", 1, False, 0), ("2 3 1 * *", 27 * 24, False, 30), ("3 3 1 * *", 28 * 24 + 1, True, 30)],
 )
 def test_the_check_computes_few_ticks(monkeypatch, cron, hours, holds, most_ticks):
     computed, ticks = [], Timetable.ticks
@@ -56,7 +58,7 @@ def test_many_added_schedules_cause_one_warning_for_each_kind(db):
         assert said == []
         for n in range(1, 4):
             add_schedule(conn, f"a{n}", digest, {"customer": n}, every=60 * n)
-            add_schedule(conn, f"b{n}", "digest.named", every=60, unique_key=f"b{n}", unique_for=60)
+            add_schedule(conn, f"b{n}", "digest.named", every=60, unique_key=f"b{n}", unique_for=61)
 
     assert [text.split("'")[1] for text in said] == ["digest.own", "digest.named"]
 
@@ -69,7 +71,7 @@ def test_a_supervisor_warns_once_for_declared_schedules_and_for_those_from_sql(d
         "slow": [{"cron": "* * * * * *"}],
     }
     options = {kind: {"unique_key": kind, "unique_for": HOUR} for kind in ("declared", "added")}
-    options["yearly"] = {"unique_key": "yearly", "unique_for": 365 * 24 * HOUR}
+    options["yearly"] = {"unique_key": "yearly", "unique_for": 367 * 24 * HOUR}
     options["slow"] = {"unique_key": "slow", "runs_s": HOUR}
     env = {"CRON_ENTRIES": json.dumps(kinds), "CRON_OPTIONS": json.dumps(options)}
     supervisor = service(processes=1, drain_timeout_s=0, handlers="tests.support.cron_handlers", env=env)
@@ -80,3 +82,33 @@ def test_a_supervisor_warns_once_for_declared_schedules_and_for_those_from_sql(d
 
     warned = sorted(event["reason"].split("'")[1] for event in supervisor.events("input.doubtful"))
     assert warned == ["added", "declared", "yearly"]
+
+
+def fire(db, *hours_ago):
+    """Fire these ticks of the only schedule, and return how many were skipped."""
+    db.execute("update supervisor.schedule set next_at = now() - interval '1 day'")
+    ticks = "array(select now() - h * interval '1 hour' from unnest(%s::int[]) h)"
+    return db.value(
+        f"select f.held from supervisor.schedule s, supervisor.fire_ticks(s.name, s.revision, s.next_at, {ticks}, 0, null) f",
+        [list(hours_ago)],
+    )
+
+
+def test_a_unique_for_of_one_period_skips_no_tick_but_a_run_by_hand(db):
+    conn, worker = db.connect(), Holder(db)
+    add_schedule(conn, "digest", "digest.send", every=HOUR, unique_key="digest", unique_for=HOUR)
+    for hours_ago in (1, 0):
+        assert fire(db, hours_ago) == 0
+        [run] = worker.claim().jobs
+        worker.ack(run)
+
+    assert enqueue(conn, "digest.send", unique_key="digest") == (run.id, False)
+
+
+def test_a_tick_is_skipped_for_another_kind_and_ignores_a_stored_unknown_option(db):
+    conn = db.connect()
+    add_schedule(conn, "digest", "digest.send", every=HOUR, unique_key="digest")
+    db.execute("""update supervisor.schedule set options = options || '{"runat": 1}'""")
+    enqueue(conn, "other", unique_key="digest")
+
+    assert fire(db, 0) == 1

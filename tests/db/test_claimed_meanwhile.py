@@ -54,13 +54,14 @@ def test_a_replacement_that_comes_too_late_keeps_no_lock_on_the_running_job(db, 
     db.execute(PAUSE_BEFORE_THE_LOCK)
     gate.execute("select pg_advisory_lock(1)")
     with ThreadPoolExecutor(1) as pool:
-        replacing = pool.submit(enqueue, producer, kind="new", unique_key="u", on_conflict="replace")
+        replacing = pool.submit(enqueue, producer, unique_key="u", on_conflict="replace")
         try:
             wait_until_blocked(db, producer, by=gate)
             [running] = worker.claim(acks=before).jobs
         finally:
             gate.close()
-        assert replacing.result(30) == [running.id] == [waiting]
+        assert running.id == waiting
+        assert replacing.result(30) != [waiting], "it has added a successor"
 
     worker.conn.execute("set lock_timeout = '1s'")
     worker.ack(running)

@@ -424,7 +424,7 @@ def test_skip_keeps_the_job_and_replace_gives_it_new_content(db: Database, mail:
     assert stored(db, first.id)["payload"] == {"user_id": 4}
 
     db.execute("update supervisor.job set lease = 1")  # a running job keeps its values
-    assert newer.enqueue(conn, 5) == Enqueued(first.id, False)
+    assert stored(db, newer.enqueue(conn, 5).id)["payload"] == {"user_id": 5}
     assert stored(db, first.id)["payload"] == {"user_id": 4}
 
 
@@ -515,7 +515,7 @@ def test_fifty_clients_of_a_thousand_keys_leave_one_job_for_each_key_that_was_co
 def _mixed_bulk(db: Database) -> list[NewJob]:
     """1,000 jobs: 300 repeat a key of the bulk, 200 meet a key that exists in some state."""
     conn = db.connect()
-    existing = [enqueue(conn, "old", unique_key=f"old-{n}").id for n in range(200)]
+    existing = [enqueue(conn, "mail", unique_key=f"old-{n}").id for n in range(200)]
     db.execute("update supervisor.job set lease = 1, claims = 1 where id = any(%s)", [existing[50:100]])
     db.execute("delete from supervisor.job where id = any(%s)", [existing[100:150]])  # done
     db.execute("update supervisor.job set lease = 1, claims = 1 where id = any(%s)", [existing[150:]])

@@ -37,7 +37,7 @@ OPTIONS: dict[str, dict[str, Any]] = {
     "cost": {"rate_key": "r", "rate_limit": 1_000_000_000, "rate_period": 60, "rate_cost": 1500},
     "after": {"after": [1, 2, 1], "after_failed": "cancel"},
     "all": {
-        "ordering_key": "é" * 512, "concurrency_key": "'\"\\{}", "concurrency_limit": 10_000, "rate_key": "%s",
+        "ordering_key": "é" * 512, "concurrency_key": "'\"\\{,}", "concurrency_limit": 10_000, "rate_key": "%s",
         "rate_limit": 1_000_000, "rate_period": 366 * 86_400, "after": [2],
     },
 }  # fmt: skip
@@ -244,7 +244,6 @@ def test_a_replaced_waiting_job_takes_the_gates_of_its_replacement(db: Database,
     holder = Holder(db)
     claimed = holder.claim(9).jobs
     assert sorted(one.id for one in claimed) == [first.id, job.id]
-    assert enqueue(conn, "b", **options) == (job.id, False)
     holder.ack(*claimed)
     db.rows(PASS)
     assert Holder(db).claim(9).ids == [behind.id], "the key that it had left is free for the next"
@@ -265,7 +264,7 @@ def test_a_job_that_was_admitted_frees_its_key_when_it_is_replaced(db: Database,
 def test_cycles_are_refused_before_any_write(db: Database) -> None:
     conn = db.connect(autocommit=False)
     options: dict[str, Any] = {"unique_key": "k", "on_conflict": "replace"}
-    first = enqueue(conn, "a", **options)
+    first = enqueue(conn, "new", **options)
     second = enqueue(conn, "b", after=[first])
     third = enqueue(conn, "c", after=[second.id])
     conn.commit()
@@ -280,7 +279,7 @@ def test_cycles_are_refused_before_any_write(db: Database) -> None:
                 [[third.id]],
             )
     conn.commit()
-    assert db.value("select count(*)::int from supervisor.job where kind in ('x', 'new')") == 0
+    assert db.value("select count(*)::int from supervisor.job where kind in ('x', 'new')") == 1
     other = enqueue(conn, "other")
     assert enqueue(conn, "new", after=[other], **options) == (first.id, False)
     conn.commit()
@@ -338,7 +337,7 @@ def test_a_batch_is_atomic(db: Database) -> None:
         assert conflict.value.job_id == held.id
     conn.commit()
     assert db.rows("select kind from supervisor.job") == [("old",)]
-    batch = enqueue_batch(conn, [NewJob("part", unique_key="k"), NewJob("part")], NewJob("sum"))
+    batch = enqueue_batch(conn, [NewJob("part", unique_key="k"), NewJob("part")], NewJob("sum"), on_conflict="skip")
     assert batch.jobs[0] == (held.id, False)
     conn.rollback()
     assert db.rows("select kind from supervisor.job") == [("old",)]

@@ -98,7 +98,7 @@ def test_a_conflict_names_the_stored_key(db: Database, key: str | None) -> None:
             enqueue(conn, "k", {"n": 74}, unique_key=key, on_conflict="raise")
         with pytest.raises(UniqueConflict) as caught:
             enqueue_many(conn, [NewJob("k", {"n": n}, unique_key=key) for n in NUMBERS], on_conflict="raise")
-    assert caught.value.args == ("k:74", holder.id, 20)
+    assert caught.value.args == ("k:74", holder.id, 20, "")
     assert in_order(db, "id") == [74]
 
 

@@ -168,7 +168,7 @@ def test_a_taken_key_among_many_is_replaced_or_raised(db: Database) -> None:
 @pytest.mark.parametrize("states", [None, ["queued"]], ids=["in its row", "in unique_hold"])
 def test_a_key_that_is_committed_while_the_bulk_waits_is_not_taken_twice(db: Database, states: Any) -> None:
     conn, other = db.connect(), db.connect(autocommit=False)
-    first = enqueue(other, "other", unique_key="k7", unique_states=states).id
+    first = enqueue(other, job.kind, unique_key="k7", unique_states=states).id
     with ThreadPoolExecutor(1) as pool:
         adding = pool.submit(lambda: job.at(unique_key="k{key}").enqueue_many(conn, numbered(30)))
         db.wait_for(BLOCKED, "Lock", params=[conn.info.backend_pid])
@@ -179,7 +179,7 @@ def test_a_key_that_is_committed_while_the_bulk_waits_is_not_taken_twice(db: Dat
 
 def test_a_key_holder_that_ends_after_the_conflict_is_still_returned(db: Database) -> None:
     conn, other = db.connect(), db.connect(autocommit=False)
-    first = enqueue(conn, "other", unique_key="k0").id
+    first = enqueue(conn, job.kind, unique_key="k0").id
     enqueue(other, "other", unique_key="k9")
     with ThreadPoolExecutor(1) as pool:
         adding = pool.submit(lambda: job.at(unique_key="k{key}").enqueue_many(conn, numbered(30)))
@@ -214,7 +214,10 @@ def test_large_bulk_enqueues_with_keys_in_common_never_deadlock_and_each_answer_
         finally:
             stop.set()
         consumer.result(30)
-    assert answers == set(db.rows("select id, unique_key from supervisor.jobs"))
+    keys = (
+        "select j.id, supervisor.key_of(j.id, j.unique_key) from supervisor.jobs j"  # a successor's is in unique_hold
+    )
+    assert answers == set(db.rows(keys))
 
 
 def test_customers_of_one_bulk_enqueue_take_turns(db: Database) -> None:

@@ -14,6 +14,7 @@ from supervisor import Enqueued, NewJob, enqueue, enqueue_batch, enqueue_many
 from supervisor.errors import UniqueConflict
 from tests.db.shared import own_db, shares_db
 from tests.support.database import Database
+from tests.support.gates import look
 from tests.support.queue import Conn, Holder, pruning, stored
 from tests.support.sizes import FULL
 
@@ -56,16 +57,16 @@ def end(db: Database, job_id: int, state: str) -> None:
 def test_a_key_is_taken_for_its_time_whether_the_job_is_done_or_not(db: Database, conn: Conn) -> None:
     first = enqueue(conn, "a", **HOUR)
     for state in ("queued", "running"):
-        assert enqueue(conn, "b", unique_key="k") == (first.id, False)
+        assert enqueue(conn, "a", unique_key="k") == (first.id, False)
         if state == "queued":
             holder = Holder(db)
             [held] = holder.claim(1).jobs
     holder.ack(held)
-    assert enqueue(conn, "b", **HOUR) == (first.id, False)
-    assert enqueue(conn, "b", unique_key="k") == (first.id, False), "a plain key minds what another one holds"
-    assert enqueue_many(conn, [NewJob("b", unique_key="k")]) == [(first.id, False)]
+    assert enqueue(conn, "a", **HOUR) == (first.id, False)
+    assert enqueue(conn, "a", unique_key="k") == (first.id, False), "a plain key minds what another one holds"
+    assert enqueue_many(conn, [NewJob("a", unique_key="k")]) == [(first.id, False)]
     hour_passes(db)
-    second = enqueue(conn, "b", **HOUR)
+    second = enqueue(conn, "a", **HOUR)
     assert second.created
     assert db.rows(HOLDS) == [("k", second.id, ["queued", "running", "done"])]
 
@@ -73,7 +74,7 @@ def test_a_key_is_taken_for_its_time_whether_the_job_is_done_or_not(db: Database
 def test_a_queued_job_has_its_key_after_its_time_too(db: Database, conn: Conn) -> None:
     first = enqueue(conn, "a", in_=86_400, **HOUR)
     hour_passes(db)
-    assert enqueue(conn, "b", **HOUR) == (first.id, False)
+    assert enqueue(conn, "a", **HOUR) == (first.id, False)
 
 
 ALL = ("queued", "running", "done", "dead", "cancelled")
@@ -93,10 +94,10 @@ def test_a_key_is_taken_in_its_states_and_no_other(
     first = enqueue(conn, "a", unique_key="k", unique_states=states, **lasting)
     end(db, first.id, state)
     calls: list[Any] = [
-        lambda: enqueue(conn, "b", unique_key="k", unique_states=states, **lasting),
-        lambda: enqueue(conn, "b", unique_key="k"),
-        lambda: enqueue_many(conn, [NewJob("b", unique_key="k", unique_states=["queued"])])[0],
-        lambda: enqueue_batch(conn, [], NewJob("b", unique_key="k")).then,
+        lambda: enqueue(conn, "a", unique_key="k", unique_states=states, **lasting),
+        lambda: enqueue(conn, "a", unique_key="k"),
+        lambda: enqueue_many(conn, [NewJob("a", unique_key="k", unique_states=["queued"])])[0],
+        lambda: enqueue_batch(conn, [], NewJob("a", unique_key="k")).then,
     ]
     for call in calls:
         with conn.transaction(force_rollback=True):
@@ -107,7 +108,7 @@ def test_a_key_is_taken_in_its_states_and_no_other(
             conn.transaction(force_rollback=True),
             pytest.raises(UniqueConflict) if state in states else conn.transaction(),
         ):
-            enqueue(conn, "b", unique_key="k", on_conflict="raise")
+            enqueue(conn, "a", unique_key="k", on_conflict="raise")
 
 
 def test_sql_returns_the_holder_of_a_key_and_its_state(db: Database, conn: Conn) -> None:
@@ -136,13 +137,13 @@ def test_a_job_unique_only_while_queued_frees_its_key_when_it_runs(db: Database,
 def test_a_retried_job_holds_its_key_again(db: Database, conn: Conn) -> None:
     first = enqueue(conn, "a", **HOUR)
     end(db, first.id, "dead")
-    second = enqueue(conn, "b", **HOUR)
+    second = enqueue(conn, "a", **HOUR)
     assert second.created
     with pytest.raises(psycopg.errors.UniqueViolation):
         conn.execute("select supervisor.retry_job(%s)", [[first.id]])
     end(db, second.id, "cancelled")
     conn.execute("select supervisor.retry_job(%s)", [[first.id]])
-    assert enqueue(conn, "b", unique_key="k") == (first.id, False)
+    assert enqueue(conn, "a", unique_key="k") == (first.id, False)
 
 
 # -- replace -----------------------------------------------------------------------------------
@@ -154,25 +155,21 @@ def test_the_newest_payload_and_time_win_while_queued(db: Database, conn: Conn, 
     options: dict[str, Any] = {"unique_key": "k", "unique_states": states, "on_conflict": "replace"}
     first = enqueue(conn, "a", {"n": 1}, in_=60, **options)
     before = stored(db, first.id)["run_at"]
-    assert enqueue(conn, "b", {"n": 2}, in_=120, **options) == (first.id, False)
+    assert enqueue(conn, "a", {"n": 2}, in_=120, **options) == (first.id, False)
     after = stored(db, first.id)
-    assert (after["kind"], after["payload"]) == ("b", {"n": 2})
+    assert (after["kind"], after["payload"]) == ("a", {"n": 2})
     assert after["run_at"] > before
-    assert enqueue_many(conn, [NewJob("c", {"n": 3}, unique_key="k", unique_states=states)], on_conflict="replace") == [
+    assert enqueue_many(conn, [NewJob("a", {"n": 3}, unique_key="k", unique_states=states)], on_conflict="replace") == [
         (first.id, False)
     ]
     assert stored(db, first.id)["payload"] == {"n": 3}
     assert db.value(JOBS) == 1
 
 
-def test_a_running_or_finished_job_is_not_replaced(db: Database, conn: Conn) -> None:
+def test_a_finished_job_is_not_replaced(db: Database, conn: Conn) -> None:
     first = enqueue(conn, "a", **HOUR)
-    holder = Holder(db)
-    [held] = holder.claim(1).jobs
-    assert enqueue(conn, "b", on_conflict="replace", **HOUR) == (first.id, False)
-    assert stored(db, first.id)["kind"] == "a"
-    holder.ack(held)
-    assert enqueue(conn, "b", on_conflict="replace", **HOUR) == (first.id, False)
+    end(db, first.id, "done")
+    assert enqueue(conn, "a", on_conflict="replace", **HOUR) == (first.id, False)
     assert db.value(JOBS) == 0
 
 
@@ -210,7 +207,7 @@ def test_a_key_waits_for_the_transaction_that_has_it(db: Database, of_a: str, of
     a, b = db.connect(autocommit=False), db.connect()
     first = enqueue(a, "a", unique_key="k", **WAYS[of_a])
     with ThreadPoolExecutor(1) as pool:
-        waiting = pool.submit(lambda: enqueue(b, "b", unique_key="k", **WAYS[of_b]))
+        waiting = pool.submit(lambda: enqueue(b, "a", unique_key="k", **WAYS[of_b]))
         db.wait_for("select wait_event_type from pg_stat_activity where pid = %s", "Lock", params=[b.info.backend_pid])
         (a.commit if other_commits else a.rollback)()
         second = waiting.result(10)
@@ -229,7 +226,7 @@ def test_an_old_snapshot_does_not_see_past_a_key(db: Database, of_b: str, level:
     first = enqueue(db.connect(), "a", **HOUR)
     end(db, first.id, "done")
     with pytest.raises(psycopg.errors.SerializationFailure):
-        enqueue(b, "b", unique_key="k", **WAYS[of_b])
+        enqueue(b, "a", unique_key="k", **WAYS[of_b])
 
 
 @pytest.mark.parametrize("way", ["for", "queued"])
@@ -270,19 +267,23 @@ def test_many_clients_leave_one_job_for_each_key_that_was_committed(db: Database
 @pytest.mark.parametrize("way", [{}, {"unique_for": 3600}])
 def test_replace_finds_a_job_whose_key_was_taken_while_it_ran(db: Database, conn: Conn, way: dict[str, Any]) -> None:
     """Then two jobs hold the key. The enqueue must not fail with "unique_key changed hands 100 times"."""
-    first = enqueue(conn, "first", unique_key="k", unique_states=["queued"]).id
+    first = enqueue(conn, "a", {"n": "first"}, unique_key="k", unique_states=["queued"]).id
     holder = Holder(db)
     running = holder.claim(1).jobs
-    second = enqueue(conn, "second", unique_key="k").id
+    second = enqueue(conn, "a", {"n": "second"}, unique_key="k").id
     holder.settle(running, "released")
 
-    assert enqueue(conn, "third", unique_key="k", on_conflict="replace", **way).id == first
-    assert db.rows("select id, kind from supervisor.job order by id") == [(first, "third"), (second, "second")]
+    assert enqueue(conn, "a", {"n": "third"}, unique_key="k", on_conflict="replace", **way).id == first
+    assert db.rows("select id, payload ->> 'n' from supervisor.job order by id") == [
+        (first, "third"),
+        (second, "second"),
+    ]
     end(db, second, "cancelled")
+    look(conn)
     running = holder.claim(1).jobs
-    assert enqueue(conn, "fourth", unique_key="k").id == first, "it now holds the key while it runs too"
+    assert enqueue(conn, "a", {"n": "fourth"}, unique_key="k").id == first, "it now holds the key while it runs too"
     holder.ack(*running)
-    assert enqueue(conn, "fifth", unique_key="k").created == (not way)
+    assert enqueue(conn, "a", {"n": "fifth"}, unique_key="k").created == (not way)
 
 
 @own_db
@@ -325,7 +326,7 @@ def test_a_bulk_command_and_a_bulk_replacement_cannot_deadlock(
     gate = db.connect(autocommit=False)
     gate.execute("select from supervisor.job where id = %s for update", [first])
     other = db.connect()
-    bulk = [NewJob("new", unique_key=key, **WAYS[way]) for key in ("a", "z")]
+    bulk = [NewJob("a", unique_key=key, **WAYS[way]) for key in ("a", "z")]
     blocked = "select wait_event_type from pg_stat_activity where pid = %s"
     with ThreadPoolExecutor(2) as pool:
         replacing = pool.submit(lambda: enqueue_many(conn, bulk, on_conflict="replace"))
@@ -348,7 +349,7 @@ def test_a_bulk_enqueue_makes_the_jobs_that_single_calls_would(db: Database, on_
     for way, options in WAYS.items():
         for state in ALL:
             if state != "queued":  # those below claim what is queued
-                old = [enqueue(conn, "old", unique_key=f"{way}-{state}-{n}", **options).id for n in range(3)]
+                old = [enqueue(conn, "a", unique_key=f"{way}-{state}-{n}", **options).id for n in range(3)]
                 conn.commit()
                 if state == "cancelled":
                     conn.execute("select supervisor.cancel_job(%s)", [old])
@@ -361,13 +362,13 @@ def test_a_bulk_enqueue_makes_the_jobs_that_single_calls_would(db: Database, on_
                         holder.settle(jobs, "dead")
                 conn.commit()
     for way, options in WAYS.items():
-        enqueue_many(conn, [NewJob("old", unique_key=f"{way}-queued-{n}", **options) for n in range(3)])
+        enqueue_many(conn, [NewJob("a", unique_key=f"{way}-queued-{n}", **options) for n in range(3)])
     conn.commit()
     keys = [f"{way}-{state}-{n}" for way in (*WAYS, "new") for state in ALL for n in range(4)]
     bulk: list[NewJob] = []
     for n in range(400):
         key = rng.choice(keys) if n % 10 else None
-        bulk.append(NewJob("new", {"n": n}, unique_key=key, **(WAYS[rng.choice([*WAYS])] if key else {})))
+        bulk.append(NewJob("a", {"n": n}, unique_key=key, **(WAYS[rng.choice([*WAYS])] if key else {})))
     question = (
         b"select coalesce(j.unique_key, h.unique_key), j.kind, j.payload ->> 'n', j.lease, h.states"
         b" from supervisor.job j left join supervisor.unique_hold h on h.job_id = j.id order by 1, 2, 3"
@@ -403,8 +404,8 @@ def test_only_keys_that_are_no_longer_held_are_pruned(db: Database, conn: Conn) 
         ("queued only", queued.id, ["queued"]),
         ("young", young.id, ["queued", "running", "done"]),
     ]
-    assert enqueue(conn, "b", unique_key="own row") == (waits.id, False)
-    assert enqueue(conn, "b", unique_key="queued only") == (queued.id, False)
+    assert enqueue(conn, "a", unique_key="own row") == (waits.id, False)
+    assert enqueue(conn, "a", unique_key="queued only") == (queued.id, False)
     db.execute("delete from supervisor.job")
     db.execute("update supervisor.unique_hold set until = now() - interval '1 s'")
     db.execute(pruning(done_days=7, dead_days=30, limit=10))
@@ -434,16 +435,16 @@ def test_a_job_that_comes_back_waits_beside_the_one_added_meanwhile(db: Database
 
 def test_a_replacement_does_not_wait_for_a_producer_that_has_only_tried_the_key(db, conn):
     """That producer waits for the job's row next, which the replacement has locked."""
-    job = enqueue(conn, "old", unique_key="k", **WAYS["queued"]).id
+    job = enqueue(conn, "a", unique_key="k", **WAYS["queued"]).id
     other = db.connect(autocommit=False)
     other.execute("insert into supervisor.job (kind, unique_key) values ('tried', 'k')")
     other.execute("delete from supervisor.job where kind = 'tried'")
     conn.execute("set statement_timeout = '10s'; set lock_timeout = '20s'")
-    assert enqueue(conn, "new", unique_key="k", on_conflict="replace") == (job, False)
+    assert enqueue(conn, "a", unique_key="k", on_conflict="replace") == (job, False)
     other.commit()
-    assert enqueue(conn, "third", unique_key="k") == (job, False)
-    assert db.rows("select kind from supervisor.job") == [("new",)]
+    assert enqueue(conn, "a", {"n": "third"}, unique_key="k") == (job, False)
+    assert db.rows("select kind from supervisor.job") == [("a",)]
     with conn.transaction():
-        enqueue(conn, "new", unique_key="k", on_conflict="replace")
+        enqueue(conn, "a", unique_key="k", on_conflict="replace")
         assert conn.execute("show lock_timeout").fetchone() == ("20s",)
     assert db.value("select unique_key from supervisor.job") == "k"

@@ -182,15 +182,11 @@ def test_arguments_of_a_call_are_found_by_position_name_or_default(db: Database,
 def test_an_unfillable_template_is_refused_when_declared_or_scheduled(db: Database, sync: Handler[...]) -> None:
     def takes(account: int) -> None: ...
 
-    for key in ("{account}:{regoin}", "{account.id}", "{account:05d}"):
+    for key in ("{account}:{regoin}", "{account.id}", "{account:05d}", "{billing}:lock"):
         with pytest.raises(InvalidHandler, match=r"ordering_key.*braces must hold the name of an argument"):
             handler("keys.wrong", ordering_key=key)(takes)
     with pytest.raises(InvalidSchedule, match=r"unique_key.*\{account\} cannot be filled"):
         add_schedule(db.connect(), "one", sync.kind, {}, cron="@daily")
-    constant = handler("keys.constant", unique_key="{billing}:lock")(takes)
-    declare(db, {constant.kind: constant.declared})
-    assert constant.enqueue(db.connect(), 1).id == enqueue(db.connect(), constant.kind, {"account": 2}).id
-    assert db.rows("select unique_key from supervisor.job") == [("{billing}:lock",)]
 
 
 def test_an_encrypted_payload_whose_keys_nobody_has_filled_is_refused(db: Database, sync: Handler[...]) -> None:

@@ -7,6 +7,7 @@ import pytest
 
 from supervisor import cancel_jobs
 from supervisor.errors import InvalidJob
+from supervisor.model.outcome import Outcome, Unavailable
 from supervisor.needs import close_need, needs, open_need
 from tests.db.shared import shares_db
 from tests.support.database import Database
@@ -24,7 +25,7 @@ def later(db: Database, seconds: float) -> None:
     """Let time pass for all needs, and for the notes about them."""
     for table, columns in {
         "need": ("since", "closed_at", "held_until", "ok_at", "stage_at", "noted_at"),
-        "need_job": ("since", "began_at", "not_before"),
+        "need_job": ("since", "first_at", "began_at", "not_before"),
         "gate_note": ("at",),
     }.items():
         moved = ", ".join(f"{column} = {column} - make_interval(secs => {seconds})" for column in columns)
@@ -81,6 +82,60 @@ def test_a_job_that_fails_while_others_succeed_is_charged(db: Database) -> None:
         look(db)
         db.execute("update supervisor.job set run_at = now() where run_at < '9999-01-01'")
     assert stored(db, job_id)["reason"] == "attempts"
+
+
+DAY = 86_400
+REPORTED = Outcome.from_exception(Unavailable("mail")).sql_reason
+
+
+def fail_again(db: Database, holder: Holder, after_s: float, reason: str | None = "mail") -> int:
+    """Let time pass, and let the next job lack the dependency. Return how many attempts it has used."""
+    later(db, after_s)
+    look(db)
+    db.execute("update supervisor.job set run_at = now() where run_at < '9999-01-01'")
+    [held] = holder.claim().jobs
+    holder.settle(held, "unavailable", reason=reason, error="HTTPError: 500")
+    look(db)
+    return int(stored(db, held.id)["attempts"])
+
+
+def test_a_job_that_fails_alone_uses_attempts_after_three_days(db: Database) -> None:
+    holder = Holder(db)
+    [job_id] = enqueue(holder.conn, 1, max_attempts=3)
+    assert [fail_again(db, holder, after_s) for after_s in (0, DAY, 2 * DAY - 600)] == [0, 0, 0]
+    assert db.rows("select job_id, type, dead from supervisor.failed_job") == [(job_id, "HTTPError", False)]
+
+    assert [fail_again(db, holder, after_s) for after_s in (1200, 7200, 7200)] == [1, 2, 3]
+    assert stored(db, job_id)["status"] == "dead"
+
+
+def test_a_long_outage_of_several_jobs_uses_no_attempts(db: Database) -> None:
+    holder = Holder(db)
+    enqueue(holder.conn, 3)
+    holder.settle(holder.claim(3).jobs, "unavailable", reason="mail")
+    later(db, 2)
+    look(db)
+    assert [fail_again(db, holder, 2 * DAY) for _ in range(6)] == [0] * 6
+
+
+def test_the_three_days_count_from_the_end_of_a_planned_closure(db: Database) -> None:
+    holder = Holder(db)
+    enqueue(holder.conn, 1)
+    fail_again(db, holder, 0)
+    close_need(holder.conn, "mail", for_=5 * DAY)
+    assert [fail_again(db, holder, after_s) for after_s in (6 * DAY, 3 * DAY)] == [0, 1]
+
+
+@pytest.mark.parametrize("others_succeed", [False, True])
+def test_a_handler_that_raises_unavailable_never_uses_an_attempt(db: Database, others_succeed: bool) -> None:
+    holder = Holder(db)
+    enqueue(holder.conn, 1, max_attempts=1)
+    for _ in range(4):
+        assert fail_again(db, holder, 2 * DAY, REPORTED) == 0
+        if others_succeed:
+            works(db)
+    assert look(db) == 0, "it pauses between its runs, however often others succeed"
+    assert [need.name for need in needs(holder.conn)] == ["mail"]
 
 
 def test_a_second_outage_costs_nothing_either(db: Database) -> None:

@@ -118,14 +118,15 @@ def test_a_parked_job_can_be_cancelled_rescheduled_replaced_and_expire(db: Datab
     check(db)
     cancel_jobs(worker.conn, [cancelled])
     db.rows("select supervisor.reschedule_job(%s, now() + interval '1 hour')", [[moved]])
-    enqueue(worker.conn, "other", unique_key="k", on_conflict="replace")
+    enqueue(worker.conn, "mail", {"n": 2}, unique_key="k", on_conflict="replace")
     db.execute("update supervisor.job set start_by = start_by - interval '2 hours'")
     db.execute("update supervisor.gate_note set at = now()")
     check(db)
     assert stored(db, expiring)["reason"] == "expired"
-    assert worker.claim(5).ids == [replaced]
+    assert worker.claim(5).ids == []
     resume_kind(worker.conn, "mail")
     check(db)
+    assert worker.claim(5).ids == [replaced]
     assert (worker.claim(5).ids, db.value(LEFTOVERS)) == ([], 0)
 
 

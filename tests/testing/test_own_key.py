@@ -1,14 +1,10 @@
-"""A job whose enqueue is skipped because it holds the key itself causes one warning for its kind."""
-
-from contextlib import suppress
+"""A job that enqueues a job with its own unique key gets an error, unless it has chosen what should happen."""
 
 import pytest
 
 from supervisor import NewJob, enqueue, enqueue_many, handler
 from supervisor.errors import UniqueConflict
-from supervisor.runtime.advice import redirected
 from supervisor.testing import drain
-from tests.support.jobs import wait_done
 
 APP = """
 import os, psycopg, pydantic
@@ -36,39 +32,60 @@ def batched(items: Batch[Item]) -> None:
 """
 
 
-@pytest.mark.parametrize("is_bulk", [False, True])
+@pytest.mark.parametrize("others", [None, 0, 1, 30])
 @pytest.mark.parametrize(
-    ("key", "on_conflict", "warnings"),
-    [("own", "skip", 1), ("own", "replace", 1), ("own", "raise", 0), ("other", "skip", 0), ("free", "skip", 0)],
+    ("key", "on_conflict", "expected"),
+    [
+        ("own", None, "making this call"),
+        ("own", "skip", "skipped"),
+        ("own", "replace", "created"),
+        ("other", None, "skipped"),
+        ("free", None, "created"),
+    ],
 )
-def test_only_a_silent_conflict_with_the_running_job_is_reported(shop, is_bulk, key, on_conflict, warnings):
-    conn, said = shop.connect(autocommit=False), []
+def test_only_an_unchosen_conflict_with_the_calling_job_raises(shop, others, key, on_conflict, expected):
+    conn, seen = shop.connect(autocommit=False), []
 
     @handler("k.poll")
     def poll() -> None:
-        with suppress(UniqueConflict):
-            if is_bulk:
-                enqueue_many(conn, [NewJob("k.next", unique_key=key, in_=3600)], on_conflict=on_conflict)
+        try:
+            if others is None:
+                job = enqueue(conn, "k.poll", unique_key=key, in_=3600, on_conflict=on_conflict)
             else:
-                enqueue(conn, "k.next", unique_key=key, in_=3600, on_conflict=on_conflict)
+                jobs = [NewJob("k.poll", unique_key=name, in_=3600) for name in (*map(str, range(others)), key)]
+                job = enqueue_many(conn, jobs, on_conflict=on_conflict)[-1]
+            seen.append("created" if job.created else "skipped")
+        except UniqueConflict as error:
+            seen.append(str(error))
+            assert conn.execute("select count(*) from supervisor.job").fetchall() == [(2,)]
 
-    enqueue(conn, "k.next", unique_key="other", in_=3600)
-    with redirected(said.append):
-        for _ in range(2):
-            assert [enqueue(conn, poll, unique_key="own").created for _ in range(2)] == [True, False]
-            assert [ran.status for ran in drain(conn)] == ["done"]
+    enqueue(conn, poll, unique_key="other", in_=3600)
+    enqueue(conn, poll, unique_key="own")
 
-    assert ["'k.poll'" in text and "Snooze" in text for text in said] == [True] * warnings
+    assert [ran.status for ran in drain(conn)] == ["done"]
+    assert [expected in text for text in seen] == [True]
 
 
-def test_a_worker_warns_once_for_each_kind(db, service, tmp_path):
+def test_a_job_imports_all_pages_by_replacing_itself(shop):
+    conn, pages = shop.connect(autocommit=False), []
+
+    @handler("k.import", unique_key="import:{account}")
+    def import_page(account: int, page: int) -> None:
+        pages.append(page)
+        if page < 3:
+            import_page.at(on_conflict="replace").enqueue(conn, account, page + 1)
+
+    import_page.enqueue(conn, 7, 1)
+    drain(conn)
+
+    assert pages == [1, 2, 3]
+
+
+def test_each_sort_of_handler_gets_the_error_in_a_worker(db, service, tmp_path):
     (tmp_path / "chains.py").write_text(APP)
     kinds = ["k.async", "k.batch", "k.sync"]
-    jobs = [NewJob(kind, {"key": f"{kind}{n}"}, unique_key=f"{kind}{n}") for kind in kinds for n in range(2)]
-    enqueue_many(db.connect(), jobs)
-    supervisor = service(handlers="chains", processes=1, concurrency=1, env={"PYTHONPATH": str(tmp_path)})
+    keys = [(kind, f"{kind}{n}") for kind in kinds for n in range(2)]
+    enqueue_many(db.connect(), [NewJob(kind, {"key": key}, unique_key=key, max_attempts=1) for kind, key in keys])
+    service(handlers="chains", processes=1, concurrency=1, env={"PYTHONPATH": str(tmp_path)})
 
-    wait_done(db, len(jobs), 60)
-
-    assert supervisor.stop() == 0
-    assert sorted(event["reason"].split("'")[1] for event in supervisor.events("input.doubtful")) == kinds
+    db.wait_for("select count(*)::int from supervisor.dead_letter where last_error ~ 'making this call'", 6, 60)

@@ -230,10 +230,11 @@ select l.parent, d.status, l.child
 -- Locks    none.
 -- Index    need_job_pkey from its start; job_pkey once per job that has failed.
 select w.need, count(*), min(w.job_id), extract(epoch from clock_timestamp() - min(w.first_at))::float8
-  from (select x.job_id, x.need, x.first_at, x.began_at from {schema}.need_job x order by x.job_id limit %(limit)s) w
+  from (select x.job_id, x.need, x.first_at, x.began_at, x.works_for_others
+          from {schema}.need_job x order by x.job_id limit %(limit)s) w
  cross join lateral (select from {schema}.job j where j.id = w.job_id offset 0) j
  where w.first_at < clock_timestamp() - make_interval(secs => %(older_s)s::float8) and not w.need ^@ {paused_prefix}
-   and not exists (select from {schema}.need n where n.name = w.need and n.ok_at > w.began_at offset 0)
+   and (w.works_for_others or not exists (select from {schema}.need n where n.name = w.need and n.ok_at > w.began_at offset 0))
  group by w.need
  order by min(w.first_at)
 

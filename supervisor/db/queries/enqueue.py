@@ -368,18 +368,19 @@ def _statement_and_options(template: NewJob, on_conflict: str) -> tuple[str, lis
     inlined = tuple(
         name
         for name in options
-        if name == "as_given" or (name in OPTION_DEFAULTS and options[name] == OPTION_DEFAULTS[name])
+        if name in ("as_given", "on_conflict") or (name in OPTION_DEFAULTS and options[name] == OPTION_DEFAULTS[name])
     )
     args = [
         _literal(value) if isinstance(value, list) else value for name, value in options.items() if name not in inlined
     ]
-    return _enqueue_statement(tuple(options), inlined), args
+    return _enqueue_statement(tuple(options), inlined, on_conflict), args
 
 
 @cache
-def _enqueue_statement(names: tuple[str, ...], inlined: tuple[str, ...]) -> str:
+def _enqueue_statement(names: tuple[str, ...], inlined: tuple[str, ...], on_conflict: str) -> str:
     """The statement for the options *names*. The values of those in *inlined* are written into its text."""
-    values = ((name, _DEFAULT_LITERALS[name] if name in inlined else _OPTIONS[name]) for name in names)
+    literals = _DEFAULT_LITERALS | {"on_conflict": f"'{on_conflict}'"}  # one of the modes in client/conflicts.py
+    values = ((name, literals[name] if name in inlined else _OPTIONS[name]) for name in names)
     arguments = (_WINDOW_END if name == "batch_window" else f"{name} => {value}" for name, value in values)
     return _ENQUEUE_ONE.format(options="".join(f", {argument}" for argument in arguments))
 

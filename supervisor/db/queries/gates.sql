@@ -83,12 +83,6 @@ select case when g.gate = {parents_gate} and exists (select from lenders) and no
            when g.gate = {order_gate} then (select count(*) from (
                select from {schema}.gated w where w.gate = {order_gate} and w.ordering_key = g.ordering_key and w.job_id < g.job_id
                 order by w.job_id limit %(most)s) x)
-           when g.gate = {concurrency_gate} then (select count(*) from (
-               select from {schema}.gated w where w.gate = {concurrency_gate} and w.concurrency_key = g.concurrency_key
-                  and (w.due_at, w.job_id) < (g.due_at, g.job_id) order by w.due_at, w.job_id limit %(most)s) x)
-           when g.gate = {rate_gate} then (select count(*) from (
-               select from {schema}.gated w where w.gate = {rate_gate} and w.rate_key = g.rate_key
-                  and (w.due_at, w.job_id) < (g.due_at, g.job_id) order by w.due_at, w.job_id limit %(most)s) x)
        end as ahead,
        case when g.gate is null or g.gate in ({concurrency_gate}, {rate_gate}) or (g.gate = {dead_gate} and g.ordering_hold)
             then (select count(*) from (

@@ -204,7 +204,7 @@ PLACEHOLDERS: Final = {
     "replacing": "'{replace,try_replace}'",
     "diverged_prefix": f"'{DIVERGED_PREFIX}'",
     "reported_prefix": f"'{REPORTED_PREFIX}'",
-    "lone_failure_limit": "interval '72 hours'",  # for how long a job may lack a dependency alone without using attempts
+    "lone_failure_limit": "interval '72 hours'",  # then a job that lacks a dependency alone uses attempts
     "timeout_prefix": f"'{TIMEOUT_PREFIX}'",
     "not_begun_prefix": f"'{NOT_BEGUN_PREFIX}'",
     "recycled_prefix": f"'{RECYCLED_PREFIX}'",

@@ -1,4 +1,4 @@
-"""Checks of what holds jobs back: paused queues, limits, ordering keys that dead jobs hold, dead parents and outages."""
+"""Checks of what holds jobs back: paused queues, limits, keys that dead jobs hold, dead parents and outages."""
 
 import shlex
 from collections.abc import Iterable, Sequence

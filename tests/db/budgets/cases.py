@@ -54,7 +54,7 @@ DEFAULTS = {
 PLAIN = """
     add_lanes ask_stack await_claims cancels_of claimed_ids close_need close_session debezium_state discover
     doctor_due doctor_gated doctor_keys doctor_kinds doctor_leases doctor_names doctor_presence doctor_queues
-    kinds_with_priority declare_key_priority ignored_priority doctor_restarts items_set_aside
+    kinds_with_priority declare_key_ageing doctor_restarts items_set_aside
     drop_events drop_partitions forget_awaited gather_members give_parts health_lanes health_running held_keys holder
     job_logs journal_of keys_of_services kind_declared declared_for lanes leased_of look_at_leases low_water
     settled_pauses sweep_state low_water_of_all named_jobs need_of_job needs next_lapse open_need open_stack_questions
@@ -120,7 +120,7 @@ CASES = [
     case("end_quarantine"),
     case("pause_kind", "select pass_paused_kind('k', 1)", "paused_kinds", "resume_kind", *_GATES),
     case("running_kinds"),
-    case("declare_key_priority",
+    case("declare_key_ageing",
          "select enqueue('k', priority => p, fair_key => 'f', concurrency_key => 'urgent', concurrency_limit => 2)"
          " from generate_series(-1, 1) p", *_GATES),
     case("add_rare_events", rows='[{"event": "crashes", "supervisor": "a", "detail": "", "n": 1}]'),

@@ -26,7 +26,7 @@
 create or replace function {schema}.lacks_alone(p_id bigint, p_started timestamptz, p_need text, p_reported boolean) returns boolean
 language plpgsql as $fn$
 begin
-    update {schema}.need_job w set began_at = p_started, first_at = p_started, waits = false, works_for_others = true
+    update {schema}.need_job w set began_at = p_started, waits = false, works_for_others = true
       from {schema}.need n
      where w.job_id = p_id and w.need = p_need and n.name = p_need and n.state = 'watched'
        and n.ok_at > w.began_at and (n.closed_at is null or n.closed_at < w.began_at);
@@ -69,8 +69,8 @@ begin
        set need = excluded.need, waits = true, since = excluded.since, not_before = excluded.not_before,
            tries = excluded.tries + case when w.need = excluded.need then w.tries else 0 end,
            works_for_others = w.works_for_others and w.need = excluded.need,
-           first_at = coalesce(case when w.need = excluded.need and not exists (
-                                    select from {schema}.need n where n.name = p_need and n.ok_at > w.began_at) then w.first_at end,
+           first_at = coalesce(case when w.need = excluded.need and (w.works_for_others or not exists (
+                                    select from {schema}.need n where n.name = p_need and n.ok_at > w.began_at)) then w.first_at end,
                                excluded.first_at),
            began_at = coalesce(excluded.began_at, case when w.need = excluded.need then w.began_at end);
     {core.add_timer({need_gate}, p_need)};

@@ -1,0 +1,277 @@
+"""A unique key drops only true duplicates: other kinds and started workflows are refused, and running jobs get successors."""
+
+import json
+from concurrent.futures import ThreadPoolExecutor
+
+import psycopg
+import pytest
+
+from supervisor import NewJob, enqueue, enqueue_batch, enqueue_many, handler
+from supervisor.errors import InvalidHandler, UniqueConflict
+from tests.db.shared import shares_db
+from tests.support.gates import look
+from tests.support.queue import Holder, pruning, stored
+
+pytestmark = shares_db
+
+JOBS = "select id, kind, payload from supervisor.job order by id"
+BLOCKED = "select wait_event_type from pg_stat_activity where pid = %s"
+
+
+def in_bulk(others):
+    def call(conn, kind, payload, **options):
+        jobs = [NewJob(kind), *(NewJob(kind, unique_key=f"a{n}") for n in range(others))] if others else []
+        return enqueue_many(conn, [*jobs, NewJob(kind, payload, unique_key="k")], **options)[-1]
+
+    return call
+
+
+WAYS = {
+    "single": lambda conn, kind, payload, **options: enqueue(conn, kind, payload, unique_key="k", **options),
+    "bulk of one": in_bulk(0),
+    "small bulk": in_bulk(2),
+    "large bulk": in_bulk(30),
+    "batch": lambda conn, kind, payload, **options: (
+        enqueue_batch(conn, [], NewJob(kind, payload, unique_key="k"), **options).then
+    ),
+}
+each_way = pytest.mark.parametrize("call", WAYS.values(), ids=WAYS)
+
+
+@pytest.fixture
+def worker(db):
+    return Holder(db)
+
+
+def start(worker, **options):
+    enqueue(worker.conn, "a", {"n": 0}, unique_key="k", **options)
+    return next_run(worker)
+
+
+def runs_of_key(worker):
+    look(worker.conn)
+    return [run for run in worker.claim(50).jobs if run.payload != "{}"]
+
+
+def next_run(worker):
+    [run] = runs_of_key(worker)
+    return run
+
+
+def replace(conn, n, **options):
+    return enqueue(conn, "a", {"n": n}, unique_key="k", on_conflict="replace", **options)
+
+
+def cancel(db, job_id):
+    db.rows("select supervisor.cancel_job(%s)", [[job_id]])
+
+
+def record_step(db, job_id, kind):
+    db.execute(
+        "insert into supervisor.step (job_id, name, number, place, kind, state) values (%s, 's', 1, 1, %s, 'done')",
+        [job_id, kind],
+    )
+    db.execute("update supervisor.job set gated = true where id = %s", [job_id])
+
+
+@each_way
+@pytest.mark.parametrize("on_conflict", [None, "replace"])
+@pytest.mark.parametrize("state", ["queued", "running", "done"])
+def test_another_kind_is_refused_and_the_transaction_is_unchanged(db, worker, call, on_conflict, state):
+    holder = enqueue(worker.conn, "a", {"n": 0}, unique_key="k", unique_for=60 if state == "done" else None)
+    if state != "queued":
+        run = next_run(worker)
+    if state == "done":
+        worker.ack(run)
+    before = db.rows(JOBS)
+
+    with db.connect(autocommit=False) as conn:
+        with pytest.raises(UniqueConflict, match="of the kind 'a', not 'b'") as error:
+            call(conn, "b", {"n": 1}, on_conflict=on_conflict)
+        assert conn.execute(JOBS).fetchall() == before
+
+    assert (error.value.unique_key, error.value.job_id) == ("k", holder.id)
+    assert call(worker.conn, "b", {"n": 1}, on_conflict="skip") == (holder.id, False)
+
+
+@pytest.mark.parametrize("others", [0, 30])
+def test_two_kinds_with_one_key_in_one_bulk_are_refused(db, others):
+    jobs = [NewJob("a", unique_key=f"a{n}") for n in range(others)] + [NewJob(kind, unique_key="k") for kind in "ab"]
+    with pytest.raises(UniqueConflict, match="another kind"):
+        enqueue_many(db.connect(), jobs)
+    assert db.rows(JOBS) == []
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        "enqueue('b', unique_key => 'k')",
+        "enqueue('b', unique_key => 'k', on_conflict => 'replace')",
+        """enqueue_many('[{"kind": "b", "unique_key": "k"}]')""",
+        """enqueue_batch('[]', '{"kind": "b", "unique_key": "k"}')""",
+    ],
+)
+def test_sql_raises_for_another_kind(db, call):
+    enqueue(db.connect(), "a", unique_key="k")
+    with pytest.raises(psycopg.errors.UniqueViolation, match="another kind, 'a'"):
+        db.rows(f"select supervisor.{call}")
+
+
+def test_a_former_name_is_not_another_kind(db):
+    @handler("conflicts.new", aliases=["conflicts.old"])
+    def renamed() -> None: ...
+
+    conn = db.connect()
+    kinds = dict.fromkeys(["conflicts.new", "conflicts.old"], renamed.for_service(5.0))
+    db.rows("select supervisor.declare_kinds(%s, 60)", [json.dumps(kinds)])
+    first = enqueue(conn, "conflicts.old", unique_key="k")
+
+    assert enqueue(conn, renamed, unique_key="k") == (first.id, False)
+    assert enqueue(conn, renamed, unique_key="k", on_conflict="replace") == (first.id, False)
+    assert stored(db, first.id)["kind"] == "conflicts.new"
+
+
+@each_way
+@pytest.mark.parametrize("end", ["done", "dead", "failed"])
+def test_the_newest_payload_runs_after_the_running_job(db, worker, call, end):
+    first = start(worker)
+    successor = call(worker.conn, "a", {"n": 1}, on_conflict="replace")
+    assert successor.created
+    assert call(worker.conn, "a", {"n": 2}, on_conflict="replace") == (successor.id, False)
+    assert call(worker.conn, "a", {"n": 3}) == (successor.id, False)
+    db.rows(pruning())
+    assert runs_of_key(worker) == []
+
+    if end == "failed":
+        worker.settle(first, "failed", delay_s=0.0)
+        first = next_run(worker)
+    if end == "dead":
+        worker.settle(first, "dead")
+    else:
+        worker.ack(first)
+
+    run = next_run(worker)
+    assert (run.id, json.loads(run.payload)) == (successor.id, {"n": 2})
+    assert stored(db, run.id)["unique_key"] == "k"
+    assert db.rows("select from supervisor.unique_hold") == []
+
+
+@each_way
+@pytest.mark.parametrize("on_conflict", [None, "skip", "replace"])
+def test_a_job_that_is_being_cancelled_gets_a_successor(db, worker, call, on_conflict):
+    first = start(worker)
+    record_step(db, first.id, "step")
+    cancel(db, first.id)
+    with pytest.raises(UniqueConflict):
+        call(worker.conn, "a", {"n": 1}, on_conflict="raise")
+
+    successor = call(worker.conn, "a", {"n": 1}, on_conflict=on_conflict)
+
+    assert successor.created
+    assert runs_of_key(worker) == []
+    worker.settle(first, "interrupted")
+    assert next_run(worker).id == successor.id
+
+
+def test_a_successor_waits_for_the_failure_handler_of_a_cancelled_job(db, worker):
+    db.execute("""select supervisor.declare_follow_ups('{"a": {"parameter": "ended", "job": {"kind": "undo"}}}')""")
+    first = start(worker)
+    cancel(db, first.id)
+    successor = replace(worker.conn, 1)
+    worker.settle(first, "interrupted")
+
+    undo = next_run(worker)
+    assert undo.kind == "undo"
+    worker.ack(undo)
+    assert next_run(worker).id == successor.id
+
+
+@pytest.mark.parametrize("unique_for", [None, 60])
+def test_an_open_replacement_holds_up_no_acknowledgement_and_causes_no_overlap(db, worker, unique_for):
+    first, producer, other = start(worker), db.connect(autocommit=False), db.connect()
+    successor = replace(producer, 1)
+    assert worker.ack(first).acked == 1
+
+    with ThreadPoolExecutor(1) as pool:
+        second = pool.submit(lambda: replace(other, 2, unique_for=unique_for))
+        if unique_for:  # both write the key's row in unique_hold
+            db.wait_for(BLOCKED, "Lock", params=[other.info.backend_pid])
+        else:
+            second.result(30)
+        producer.commit()
+        ids = list(dict.fromkeys([second.result(30).id, successor.id]))
+
+    assert len(ids) == (1 if unique_for else 2)
+    for job_id in ids:
+        run = next_run(worker)
+        assert run.id == job_id
+        worker.ack(run)
+
+
+def test_two_transactions_that_replace_a_running_job_leave_one_successor(db, worker):
+    start(worker)
+    producer, other = db.connect(autocommit=False), db.connect()
+    successor = replace(producer, 1)
+    with ThreadPoolExecutor(1) as pool:
+        second = pool.submit(lambda: replace(other, 2))
+        db.wait_for(BLOCKED, "Lock", params=[other.info.backend_pid])
+        producer.commit()
+        assert second.result(30) == (successor.id, False)
+    assert stored(db, successor.id)["payload"] == {"n": 2}
+
+
+def test_a_cancelled_successor_leaves_the_key_to_the_running_job(db, worker):
+    first = start(worker)
+    successor = replace(worker.conn, 1)
+    cancel(db, successor.id)
+
+    assert enqueue(worker.conn, "a", unique_key="k") == (first.id, False)
+    with pytest.raises(psycopg.errors.UniqueViolation):
+        db.rows("select supervisor.retry_job(%s)", [[successor.id]])
+
+
+@pytest.mark.parametrize("is_awaited", [False, True])
+def test_a_job_that_snoozes_makes_way_for_its_successor_unless_others_wait_for_it(db, worker, is_awaited):
+    db.execute("""select supervisor.declare_follow_ups('{"a": {"parameter": "ended", "job": {"kind": "undo"}}}')""")
+    first = start(worker)
+    successor = replace(worker.conn, 1)
+    if is_awaited:
+        enqueue(worker.conn, "next", after=[first.id])
+
+    worker.settle(first, "snoozed", delay_s=3600.0)
+
+    assert [run.id for run in runs_of_key(worker)] == ([] if is_awaited else [successor.id])
+    assert stored(db, first.id)["reason"] == (None if is_awaited else "replaced")
+
+
+@each_way
+@pytest.mark.parametrize("is_running", [False, True])
+@pytest.mark.parametrize("kind", ["step", "transaction", "jobs"])
+def test_a_workflow_that_has_started_its_steps_is_not_replaced(db, worker, call, is_running, kind):
+    first = start(worker) if is_running else enqueue(worker.conn, "a", {"n": 0}, unique_key="k")
+    record_step(db, first.id, kind)
+    before = db.rows(JOBS)
+
+    with pytest.raises(UniqueConflict, match="Cancel it first"):
+        call(worker.conn, "a", {"n": 1}, on_conflict="replace")
+
+    assert db.rows(JOBS) == before
+    assert enqueue(worker.conn, "a", unique_key="k") == (first.id, False)
+
+
+@pytest.mark.parametrize("kind", ["sleep", "signal", "message", "branch"])
+def test_a_workflow_that_has_only_waited_is_replaced(db, worker, kind):
+    first = enqueue(worker.conn, "a", unique_key="k")
+    record_step(db, first.id, kind)
+
+    assert replace(worker.conn, 1) == (first.id, False)
+    assert db.rows("select from supervisor.step") == []
+
+
+@pytest.mark.parametrize("key", ["sync:{acount}", "sync:{}", "sync:{0}", "sync:{ account }", "sync:{order.id}"])
+@pytest.mark.parametrize("option", ["unique_key", "ordering_key"])
+def test_a_declared_placeholder_must_name_a_parameter(option, key):
+    with pytest.raises(InvalidHandler, match=f"{option}: .* is not an argument"):
+
+        @handler("conflicts.misspelt", **{option: key})
+        def sync(account: int) -> None: ...
