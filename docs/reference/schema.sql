@@ -384,7 +384,7 @@ create table key_hold (
 );
 create index key_hold_job on key_hold (job_id);
 
--- A row is until when keys admit jobs by priority.
+-- A row is after how long a job that waits for its key goes ahead of more urgent ones.
 create table key_priority (
     one    boolean not null default true,
     until  timestamptz not null,
@@ -452,13 +452,15 @@ create table need (
 
 -- A row is a job that has lacked a need, or was held for it.
 create table need_job (
-    job_id     bigint not null,
-    need       text not null,
-    waits      boolean not null,
-    since      timestamptz not null,
-    tries      integer not null,
-    began_at   timestamptz,
-    not_before timestamptz,
+    job_id           bigint not null,
+    need             text not null,
+    waits            boolean not null,
+    since            timestamptz not null,
+    tries            integer not null,
+    began_at         timestamptz,
+    not_before       timestamptz,
+    first_at         timestamptz,
+    works_for_others boolean not null default false,
     primary key (job_id)
 );
 create index need_job_failed on need_job (need, began_at) where waits and tries > 0;
@@ -920,12 +922,13 @@ create table thinning (
     primary key (part, rules)
 );
 
--- A row is a unique key that stays taken for a time.
+-- A row is a unique key that stays taken for a time, or whose job waits for a running job with that key.
 create table unique_hold (
     unique_key text not null,
     job_id     bigint not null,
     until      timestamptz not null,
     states     text[] not null,
+    kind       text,
     primary key (unique_key)
 );
 create unique index unique_hold_job on unique_hold (job_id);

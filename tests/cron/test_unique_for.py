@@ -1,4 +1,4 @@
-"""A scheduled run's `unique_for` counts from its tick. One that can block the next run causes a warning for its kind."""
+"""A scheduled run's `unique_for` counts from its tick. One that blocks the next run causes a warning."""
 
 import json
 from datetime import timedelta
@@ -88,10 +88,8 @@ def fire(db, *hours_ago):
     """Fire these ticks of the only schedule, and return how many were skipped."""
     db.execute("update supervisor.schedule set next_at = now() - interval '1 day'")
     ticks = "array(select now() - h * interval '1 hour' from unnest(%s::int[]) h)"
-    return db.value(
-        f"select f.held from supervisor.schedule s, supervisor.fire_ticks(s.name, s.revision, s.next_at, {ticks}, 0, null) f",
-        [list(hours_ago)],
-    )
+    call = f"supervisor.fire_ticks(s.name, s.revision, s.next_at, {ticks}, 0, null)"
+    return db.value(f"select f.held from supervisor.schedule s, {call} f", [list(hours_ago)])
 
 
 def test_a_unique_for_of_one_period_skips_no_tick_but_a_run_by_hand(db):

@@ -1,4 +1,4 @@
-"""A unique key drops only true duplicates: other kinds and started workflows are refused, and running jobs get successors."""
+"""A unique key drops only true duplicates. Other conflicts are refused, or get a successor."""
 
 import json
 from concurrent.futures import ThreadPoolExecutor
