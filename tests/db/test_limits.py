@@ -120,9 +120,5 @@ def test_sql_refuses_the_names_that_python_refuses(db: Database, call: str) -> N
 def test_an_option_in_json_is_named_if_it_is_unknown_or_has_the_wrong_type(db: Database, call: str) -> None:
     for name, value in {"priority": "high", "max_attempts": 2**40, "timeout": [], "unique_states": "done"}.items():
         assert f"{name}: " in str(refusal(db, call, json.dumps({name: value})))
-    conn = db.connect()
-    said: list[str | None] = []
-    conn.add_notice_handler(lambda notice: said.append(notice.message_primary))
-    for options in ('{"priority": 1, "unique_key": "u"}', '{"priorty": 1}'):
-        conn.execute(f"select supervisor.{call}".encode(), [options])
-    assert said == ["ignoring unknown job options: 'priorty'"]
+    assert refusal(db, call, '{"priority": 1, "unique_key": "u"}') is None
+    assert "unknown job options: 'priorty'" in str(refusal(db, call, '{"priorty": 1}'))

@@ -364,7 +364,9 @@ def test_a_producer_adds_jobs_in_its_own_transaction_by_every_way_the_client_has
         one = enqueue(conn, "k", {"n": 1})
         assert enqueue(conn, "k", unique_key="a").created
         assert not enqueue(conn, "k", unique_key="a").created
-        assert not enqueue(conn, "new", unique_key="a", on_conflict="replace").created
+        assert not enqueue(conn, "k", unique_key="a", on_conflict="replace").created
+        with pytest.raises(UniqueConflict, match="of the kind 'k'"):
+            enqueue(conn, "new", unique_key="a")
         with pytest.raises(UniqueConflict):
             enqueue(conn, "k", unique_key="a", on_conflict="raise")
         with pytest.raises(UniqueConflict):

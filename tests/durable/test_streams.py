@@ -267,12 +267,14 @@ def test_a_stream_goes_on_after_a_restart_and_a_retry_from_a_step_takes_back_fro
     assert (screen.read(), screen.events[-1].status) == ("abcd3", "done")
 
 
-def test_a_job_that_replaces_another_takes_back_its_text(stage):
-    async def run(job: Job, word: str) -> None:
-        await job.step("say", say, job, word)
+def test_a_job_that_replaces_a_restarted_one_takes_back_its_text(stage):
+    async def run(job: Job, word: str | None) -> None:
+        if word is not None:
+            await job.step("say", say, job, word)
+            await job.restart(word=None)
         await job.wait_for("end")
 
-    screen = Screen(stage.conn, stage.start(run, {"word": "old"}, unique_key="k").id)
+    screen = Screen(stage.conn, stage.play(run, {"word": "old"}, unique_key="k").id)
     assert screen.read() == "old"
     enqueue(stage.conn, stage._column("kind"), {"word": "new"}, unique_key="k", on_conflict="replace")
     stage.go()

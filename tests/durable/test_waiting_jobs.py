@@ -88,11 +88,9 @@ def add(db, bulk=False, **options):
 @pytest.mark.parametrize("bulk", [False, True])
 @pytest.mark.parametrize("event", ["waiting", "failed", "unavailable"])
 @pytest.mark.parametrize("held_for", [{}, {"unique_for": timedelta(hours=1)}])
-def test_a_replaced_job_starts_afresh(db, holder, bulk, event, held_for):
+def test_a_replaced_job_that_has_only_waited_starts_afresh(db, holder, bulk, event, held_for):
     held = running(db, holder, unique_key="u", **held_for)
-    own = json.dumps({"supervisor-parent-job": str(held.id)})
-    children = [*enqueue(holder.conn, queue="other", headers=own), *enqueue(holder.conn, queue="other")]
-    wait(holder, held, kind="jobs", jobs=children)
+    wait(holder, held)
     holder.settle(held, event)
     before = stored(db, held.id)
 
@@ -100,7 +98,6 @@ def test_a_replaced_job_starts_afresh(db, holder, bulk, event, held_for):
 
     for table in ("step", "job_after", "gated", "need_job"):
         assert db.value(f"select count(*) from supervisor.{table}") == 0, table
-    assert [stored(db, child)["status"] for child in children] == ["cancelled", "queued"]
     assert stored(db, held.id)["created_at"] != before["created_at"], "the keys of its steps are new"
     assert holder.claim().ids == [held.id]
 

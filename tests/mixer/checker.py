@@ -191,7 +191,8 @@ class Checker:
         """A job whose handler declares one has one follow-up if it has ended badly, and else none."""
         followed = Counter(end.follows for end in self._ledger.ends)
         for job, one in self._simple.items():
-            wanted = self._ends[job].status != "done" and one.option("when_dead") is not None
+            has_failed = self._ends[job].status != "done" and self._ends[job].reason != "replaced"
+            wanted = has_failed and one.option("when_dead") is not None
             yield _unless(followed[job] == wanted, self._ends[job], f"has {followed[job]} follow-ups:", one)
 
     def _claimed(self) -> list[tuple[Claim, Asked]]:

@@ -12,6 +12,8 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
+from psycopg.errors import UniqueViolation
+
 from supervisor import NewJob, enqueue, enqueue_batch, enqueue_many
 from supervisor.errors import InvalidJob, UniqueConflict
 from supervisor.runtime import encryption
@@ -148,7 +150,11 @@ class Producer:
             job.options.pop("after", None)  # a circle would be an error of the database
         named = {{"in_": "delay"}.get(name, name): value for name, value in job.options.items()}
         element = json.dumps([{"kind": job.kind, "payload": job.payload, **named}], default=datetime.isoformat)
-        return self._conn.execute("select id, created from supervisor.enqueue_many(%s)", [element]).fetchall()
+        try:
+            with self._conn.transaction():
+                return self._conn.execute("select id, created from supervisor.enqueue_many(%s)", [element]).fetchall()
+        except UniqueViolation as error:  # another kind has the key, or a workflow that has started
+            raise UniqueConflict(str(job.option("unique_key")), 0) from error
 
     def _many(self, *jobs: Asked) -> list[Any]:
         return enqueue_many(self._conn, [self._new(job) for job in jobs])

@@ -122,7 +122,7 @@ def test_an_enqueue_adds_the_job_that_it_would_have_added_before(old, across_the
 
     expected = {name: old.rows(AS_STORED, [old.value(call)]) for name, call in calls("before").items()}
     for name in list(OPTIONS)[::2] if unique else ():
-        old.execute("select supervisor.enqueue('replaced', unique_key => %s)", [f"during {name}"])
+        old.execute("select supervisor.enqueue('k', unique_key => %s)", [f"during {name}"])
 
     outcomes = across_the_migration(calls("during"))
 

@@ -10,7 +10,14 @@ from supervisor.model import options
 from supervisor.model.backoff import JITTER
 from supervisor.model.claims import CLAIM_BYTES, SUSPECTS
 from supervisor.model.job_options import MAX_DELAY_S, MAX_PREREQUISITES
-from supervisor.model.outcome import DIVERGED_PREFIX, MAX_NEED_BYTES, NOT_BEGUN_PREFIX, RECYCLED_PREFIX, REPORTED_PREFIX, TIMEOUT_PREFIX
+from supervisor.model.outcome import (
+    DIVERGED_PREFIX,
+    MAX_NEED_BYTES,
+    NOT_BEGUN_PREFIX,
+    RECYCLED_PREFIX,
+    REPORTED_PREFIX,
+    TIMEOUT_PREFIX,
+)
 from supervisor.model.payload import MAX_DEPTH, MAX_HEADERS_BYTES, MAX_KEY_BYTES, MAX_NAME_BYTES, MAX_PAYLOAD_BYTES
 from supervisor.model.progress_timeout import PROGRESS_HEADER
 from supervisor.model.steps import (

@@ -249,7 +249,16 @@ CASES = [
     *(case(name, *_GATES, ids=f"{{{job}}}") for name in ("cancel_job", "reschedule_job")
       for job in ("$queued", "$gated", "$waiting", "$gathering", "$running")),
     case("cancel_job", "select enqueue('k', unique_key => 'gathering')", ids="{$gathering}"),
-    case("select enqueue('k', unique_key => 'gathering', on_conflict => 'replace')"),
+    case("select enqueue('saga', unique_key => 'gathering', on_conflict => 'try_replace'), holder_kind($gathering)"),
+    case("select enqueue('other', unique_key => 'gathering', on_conflict => 'try')"),
+    case("update job set unique_key = 'run' where id = $running",
+         """select enqueue_many('{"callers": [$running], "jobs": [{"kind": "k", "unique_key": "run"}]}')""",
+         "select enqueue(kind, unique_key => 'run', on_conflict => 'replace') from job where id = $running",
+         "select take_unique_key(job_id, 'run') from unique_hold where unique_key = 'run'",
+         "select drop_replaced('{$running}')",
+         "select cancel_job(array[job_id]) from unique_hold where unique_key = 'run'"),
+    case("select hold_from_tick($queued, now())"),
+    case("select forget_received($gathering), take_back_all($gathering)"),
     case("repeated_steps", id="$dead", step="charge",
          new_keys=False, from_start=False, dependent=None, grows=UNTIL_ANALYZED),
     *(case("consequences", command=command, ids="{$dead,$gathering,$waiting}", grows=UNTIL_ANALYZED)
@@ -281,6 +290,7 @@ CASES = [
         jsonb_build_object('json', jsonb_build_object('a', 7)))"""),
     case("select ended_jobs($gathering), was_served()"),
     case("doctor_held", grows=ALL),  # for people: it reads the jobs that are due within a minute
+    case("doctor_needs", older_s=0),
     case("doctor_follow_ups", older_s=0, grows=UNTIL_ANALYZED),
     case("select add_alerts('{$dead}')"),
     case("select kind_of_ended($dead)"),

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from supervisor import NewJob, enqueue_many
-from supervisor.errors import InvalidHandler
+from supervisor.errors import InvalidHandler, UniqueConflict
 from supervisor.runtime.advice import redirected
 from supervisor.testing import run, run_job
 from tests.django.promises.conftest import KIND, in_processes
@@ -156,3 +156,16 @@ def test_the_value_of_a_start_hook_is_provided(subject):
     subject.deploy("", "user: int, smtp: str = client.provided", "seen.append(smtp)", above=hook)
     assert run_job(subject.function.new_job(7)).status == "done"
     assert subject.module.seen == ["open"]
+
+
+def test_a_key_whose_placeholder_names_no_parameter_is_refused_at_import(subject):
+    with pytest.raises(Exception, match="'usr' is not an argument"):
+        subject.deploy("unique_key='u:{usr}'")
+    assert not hasattr(subject.module, "mail")
+
+
+def test_the_key_of_another_kind_is_a_conflict(subject):
+    subject.deploy("unique_key='u:{user}'")
+    enqueue_many(subject.conn, [NewJob("other", unique_key="u:7")])
+    with pytest.raises(UniqueConflict, match="of the kind 'other'"):
+        subject.enqueue(7)

@@ -48,11 +48,12 @@ $fn$;
 -- Rights   those of its owner.
 create or replace function {schema}.keep_unique_keys(p_ids bigint[]) returns void
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
+declare
+    r record;
 begin
-    update {schema}.dead_letter d set unique_key = h.unique_key
-      from unnest(p_ids) as i (id)
-     cross join lateral (select x.unique_key, x.states from {schema}.unique_hold x where x.job_id = i.id offset 0) h
-     where d.id = i.id and d.unique_key is null and h.states @> '{queued,running}';
+    for r in select h.job_id, h.unique_key from {schema}.unique_hold h where h.job_id = any (p_ids) and h.states @> '{queued,running}' loop
+        update {schema}.dead_letter d set unique_key = r.unique_key where d.id = r.job_id and num_nonnulls(d.unique_key) = 0;
+    end loop;
 end
 $fn$;
 
