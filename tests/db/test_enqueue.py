@@ -547,7 +547,8 @@ def test_a_bulk_enqueue_makes_the_jobs_that_single_calls_would(db: Database, on_
     assert by_bulk == by_singles
     assert [answer.created for answer in bulk] == [answer.created for answer in singles]
     # The same key has the same job for each of its calls.
-    assert len({answer.id for answer in bulk}) == len({answer.id for answer in singles}) == len(by_bulk)
+    succeeded = sum(lease is not None for *_, lease in by_bulk) if on_conflict == "replace" else 0
+    assert len({answer.id for answer in bulk}) == len({answer.id for answer in singles}) == len(by_bulk) - succeeded
 
 
 # -- crashes of the caller ---------------------------------------------------------------------

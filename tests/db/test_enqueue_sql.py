@@ -311,7 +311,8 @@ def test_bulk_enqueues_with_keys_in_common_workers_and_operators_never_deadlock(
             stop.set()
         for other in others:
             other.result(30)
-    assert db.value("select count(distinct unique_key) = count(*) from supervisor.job") is True
+    # A successor has its key in unique_hold.
+    assert db.rows("select id from supervisor.job where supervisor.key_of(id, unique_key) is null") == []
 
 
 # -- wake-ups -----------------------------------------------------------------------------------
