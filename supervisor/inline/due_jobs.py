@@ -178,6 +178,7 @@ def _drain_actions(runs: Runs, ahead_s: float, limit: int) -> Actions[list[Ran]]
     yield from runs.declare_follow_ups()
     if ahead_s:
         is_long_outage: bool = yield testing_sql.recount_long_outages(runs.schema, MAX_OUTAGE_RUNS)
+        yield testing_sql.age_outages(runs.schema, ahead_s)
         yield testing_sql.bring_forward(runs.schema, ahead_s, runs.queue, in_outages=not is_long_outage)
     skips_time = bool(ahead_s)
     unavailable_ids: list[int] = []

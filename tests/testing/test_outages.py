@@ -125,6 +125,19 @@ def test_a_pause_that_the_provider_asks_for_must_be_covered_by_one_call(conn: ps
     assert [len(drain(conn, ahead=ahead)) for ahead in (0, 3600, 3600, 5400)] == [1, 0, 0, 1]
 
 
+def test_the_first_job_of_an_ordering_key_does_not_block_it_forever(conn: psycopg.Connection[Any]) -> None:
+    @handler("drained.ordered", needs="hook", ordering_key="hook", max_attempts=1)
+    def deliver(event: int) -> None:
+        if event == 1:
+            raise ConnectionError
+
+    deliver.enqueue_many(conn, [{"event": 1}, {"event": 2}])
+
+    days = [[ran.status for ran in drain(conn, ahead=days * 86_400)] for days in (0, 2, 2)]
+
+    assert days == [["queued"], ["queued"], ["dead", "done"]]
+
+
 def test_survives_lets_an_outage_pass(conn: psycopg.Connection[Any]) -> None:
     calls: list[None] = []
 

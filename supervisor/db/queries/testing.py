@@ -93,7 +93,6 @@ update {schema}.need n
 returning n.name, n.state
 """
 
-# A job that lacks a dependency alone uses attempts after some days.
 _AGE_FAILURES: Final = """
 update {schema}.need_job w set first_at = w.first_at - make_interval(secs => %s::float8)
  where w.first_at > clock_timestamp() - {lone_failure_limit}
@@ -231,11 +230,14 @@ def bring_forward(schema: str, seconds: float, queue: str | None, *, in_outages:
     yield from send(schema, _ADVANCE_JOBS, seconds, queue, queue)
     yield from send(schema, _ADVANCE_GATES, seconds, seconds)
     needs = yield from send(schema, _ADVANCE_NEEDS, outage_s, seconds)
-    if needs:
-        yield from send(schema, _AGE_FAILURES, seconds)
     if available := [name for name, state in needs if state != "closed"]:
         yield from let_in(schema)  # this may find that a dependency is unavailable
         yield from send(schema, _ADVANCE_FIRST_PROBE, outage_s, array(available))
+
+
+def age_outages(schema: str, seconds: float) -> Operation[None]:
+    """Count *seconds* towards the days after which a job that lacks a dependency alone uses attempts."""
+    yield from send(schema, _AGE_FAILURES, seconds)
 
 
 def recount_long_outages(schema: str, runs: int) -> Operation[bool]:

@@ -183,7 +183,7 @@ begin
             v_id := coalesce(v_id, nextval('{schema}.job_id_seq'));
             continue when not {schema}.hold_key(
                 p.unique_key, v_id, p.kind, p.created_at, p.unique_for,
-                case when not p.unique_states @> '{queued}' then p.unique_states || '{queued}' else p.unique_states end, v_holder);
+                case when 'queued' <> all (p.unique_states) then p.unique_states || array['queued'] else p.unique_states end, v_holder);
             insert into {schema}.job (id, run_at, gated, {new_columns}, {column_option_names})
             values (v_id, v_run_at, nullif(p_gated, false), {p.new_columns}, {p.column_option_stored});
             {seam.inserted(v_id, p, p_gated, p_gate)}
