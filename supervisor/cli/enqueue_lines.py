@@ -155,10 +155,11 @@ class _Jobs:
         option_bytes = bulk_parts.option_bytes(self._prototype)
         sent = 0
         sizes = array("q", (option_bytes + self._payloads.size(position) for position in range(len(self._payloads))))
-        relinks = self._mode == conflicts.REPLACE and "after" in self._prototype.more
+        replaces = self._mode == conflicts.REPLACE
+        relinks = replaces and "after" in self._prototype.more
         with self._translate_errors(schema, ()):
             plan = adapter.run(bulk_parts.plan(schema, self._keys, relinks=relinks))
-        for positions, reserved in plan.parts(sizes, enqueue_sql.MAX_PART_BYTES, self._mode):
+        for positions, reserved in plan.parts(sizes, enqueue_sql.MAX_PART_BYTES, replaces=replaces):
             with self._translate_errors(schema, positions):
                 results = adapter.run(
                     enqueue_part_operation(adapter, schema, self._jobs_at(positions), self._mode, reserved)

@@ -15,7 +15,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from supervisor.client import conflicts
 from supervisor.db.queries import enqueue as enqueue_sql
 from supervisor.errors import InvalidJob
 from supervisor.model.keys import fill_keys
@@ -44,10 +43,10 @@ class Plan:
     reservation: Reservation | None
 
     def parts(
-        self, sizes: Sequence[int], max_bytes: int, conflict_mode: str
+        self, sizes: Sequence[int], max_bytes: int, *, replaces: bool
     ) -> Iterator[tuple[list[int], Reservation | None]]:
         """Yield the positions and the reserved ids of each part. *sizes* has the bytes of each job."""
-        max_jobs = enqueue_sql.PART_JOBS // (_REPLACE_COST if conflict_mode == conflicts.REPLACE else 1)
+        max_jobs = enqueue_sql.PART_JOBS // (_REPLACE_COST if replaces else 1)
         part: list[int] = []
         part_bytes = 0
         for position in self.order:

@@ -373,7 +373,8 @@ def _enqueue_in_parts(
     options_by_kind = readable_options or {}
     plan = yield from bulk_parts.plan(schema, bulk_parts.unique_keys(jobs, options_by_kind), relinks=relinks)
     answers = [(0, False)] * len(jobs)
-    for positions, reservation in plan.parts(bulk_parts.sizes(jobs), max_bytes, conflict_mode):
+    replaces = conflict_mode == conflicts.REPLACE
+    for positions, reservation in plan.parts(bulk_parts.sizes(jobs), max_bytes, replaces=replaces):
         part = bulk_parts.jobs_at(jobs, positions)
         document = _bulk_document(part, conflict_mode)
         part_answers = yield from _insert_many(schema, part, document, conflict_mode, reservation)

@@ -76,7 +76,8 @@ begin
            and not {durable.has_started_work(j.id)}
            and not exists (select from {schema}.message m where m.job_id = j.id and not m.taken offset 0)
     loop
-        perform {schema}.bury_jobs(array[r.id], '{cancelled}', '{replaced}', null, null, array['replaced by job ' || r.successor], null);
+        perform {schema}.bury_jobs(array[r.id], array['cancelled'], array['replaced'], null, null,
+                                   array['replaced by job ' || r.successor], null);
     end loop;
 end
 $fn$;
