@@ -13,10 +13,13 @@ def test_the_key_of_another_kind_is_an_error(db, tmp_path, has_lines):
     payloads = ["--lines", str(lines)] if has_lines else ['{"order": 2}']
     command = ["enqueue", "parcel", *payloads, "--unique-key", "order:{order}"]
 
-    failed = Cli(db)(*command, code=1)
+    cli = Cli(tmp_path, SUPERVISOR_DATABASE_URL=db.conninfo)
 
-    assert "of the kind 'invoice'" in failed.stderr
-    assert ("line 2: " in failed.stderr) == has_lines
+    failed = cli(*command)
+
+    assert failed.code == 1
+    assert "of the kind 'invoice'" in failed.err
+    assert ("line 2: " in failed.err) == has_lines
     assert db.rows("select kind from supervisor.job") == [("invoice",)]
-    Cli(db)(*command, "--on-conflict", "skip")
+    assert cli(*command, "--on-conflict", "skip").code == 0
     assert db.value("select count(*) from supervisor.job") == 1 + has_lines
