@@ -335,7 +335,7 @@ def _enqueue_bulk(
             else:
                 answers = (yield from _insert_many(schema, jobs, document, conflict_mode, reservation)) if jobs else []
             if final_job is not None:
-                answer = yield from enqueue_sql.insert_final_job(schema, final_job.element(conflict_mode), answers)
+                answer = yield from enqueue_sql.insert_final_job(schema, final_job, conflict_mode, answers)
                 if not (answer[1] or raises_for_all) and _is_rejected(answer, conflict_mode):
                     raise (yield from conflicts.rejection(schema, final_job, answer[0], conflict_mode))
                 answers.append(answer)
@@ -355,7 +355,7 @@ def _insert_many(
 ) -> Operation[list[EnqueueAnswer]]:
     """Send the *document* of *jobs* in one statement, which adds nothing if one of them is rejected."""
     callers = conflicts.calling_jobs() if conflict_mode == conflicts.DEFAULT else ()
-    answers = yield from enqueue_sql.insert_many(schema, document, reservation, callers)
+    answers = yield from enqueue_sql.insert_many(schema, document, conflict_mode, reservation, callers)
     if cast("bool | None", answers[0][1]) is None:
         index = next(index for index, (holder, _) in enumerate(answers) if holder)
         raise (yield from conflicts.rejection(schema, jobs[index], answers[index][0], conflict_mode))
@@ -412,9 +412,10 @@ def _with_trace_context(
 
 def _bulk_document(jobs: Sequence[NewJob], conflict_mode: str) -> str:
     """The argument of the SQL function `enqueue_many`."""
+    on_conflict = enqueue_sql.public_mode(conflict_mode)
     if len(jobs) >= _MIN_SIMILAR_JOBS and (similar_jobs := as_similar_jobs(jobs)):
-        return similar_jobs.document(conflict_mode)
-    return f"[{','.join(json_elements(jobs, conflict_mode))}]"
+        return similar_jobs.document(on_conflict)
+    return f"[{','.join(json_elements(jobs, on_conflict))}]"
 
 
 def _utf8_size(text: str) -> int:

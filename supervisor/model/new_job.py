@@ -253,7 +253,7 @@ class NewJob(JobFields, Generic[Result_co]):
             fields.update(self.more)
         if self.unique_key is not None:
             fields["unique_key"] = self.unique_key
-        if self.unique_key is not None or not self.as_given:  # the handler may declare the key
+        if self.unique_key is not None or on_conflict == "replace":  # the handler may declare the key
             fields["on_conflict"] = on_conflict
         if self.as_given:
             fields["as_given"] = True

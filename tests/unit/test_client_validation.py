@@ -183,7 +183,7 @@ def test_jobs_that_are_alike_are_those_made_one_by_one() -> None:
 
 
 def test_default_options_are_not_sent() -> None:
-    assert jsonb(NewJob("mail").element("try")) == {"kind": "mail", "on_conflict": "try", "payload": {}}
+    assert jsonb(NewJob("mail").element("skip")) == {"kind": "mail", "payload": {}}
     assert single(NewJob("mail"), EMPTY_JSON_OBJECT, "keep")[1] == ("mail", "{}")
     text, args = single(
         NewJob("mail", priority=1, unique_key="k", on_dead="hold", ordering_key="o"), EMPTY_JSON_OBJECT, "skip"

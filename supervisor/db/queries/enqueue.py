@@ -54,11 +54,21 @@ _OPTIONS: Final = {
 #: The function has no parameter for a batch window, so the statement rounds the due time as `window_end` does.
 _WINDOW_END: Final = f"run_at => (select date_bin(w, clock_timestamp(), 'epoch') + w from {_SECONDS} w)"
 
-ENQUEUE_LAST: Final = "select id, created from {schema}.enqueue_batch('[]', %s::jsonb, %s::bigint[])"
+#: Whether the database knows the client's own modes for conflicts. An application may start just before the migration.
+_KNOWS_MODES: Final = "to_regproc({schema_literal} || '.holder_kind') is not null"
+
+ENQUEUE_LAST: Final = f"""
+select id, created from {{schema}}.enqueue_batch(
+    '[]', %s::jsonb || case when {_KNOWS_MODES} then %s::jsonb else '{{}}' end, %s::bigint[])
+"""
 
 CHECK_PREREQUISITES: Final = "select ord, problem from {schema}.after_problem(%s::jsonb) limit 1"
 
-ENQUEUE_MANY: Final = "select id, created from {schema}.enqueue_many(%s::jsonb) order by ord"
+ENQUEUE_MANY: Final = f"""
+select id, created from {{schema}}.enqueue_many(
+    (case when {_KNOWS_MODES} then %s::text else '' end || %s::text || case when {_KNOWS_MODES} then '}}' else '' end)::jsonb)
+ order by ord
+"""
 
 _RESERVE_IDS: Final = "select to_json(ids)::text, to_json(at) #>> '{}' from {schema}.reserve_ids(%s::int, %s::boolean)"
 
@@ -110,6 +120,11 @@ class Reservation:
         return Reservation([self.ids[position] for position in positions], self.at)
 
 
+def public_mode(mode: str) -> str:
+    """The value of `on_conflict` that is closest to the client's *mode* (client/conflicts.py)."""
+    return "replace" if mode.endswith("replace") else "skip"
+
+
 def insert_one(schema: str, template: NewJob, payload: JsonText, on_conflict: str) -> Operation[EnqueueAnswer]:
     """Insert one job with the options of *template* and with *payload*. Return (id, created)."""
     if "after" in template.more:  # `more` has the EXTRA_OPTIONS that the job sets
@@ -133,23 +148,25 @@ def check_prerequisites(schema: str, jobs: Sequence[NewJob], last: NewJob | None
 
 
 def insert_many(
-    schema: str, document: str, reserved: Reservation | None, callers: Sequence[int] = ()
+    schema: str, document: str, mode: str, reserved: Reservation | None, callers: Sequence[int] = ()
 ) -> Operation[list[EnqueueAnswer]]:
     """Insert the jobs of *document*, an argument of the function `enqueue_many`. Return (id, created) for each.
 
     Args:
         callers: Reject the jobs if one of them has the unique key of one of these running jobs.
     """
-    if callers:
-        document = f'{{"callers":{json.dumps(callers)},"jobs":{document}}}'
+    head = f'{{"mode":"{mode}",' + (f'"callers":{json.dumps(callers)},' if callers else "") + '"jobs":'
     if reserved is not None:
         document = f'{{"part":{document},"ids":{json.dumps(reserved.ids)},"at":"{reserved.at}"}}'
-    return [(row[0], row[1]) for row in (yield from send(schema, ENQUEUE_MANY, document))]
+    return [(row[0], row[1]) for row in (yield from send(schema, ENQUEUE_MANY, head, document))]
 
 
-def insert_final_job(schema: str, element: str, prerequisites: Sequence[EnqueueAnswer]) -> Operation[EnqueueAnswer]:
-    """Insert the job *element*, which runs after all *prerequisites*."""
-    return parse_answer((yield from send(schema, ENQUEUE_LAST, element, id_array(prerequisites))))
+def insert_final_job(
+    schema: str, job: NewJob, mode: str, prerequisites: Sequence[EnqueueAnswer]
+) -> Operation[EnqueueAnswer]:
+    """Insert *job*, which runs after all *prerequisites*."""
+    element, own_mode = job.element(public_mode(mode)), json.dumps({"on_conflict": mode})
+    return parse_answer((yield from send(schema, ENQUEUE_LAST, element, own_mode, id_array(prerequisites))))
 
 
 def holder_kind(schema: str, job_id: int) -> Operation[str | None]:
@@ -361,6 +378,8 @@ def single(template: NewJob, payload: JsonText, on_conflict: str) -> tuple[str, 
 
 def _statement_and_options(template: NewJob, on_conflict: str) -> tuple[str, list[object]]:
     options = template.chosen(on_conflict)
+    if not template.as_given:  # the handler may declare a key
+        options["on_conflict"] = on_conflict
     if template.headers_json != EMPTY_JSON_OBJECT:
         options["headers"] = template.headers_json
     if "run_at" in options or "delay" in options:
@@ -379,7 +398,8 @@ def _statement_and_options(template: NewJob, on_conflict: str) -> tuple[str, lis
 @cache
 def _enqueue_statement(names: tuple[str, ...], inlined: tuple[str, ...], on_conflict: str) -> str:
     """The statement for the options *names*. The values of those in *inlined* are written into its text."""
-    literals = _DEFAULT_LITERALS | {"on_conflict": f"'{on_conflict}'"}  # one of the modes in client/conflicts.py
+    mode = f"case when {_KNOWS_MODES} then '{on_conflict}' else '{public_mode(on_conflict)}' end"
+    literals = _DEFAULT_LITERALS | {"on_conflict": mode}
     values = ((name, literals[name] if name in inlined else _OPTIONS[name]) for name in names)
     arguments = (_WINDOW_END if name == "batch_window" else f"{name} => {value}" for name, value in values)
     return _ENQUEUE_ONE.format(options="".join(f", {argument}" for argument in arguments))
@@ -391,7 +411,7 @@ def prerequisites_document(jobs: Sequence[NewJob], on_conflict: str) -> str | No
         return None
     return json.dumps(
         [
-            {"after": job.more["after"], "unique_key": job.unique_key, "on_conflict": on_conflict}
+            {"after": job.more["after"], "unique_key": job.unique_key, "on_conflict": public_mode(on_conflict)}
             if "after" in job.more
             else {}
             for job in jobs

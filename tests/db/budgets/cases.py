@@ -252,7 +252,7 @@ CASES = [
     case("select enqueue('saga', unique_key => 'gathering', on_conflict => 'try_replace'), holder_kind($gathering)"),
     case("select enqueue('other', unique_key => 'gathering', on_conflict => 'try')"),
     case("update job set unique_key = 'run' where id = $running", "delete from step where job_id = $running",
-         """select enqueue_many('{"callers": [$running], "jobs": [{"kind": "k", "unique_key": "run"}]}')""",
+         """select enqueue_many('{"mode": "try", "callers": [$running], "jobs": [{"kind": "k", "unique_key": "run"}]}')""",
          "select enqueue(kind, unique_key => 'run', on_conflict => 'replace') from job where id = $running",
          "select take_unique_key(job_id, 'run') from unique_hold where unique_key = 'run'",
          "select drop_replaced('{$running}')",

@@ -8,15 +8,16 @@
 --
 -- A refusal is an error, which would abort the transaction of the Python client's caller. So that client has three
 -- values of its own. `try` and `try_replace` are null and `replace`, except that a refused job is returned with
--- created = null. `keep` skips in every case, and the client raises.
+-- created = null. `keep` skips in every case, and the client raises. For a bulk enqueue, it sends
+-- {"mode": the value, "callers": the ids of the running jobs that make the call, "jobs": the jobs}.
 --
 -- Elsewhere: how a successor waits for the key (features/keys/sql/successors.sql).
 
--- key_holder: the job that holds a key through unique_hold. No row if there is none. Internal.
+-- hold_of: the job that holds a key through unique_hold. No row if there is none. Internal.
 --
 -- A queued workflow that has begun steps counts as running for unique_states, because it will not read again what its
 -- steps have read. Its returned state is still queued, so it can be replaced.
-create or replace function {schema}.key_holder(p_key text) returns table (id bigint, state text, kind text, cancel_at timestamptz)
+create or replace function {schema}.hold_of(p_key text) returns table (id bigint, state text, kind text, cancel_at timestamptz)
 language sql stable as $fn$
     select h.job_id, s.state, coalesce(j.kind, h.kind), j.cancel_at
       from {schema}.unique_hold h
@@ -30,6 +31,12 @@ language sql stable as $fn$
        and case when s.state = 'queued' and exists (select from {schema}.step b where b.job_id = h.job_id offset 0) then 'running'
                 else s.state end = any (h.states)
        and (s.state in ('queued', 'running') or h.until > clock_timestamp())
+$fn$;
+
+-- key_holder: the id and the state of hold_of. Internal; inlined.
+create or replace function {schema}.key_holder(p_key text) returns table (id bigint, state text)
+language sql stable as $fn$
+    select h.id, h.state from {schema}.hold_of(p_key) h
 $fn$;
 
 -- unique_holders: the jobs that hold a key, either in job.unique_key or through unique_hold. Internal.
@@ -112,7 +119,7 @@ begin
     for attempt in 1 .. 100 loop
         v_holder := null;
         if exists (select from {schema}.unique_hold h where h.unique_key = p.unique_key) then
-            select h.* into v_holder, v_state, v_kind, v_cancel_at from {schema}.key_holder(p.unique_key) h;
+            select h.* into v_holder, v_state, v_kind, v_cancel_at from {schema}.hold_of(p.unique_key) h;
         end if;
         if v_holder is null then
             v_id := coalesce(v_id, nextval('{schema}.job_id_seq'));
@@ -128,7 +135,7 @@ begin
                     delete from {schema}.unique_hold h where h.unique_key = p.unique_key and h.job_id = v_id;
                 end if;
                 if exists (select from {schema}.unique_hold h where h.unique_key = p.unique_key) then
-                    select h.* into v_holder, v_state, v_kind, v_cancel_at from {schema}.key_holder(p.unique_key) h;
+                    select h.* into v_holder, v_state, v_kind, v_cancel_at from {schema}.hold_of(p.unique_key) h;
                 end if;
                 if v_holder is null then
                     if v_key_in_hold then

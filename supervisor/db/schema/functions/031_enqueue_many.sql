@@ -91,11 +91,12 @@ $fn$;
 -- everything back to release the keys, because taking one later, out of order, could deadlock with another bulk
 -- enqueue. The first pass assumes that all keys are free, because `on conflict` searches the index twice per job.
 -- Params   p_jobs, p_each, p_now: as in new_jobs. p_ids: an id for each job. p_keyed: how many have a key. Their
---          unique_states must include queued and running, and the transaction must be READ COMMITTED.
+--          unique_states must include queued and running, and the transaction must be READ COMMITTED. p_mode: the
+--          on_conflict of all jobs, or null if each has its own.
 -- Returns  ids: p_ids, with the holder's id for each skipped job. Null if nothing was done, because a conflict needs
 --          more than a skip, or a key changed hands meanwhile. The other arrays: the lanes to wake.
 create or replace function {schema}.add_all_keyed(
-    p_jobs jsonb, p_each jsonb, p_now timestamptz, p_ids bigint[], p_keyed integer,
+    p_jobs jsonb, p_each jsonb, p_now timestamptz, p_ids bigint[], p_keyed integer, p_mode text,
     out ids bigint[], out queues text[], out priorities smallint[], out ats timestamptz[]
 ) language plpgsql {pinned_scans} as $fn$
 declare
@@ -131,7 +132,7 @@ begin
                     select a.queue, a.priority, min(a.run_at) filter (where a.gated is null) as at, count(*) as jobs from added a group by 1, 2)
                 select array_agg(l.queue), array_agg(l.priority), array_agg(l.at),
                        case when coalesce(sum(l.jobs), 0) < p_keyed then array(
-                           select coalesce((select {core.id_if_skipped(n, h)} from {schema}.key_holder(n.unique_key) h where v_any_holds),
+                           select coalesce((select {core.id_if_skipped(n, h)} from {schema}.hold_of(n.unique_key) h where v_any_holds),
                                            (select {core.id_if_skipped(n, j)} from {schema}.job j where j.unique_key = n.unique_key), 0)
                              from {schema}.new_jobs(p_jobs, p_each, p_now) n order by n.ord) end
                   into queues, priorities, ats, v_prior_holders
@@ -152,7 +153,7 @@ begin
                   from (select n.ord, n.in_row = p_ids[n.ord] as added,
                                case when n.unique_key is null then p_ids[n.ord] else coalesce(n.held, n.in_row, v_prior_holders[n.ord], 0) end as id
                           from (select n.ord, n.unique_key,
-                                       (select {core.id_if_skipped(n, h)} from {schema}.key_holder(n.unique_key) h) as held,
+                                       (select {core.id_if_skipped(n, h)} from {schema}.hold_of(n.unique_key) h) as held,
                                        (select case when j.id = p_ids[n.ord] then j.id else {core.id_if_skipped(n, j)} end
                                           from {schema}.job j where j.unique_key = n.unique_key) as in_row
                                   from {schema}.new_jobs(p_jobs, p_each, p_now) n offset 0) n) k;
@@ -233,6 +234,7 @@ declare
     v_now           timestamptz := clock_timestamp();
     v_template      jsonb;
     v_each          jsonb;                   -- the payloads and keys that go with v_template
+    v_mode          text;                    -- the on_conflict of all jobs, from the Python client
     v_callers       jsonb;                   -- the ids of the running jobs that make this call
     v_given         jsonb;                   -- the jobs without their handlers' options
     v_problem       text;
@@ -250,15 +252,16 @@ declare
     v_added         record;
     r               record;
 begin
+    if enqueue_many.jobs -> 'mode' is not null then  -- see 029_unique_keys.sql
+        v_mode := enqueue_many.jobs ->> 'mode';
+        v_callers := enqueue_many.jobs -> 'callers';
+        enqueue_many.jobs := enqueue_many.jobs -> 'jobs';
+    end if;
     if enqueue_many.jobs -> 'part' is not null then  -- see 032_bulk_parts.sql
         v_ids := array(select jsonb_array_elements(enqueue_many.jobs -> 'ids')::bigint);
         v_now := enqueue_many.jobs ->> 'at';
         perform {schema}.check_reserved(v_ids, v_now);
         enqueue_many.jobs := enqueue_many.jobs -> 'part';
-    end if;
-    if enqueue_many.jobs -> 'callers' is not null then  -- only with on_conflict = try
-        v_callers := enqueue_many.jobs -> 'callers';
-        enqueue_many.jobs := enqueue_many.jobs -> 'jobs';
     end if;
     if enqueue_many.jobs ?& '{like,each}' and jsonb_typeof(enqueue_many.jobs) = 'object' then
         v_each := enqueue_many.jobs -> 'each';
@@ -373,7 +376,7 @@ begin
     v_result_ids := v_ids;
     v_one_by_one := v_has.keyed > 0;
     if v_has.keyed >= c_min_set_size and v_has.keys_in_rows and current_setting('transaction_isolation') = 'read committed' then
-        v_added := {schema}.add_all_keyed(enqueue_many.jobs, v_each, v_now, v_ids, v_has.keyed::integer);
+        v_added := {schema}.add_all_keyed(enqueue_many.jobs, v_each, v_now, v_ids, v_has.keyed::integer, v_mode);
         v_one_by_one := v_added.ids is null;
         v_result_ids := coalesce(v_added.ids, v_ids);
         v_queues := v_queues || v_added.queues;

@@ -99,3 +99,13 @@ create or replace function {schema}.ignored_priority() returns table (job_id big
 language sql stable as $fn$
     select null::bigint, null::text where false
 $fn$;
+
+-- add_all_keyed for jobs that each have their own on_conflict. Internal.
+--
+-- Callers  function bodies of release 0.10.0 that are under way during the migration.
+create or replace function {schema}.add_all_keyed(
+    p_jobs jsonb, p_each jsonb, p_now timestamptz, p_ids bigint[], p_keyed integer,
+    out ids bigint[], out queues text[], out priorities smallint[], out ats timestamptz[]
+) language sql as $fn$
+    select * from {schema}.add_all_keyed(p_jobs, p_each, p_now, p_ids, p_keyed, null)
+$fn$;

@@ -34,7 +34,9 @@ case when {core.was_passed_on($end)} and $job.headers -> {due_by_header} -> 1 = 
 
 
 -- id_if_skipped(new, holder): the id of a unique key's holder if the new job is simply skipped for it, otherwise 0.
-case when {schema}.is_skipped($new.on_conflict, $new.kind, $holder.kind, $holder.cancel_at) then $holder.id else 0 end
+--
+-- Uses     the parameters of add_all_keyed.
+case when {schema}.is_skipped(coalesce(p_mode, $new.on_conflict), $new.kind, $holder.kind, $holder.cancel_at) then $holder.id else 0 end
 
 
 -- add_keyed_jobs(): add the jobs of a bulk enqueue that have a unique key one by one, until one is refused.
@@ -45,6 +47,7 @@ for r in
      where n.unique_key is not null
      order by n.unique_key collate "C", n.ord
 loop
+    r.on_conflict := coalesce(v_mode, r.on_conflict);
     v_added := {schema}.add_job(v_ids[r.ord], r);
     exit when v_added.created is null;
     v_result_ids[r.ord] := v_added.id;

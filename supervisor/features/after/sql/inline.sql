@@ -18,6 +18,6 @@ end if;
 -- Uses     the variables of enqueue_many.
 if v_after is not null and exists (
     select from jsonb_array_elements(enqueue_many.jobs) as e (value)
-     where e.value ->> 'unique_key' is not null and e.value ->> 'on_conflict' = any ({replacing}) and e.value ->> 'after' <> '[]') then
+     where e.value ->> 'unique_key' is not null and e.value ->> 'on_conflict' = 'replace' and e.value ->> 'after' <> '[]') then
     perform {schema}.order_links();
 end if;

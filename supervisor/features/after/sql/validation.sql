@@ -53,7 +53,7 @@ language sql security definer set search_path = pg_catalog, pg_temp {pinned_scan
                                from (select j.id from {schema}.job j where j.unique_key = x.unique_key
                                       union
                                      select h.job_id from {schema}.unique_hold h where h.unique_key = x.unique_key) j
-                              where x.on_conflict = any ({replacing})
+                              where x.on_conflict = 'replace'
                                 and exists (select from {schema}.job q where q.id = j.id and q.lease is null)
                               limit 1)) as problem
               from jsonb_array_elements(after_problem.jobs) with ordinality as e (value, ordinality)

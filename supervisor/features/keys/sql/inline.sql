@@ -71,7 +71,7 @@ if v_has.turns and (v_places is null or '-infinity' = any (v_places)) then
     perform {schema}.take_turns(array_agg(v_result_ids[n.ord]))
        from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
       where n.fair_key is not null and not n.gated and coalesce(v_places[n.ord], '-infinity') = '-infinity'
-        and (v_result_ids[n.ord] = v_ids[n.ord] or n.on_conflict = any ({replacing}) and not n.headers ? {due_by_header})
+        and (v_result_ids[n.ord] = v_ids[n.ord] or n.on_conflict = 'replace' and not n.headers ? {due_by_header})
         and (n.unique_key is null or not v_one_by_one or n.run_at <= v_now)
      having count(*) > 0;
 end if;
