@@ -66,7 +66,9 @@ CHECK_PREREQUISITES: Final = "select ord, problem from {schema}.after_problem(%s
 
 ENQUEUE_MANY: Final = f"""
 select id, created from {{schema}}.enqueue_many(
-    (case when {_KNOWS_MODES} then %s::text else '' end || %s::text || case when {_KNOWS_MODES} then '}}' else '' end)::jsonb)
+    (case when {_KNOWS_MODES} then %s::text else '' end
+     || %s::text
+     || case when {_KNOWS_MODES} then '}}' else '' end)::jsonb)
  order by ord
 """
 

@@ -42,7 +42,7 @@ def each_of(cases):
 def test_a_job_gets_the_declared_options_with_their_templates_filled(subject, options):
     subject.deploy(f"**{options}")
     filled = json.loads(json.dumps(options).replace("{user}", "7").replace("{lang}", "en"))
-    expected = {name: value for name, value in NewJob(KIND, **filled).chosen("skip").items() if name != "on_conflict"}
+    expected = NewJob(KIND, **filled).chosen("skip")
 
     jobs = [subject.function.new_job(7), subject.function.new_job(user=7)]
 
