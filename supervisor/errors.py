@@ -19,7 +19,8 @@ A workflow can pass a message to a step, so messages are stored data and must no
       MessageRefused                    the job cannot receive messages
       IllegalMove, LeaseLost            the job is in another state, or belongs to another worker
       NotExactlyOnce                    a write could not commit together with its job
-      JobUnknown, ResultGone, JobFailed,
+      JobUnknown, ResultGone,
+      ResultNotStored, JobFailed,
       JobCancelled, CannotWait,
       StreamGone                        a result or stream is not available
       DatabaseUnavailable               the database cannot be reached
@@ -515,6 +516,29 @@ class ResultGone(JobUnknown):
         return f"job {self.job_id} is done, but its result has expired: increase the handler's result_for"
 
 
+class ResultNotStored(ResultGone):
+    """The job succeeded, but the value that its handler returned was never stored.
+
+    Attributes:
+        job_id: The job's id.
+        remedy: `"result_for"` if the handler lacks that option, or `"set_result"` if `job.transaction()` completed the
+            job before it had a result.
+    """
+
+    def __init__(self, job_id: int, remedy: str) -> None:
+        super().__init__(job_id)
+        self.args = (job_id, remedy)
+        self.remedy = remedy
+
+    def __str__(self) -> str:
+        if self.remedy == "set_result":
+            return (
+                f"job {self.job_id} is done, but its transaction committed before it had a result: call "
+                "job.set_result(value) before the end of the block"
+            )
+        return f"job {self.job_id} is done, but its return value was not stored: declare its handler with result_for"
+
+
 class JobFailed(SupervisorError):
     """The job whose result you are waiting for is dead: it has failed permanently.
 
@@ -533,8 +557,8 @@ class JobFailed(SupervisorError):
     * `step`: a step cannot be run, recorded or replayed (`InvalidStep`).
     * `handled`: the workflow caught a step's exception, ran another step, and then raised. A retry would replay the
       same exception and fail again.
-    * `committed`: the handler called a step after `job.transaction()` had already completed the job, or it was
-      interrupted and committed that transaction while it cleaned up. The job cannot be retried.
+    * `committed`: `job.transaction()` had committed, but the handler then raised, called a step or was interrupted. The
+      job cannot be retried.
     * `in_doubt`: it is unknown whether a step took effect. Record the outcome with `supervisor jobs answer`.
     * `signal`: the workflow did not catch `SignalTimeout`.
     * `message`: the workflow did not catch `MessageTimeout`.

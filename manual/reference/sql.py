@@ -71,7 +71,7 @@ RELATIONS: Final = {
         ("progress", "real", "The fraction that its current run last passed to `job.progress`."),
         ("progress_note", "text", "The note that was passed with that fraction."),
         ("progress_at", _TIME, "When the progress was stored."),
-        ("result_until", _TIME, "When its result expires or expired."),
+        ("result_until", _TIME, "When its result expires or expired. It equals `finished_at` if it was not stored."),
         ("fair_key", "text", "Its key for fair scheduling within its queue."),
         ("fair_weight", "smallint", "That key's relative share of the queue."),
         ("tags", "text[]", "Its tags."),

@@ -37,6 +37,12 @@ _pending_signals: Final[dict[int, _Task]] = {}  # by signal, the task that it is
 _has_terminated = False
 
 
+def must_stop(job: Job) -> bool:
+    """Whether the run was asked to stop. Unlike `job.cancelled`, this lets a task that finishes anyway succeed."""
+    run = getattr(job.services, "run", None)
+    return run is not None and run.stop_reason is not None
+
+
 @contextmanager
 def interruptible(job: Job, task_id: str) -> Iterator[None]:
     """Let `interrupt` reach the task that runs in this block."""
@@ -47,7 +53,7 @@ def interruptible(job: Job, task_id: str) -> Iterator[None]:
     _install_handlers()
     _running_task = _Task((job.id, job.token), task_id)
     try:
-        if job.cancelled:  # the request came before this block
+        if must_stop(job):  # the request came before this block
             interrupt(job.id, job.token, "cancel")
         yield
     finally:

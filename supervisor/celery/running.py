@@ -14,6 +14,7 @@ The next step of its chain is sent once, however often it runs. So is a link, if
 from __future__ import annotations
 
 import hashlib
+from asyncio import CancelledError
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext, suppress
@@ -230,8 +231,13 @@ def announce_dead_or_cancelled(app: Any, job: Job, ended: Ended) -> None:
 @contextmanager
 def _database_context(job: Job) -> Iterator[None]:
     """In a worker, writes wait out an outage. In a test or a rehearsal, they go to its connection."""
+
+    def raise_if_stopped() -> None:
+        if interrupting.must_stop(job):
+            raise CancelledError(f"job {job.id} must stop")
+
     with (
-        database.set_context_var(database.retry_check, job.raise_if_cancelled),
+        database.set_context_var(database.retry_check, raise_if_stopped),
         database.set_context_var(database.pinned_connection, getattr(job.services, "conn", None)),
     ):
         yield

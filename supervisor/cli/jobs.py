@@ -364,7 +364,7 @@ def _show(
         expiry = f"  (kept until {row['result_until'].astimezone().isoformat(' ', 'seconds')})"
         grid.add_row("result", Text("\n".join(map(output.clean, lines)) + expiry))
     elif row["result_until"] is not None:
-        grid.add_row("result", Text("expired (result_for)", style="dim"))
+        grid.add_row("result", Text("not stored, or expired (result_for)", style="dim"))
     if row["headers"]:  # the table of steps says what these do
         row = {
             **row,

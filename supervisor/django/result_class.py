@@ -1,4 +1,4 @@
-"""The class of the backend's results: Django's TaskResult, which warns if its return value has expired.
+"""The class of the backend's results: Django's TaskResult, which knows if its return value is missing.
 
 Always true: code cannot tell it from Django's class, except by `type`. It has the same name and the same fields, on
 which the digest of a step's arguments depends. It equals Django's results, and is pickled as one. Equality ignores
@@ -17,6 +17,7 @@ from dataclasses import fields
 from typing import TYPE_CHECKING, Any, Final, SupportsIndex, cast
 
 from supervisor.django import interface
+from supervisor.errors import ResultNotStored
 
 if TYPE_CHECKING:
     PlainResult = interface.TaskResult[..., Any]
@@ -25,8 +26,10 @@ else:
 
 _FIELD_NAMES: Final = tuple(field.name for field in fields(PlainResult))
 
-_expired_ids: Final[ContextVar[set[str]]] = ContextVar("expired_ids")
-"""The expired results that were read during a refresh. Django's `refresh` copies only the attributes that it knows."""
+EXPIRED: Final = "expired"
+
+_refreshed: Final[ContextVar[list[str]]] = ContextVar("refreshed")
+"""Why the value is missing, during a refresh. Django's `refresh` copies only the attributes that it knows."""
 
 logger = logging.getLogger("supervisor.django")
 
@@ -34,18 +37,20 @@ logger = logging.getLogger("supervisor.django")
 class TaskResult(PlainResult):
     """The result of a task."""
 
-    __slots__ = ("_has_expired",)
+    __slots__ = ("_missing",)
 
-    def mark_expired(self) -> None:
-        """Note that the task has returned a value which is no longer stored."""
-        object.__setattr__(self, "_has_expired", True)
-        _expired_ids.get(set()).add(self.id)
+    def mark_missing(self, why: str) -> None:
+        """Note that the task has returned a value which is not stored. *why* is EXPIRED, or the remedy."""
+        object.__setattr__(self, "_missing", why)
+        _refreshed.get([]).append(why)
 
     @property
     def return_value(self) -> Any:
-        """What the task has returned. None, with a warning, if that has expired."""
-        value = super().return_value
-        if getattr(self, "_has_expired", False):
+        """What the task has returned. None, with a warning, if that has expired. Raises ResultNotStored."""
+        value, missing = super().return_value, getattr(self, "_missing", None)
+        if missing is not None and missing != EXPIRED:
+            raise ResultNotStored(int(self.id.rpartition(":")[2]), missing)
+        if missing is not None:
             logger.warning(
                 "The return value of the task %s (id %s) has expired, so return_value is None. To keep return values "
                 "longer, raise result_for in @task or in the backend's OPTIONS.",
@@ -56,22 +61,22 @@ class TaskResult(PlainResult):
 
     def refresh(self) -> None:
         """Read the result again."""
-        with self._following_expiry():
+        with self._following_missing_value():
             super().refresh()
 
     async def arefresh(self) -> None:
         """Do what `refresh` does, in async code."""
-        with self._following_expiry():
+        with self._following_missing_value():
             await super().arefresh()
 
     @contextmanager
-    def _following_expiry(self) -> Generator[None]:
-        token = _expired_ids.set(expired_ids := set[str]())
+    def _following_missing_value(self) -> Generator[None]:
+        token = _refreshed.set(missing := list[str]())
         try:
             yield
         finally:
-            _expired_ids.reset(token)
-        object.__setattr__(self, "_has_expired", bool(expired_ids))
+            _refreshed.reset(token)
+        object.__setattr__(self, "_missing", missing[-1] if missing else None)
 
     def _plain(self) -> PlainResult:
         plain = object.__new__(PlainResult)

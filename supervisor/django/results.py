@@ -110,8 +110,10 @@ def read(job: Mapping[str, Any], task: Task[..., Any], backend: str, database: s
         worker_ids=workers,
     )
     set_return_value(result, job["value"])
-    if job["has_expired"] and job["value"] is None:
-        result.mark_expired()
+    if job["unstored"] is not None:
+        result.mark_missing(job["unstored"])
+    elif job["has_expired"] and job["value"] is None:
+        result.mark_missing(result_class.EXPIRED)
     return result
 
 

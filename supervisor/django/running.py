@@ -120,14 +120,20 @@ def _run_of(job: Job) -> Run | None:
 
 
 def _checked_result(job: Job, value: Any) -> Any:
-    """What a task has returned, in Django's JSON. Raises InvalidResult if the worker could not store it."""
+    """What a task has returned, in Django's JSON. Raises InvalidResult if the worker could not store it.
+
+    Raises CancelledError if the task has returned because it must stop.
+    """
+    run = _run_of(job)
+    if run is not None and run.stop_reason is not None:
+        run.raise_if_interrupted()
     if value is None:
         return None
     try:
         value = interface.normalize_json(value)
     except (TypeError, ValueError) as error:
         raise InvalidResult(job.kind, str(error)) from error
-    if not isinstance(value, int) and (run := _run_of(job)) is not None:
+    if not isinstance(value, int) and run is not None:
         run.returned(value)
     return value
 
@@ -135,10 +141,10 @@ def _checked_result(job: Job, value: Any) -> Any:
 def _final_failure(job: Job, error: BaseException) -> BaseException | None:
     """The error to report if the task has failed by raising *error*, and no further attempt follows."""
     run = _run_of(job)
-    if isinstance(error, CancelledError) and run is not None and run.stop_reason == "timeout" and not run.finished:
+    if isinstance(error, CancelledError) and run is not None and run.stop_reason == "timeout":
         cancellation, error = error, TimeoutError("the task has exceeded its timeout")
         error.__cause__ = cancellation
-    return error if _is_final_failure(job, error) else None
+    return error if (run is not None and run.finished) or _is_final_failure(job, error) else None
 
 
 def _is_final_failure(job: Job, error: BaseException) -> bool:

@@ -40,6 +40,7 @@ class HostedRun(Protocol):
     task: asyncio.Task[None] | None
     deadline: float
     stop_reason: str | None
+    has_seen_stop_outside_steps: bool
     lost: bool
     finished: bool
     finishing_conn: Any
@@ -187,6 +188,10 @@ class Host(Protocol):
 
     def kill_after(self, run: HostedRun, deadline: float) -> AbstractContextManager[None]:
         """Return a context manager that gets the process killed if it runs well past *deadline* (monotonic)."""
+        ...
+
+    def kill_after_s(self, run: HostedRun) -> float:
+        """Return the seconds that the code of *run* gets to stop."""
         ...
 
     def on_thread_exit(self) -> None:

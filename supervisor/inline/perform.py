@@ -17,6 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final, cast
+from weakref import WeakSet
 
 from supervisor.client.conflicts import drained_run
 from supervisor.client.inheriting import hidden_from_hooks, parent_headers
@@ -26,6 +27,7 @@ from supervisor.inline.hooks import hooks_needed_for, start_value_overrides
 from supervisor.inline.job_services import ConnectionStore
 from supervisor.inline.mistakes import mistakes_in, warnings_in
 from supervisor.inline.session_check import SessionCheck, warn_of_session_state
+from supervisor.model import thread_calls
 from supervisor.model.batch import split_batch_result
 from supervisor.model.finders import find_handler, unknown_kind
 from supervisor.model.handler import Handler, registry
@@ -33,6 +35,7 @@ from supervisor.model.inherited import shared_batch_headers
 from supervisor.model.job_timeout import effective_timeout
 from supervisor.model.outcome import Outcome
 from supervisor.model.progress_timeout import progress_timeout_of
+from supervisor.model.transitions import JobEvent
 from supervisor.worker.hooks.running_hooks import RunningHooks, SyncCaller, call_on_loop, in_one_context
 from supervisor.worker.running.ignored_steps import leave_unless_replayable
 from supervisor.worker.running.invoke import failure_of, job_of, outcome_of_error, reject_generator
@@ -46,6 +49,7 @@ if TYPE_CHECKING:
     from supervisor.worker.services.shared_services import SharedServices
 
 _warning_registry: Final[dict[Any, Any]] = {}  # the registry in which `warnings` notes what it has shown
+_tracked_loops: Final[WeakSet[asyncio.AbstractEventLoop]] = WeakSet()
 
 
 class Services(WorkerRunServices):
@@ -67,9 +71,13 @@ class Services(WorkerRunServices):
 
     def cancelled(self) -> bool:
         """Whether the run is to stop. No timer watches a plain handler, so its timeout is checked here."""
+        self.check_timeout()
+        return super().cancelled()
+
+    def check_timeout(self) -> None:
+        """Ask the run to stop if its timeout has passed."""
         if time.monotonic() >= self._run.deadline:
             self._run.stop("timeout")
-        return super().cancelled()
 
 
 class InlineRun:
@@ -220,7 +228,7 @@ class InlineRun:
 
     def _record_error(self, error: BaseException) -> Outcome:
         if self.run.context is not None and self.run.handler is not None and not self.run.handler.is_async:
-            _ = self.run.context.cancelled  # the timeout may have passed
+            self._services.check_timeout()
         outcome = outcome_of_error(self.run, error)
         self._record_outcome(outcome, error)
         return outcome
@@ -276,14 +284,20 @@ class InlineRun:
             return _single_result(handler, await run.call(handler, arguments))
 
         async def timed(hooks: RunningHooks) -> None:
+            thread_calls.inline_run.set(run)
             self._begin(handler)
             if run.deadline < math.inf:
                 run.call_at_deadline(loop, run.stop, "timeout")
             await self._call_in_middleware(hooks, call)
 
+        if loop not in _tracked_loops and not self._shared.rehearsal:
+            _tracked_loops.add(loop)
+            loop.set_default_executor(thread_calls.TrackedThreads())
         with _one_thread() as self._shared.hooks.in_handler_thread:
             async with self._hooks_of(handler, call_on_loop) as hooks:
                 await self._wait_for_task(loop.create_task(timed(hooks)))
+                if run.outcome is not None and run.outcome.event not in (JobEvent.DONE, JobEvent.WAITING):
+                    await thread_calls.wait(run, self._shared.kill_after_s(run))
 
     async def _wait_for_task(self, task: asyncio.Task[None]) -> None:
         """Wait for the *task* of an `async def` handler."""

@@ -92,6 +92,9 @@ class Job:
 
         This happens when the run times out, the job is cancelled, the lease is lost, or a graceful shutdown runs out of
         time. A long-running synchronous handler should check it regularly.
+
+        A handler that has read this as true was interrupted, even if it then returns: its job is not done. Likewise,
+        the result of a step whose function has read it as true is not recorded.
         """
         return self.services is not None and self.services.cancelled()
 
@@ -124,6 +127,9 @@ class Job:
         Use `with` in a synchronous handler. `conn` is a psycopg connection to the queue's database. The transaction
         commits at the end of the block, and rolls back if the block raises. Committing or rolling back yourself, even
         with SQL, raises `psycopg.ProgrammingError`, as does using the connection after the block.
+
+        If the handler raises after the commit, the job becomes dead with the reason `committed`, and cannot be retried.
+        Only `Reject` leaves it done.
 
         **Inside a step.** A workflow may use this method only inside a step's function, where it does not complete the
         job. Instead, the writes commit together with the step when the function returns, and are rolled back if it
@@ -188,9 +194,8 @@ class Job:
         to be stored. Call this method before the end of the block instead. If you call it several times, the last value
         is used. In a handler that does not use `job.transaction()`, the value is used if the handler returns `None`.
 
-        A result that comes too late is logged as `result.too_late` and is not stored, except for a child job of
-        `job.gather`. A child job's late result is stored separately, and the `gather` fails if the worker crashes
-        before that happens.
+        Waiting for a value that was returned too late raises `ResultNotStored`, except for a child job of `job.gather`.
+        A child job's late result is stored separately, and the `gather` fails if the worker crashes before that.
 
         Raises:
             InvalidResult: The handler has no `result_for`, or the value cannot be stored.

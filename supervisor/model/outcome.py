@@ -16,6 +16,7 @@
     a step cannot be stored or read             -> dead, reason "step"
     raises the error of a step after acting on it -> dead, reason "handled"
     a signal, a message or gathered jobs failed -> dead, reason "signal", "message", "jobs"
+    raises after job.transaction(), except Reject -> dead, reason "committed"
     raises anything else     -> failed, after the handler's backoff, or as its retry_on says: dead, reason "no_retry"
 
 For an exception group, the member that comes first in this order decides: InDoubt, InvalidStep, Reject, Cancel, other
@@ -84,6 +85,10 @@ UNPRINTABLE: Final = "(its message could not be printed)"
 
 #: The reason of a job whose handler has raised `Reject`.
 REJECTED: Final = "rejected"
+#: The reason of a job that is dead although its handler's transaction has finished it.
+COMMITTED: Final = "committed"
+#: The reason of a successful run whose return value is not stored. It is read by `settle` in SQL.
+DISCARDED: Final = "dropped"
 #: Precedes the reason on its way to the database, if the run's replay did not match the recorded steps.
 DIVERGED_PREFIX: Final = "~"
 #: Precedes the name of a dependency in `settle`, if the handler itself has raised Unavailable.
@@ -308,7 +313,7 @@ class Outcome:
         delay: Seconds until the next run, if the handler chose it.
         reason: One of error, retry, timeout, cancel, rejected, no_retry, payload, result, step, in_doubt, handled,
             signal, message, jobs, need, unknown_kind, unknown_arguments, no_key, expired. For a successful run,
-            "result" means that there is a result to store.
+            "result" means that there is a result to store, and DISCARDED that the handler has no `result_for` for it.
         backoff: The backoff that `retry_on` declares for this error. None means the handler's usual backoff.
         need: The unavailable dependency, if the event is "unavailable" or "held".
         diverged: Whether the run failed because its replay did not match the recorded steps.
@@ -352,6 +357,11 @@ class Outcome:
         return _KEPT
 
     @classmethod
+    def done_with_discarded_value(cls) -> Outcome:
+        """The handler returned a value, but stores no results."""
+        return _DISCARDED
+
+    @classmethod
     def failed(cls, exc: BaseException, delay: float | None = None) -> Outcome:
         """The handler raised *exc*. Its type, message and last frames are kept."""
         return cls(JobEvent.FAILED, _error_text(exc), delay, "error")
@@ -372,16 +382,15 @@ class Outcome:
         return replace(self, error=_storable_text("\n".join(filter(None, [headline, explanation, details]))))
 
     @classmethod
-    def interrupted_after_commit(cls, error: str | None) -> Outcome:
-        """The handler was interrupted with *error*, and then finished its job in a transaction that only cleaned up."""
-        headline, _, details = (error or "interrupted").partition("\n")
+    def unfinished_after_commit(cls, error: str | None) -> Outcome:
+        """The handler's transaction has finished its job, but then the run ended with *error* instead of returning."""
+        headline, _, details = (error or "the handler asked to run again").partition("\n")
         explanation = (
-            "  no retry: after the interruption, the handler committed job.transaction(), and a retry would repeat its "
-            "writes. Its work may be incomplete: check that, and enqueue the job again if necessary. For cleanup in "
-            "`finally` or `except`, use a connection of your own"
+            "  no retry: job.transaction() had committed, and a retry would repeat its writes. The rest of the "
+            "handler's work may be incomplete. To have such work retried, enqueue a job for it inside the transaction"
         )
         return cls(
-            JobEvent.DEAD, _storable_text("\n".join(filter(None, [headline, explanation, details]))), None, "committed"
+            JobEvent.DEAD, _storable_text("\n".join(filter(None, [headline, explanation, details]))), None, COMMITTED
         )
 
     @classmethod
@@ -449,6 +458,7 @@ _DEAD_REASONS: Final = (
 """Errors that another attempt cannot fix, each with the reason that is stored."""
 _DONE: Final = Outcome(JobEvent.DONE)
 _KEPT: Final = Outcome(JobEvent.DONE, reason="result")
+_DISCARDED: Final = Outcome(JobEvent.DONE, reason=DISCARDED)
 _EXPIRED: Final = Outcome(JobEvent.EXPIRED, reason="expired")
 
 

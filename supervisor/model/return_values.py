@@ -14,6 +14,7 @@ Elsewhere: the option (handler.py); when a result is stored (worker/results/resu
 from __future__ import annotations
 
 import inspect
+import re
 import typing
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
@@ -38,7 +39,9 @@ MAX_RESULT_RETENTION_S: Final = 366 * 86_400.0
 NONE_MARK_S: Final = 1e-6
 """Added to the retention of a Django task's None. After a result has been deleted, its expiry time is all that the
 history knows of it, and `task_job` (db/queries/tasks.sql) must still tell a None from a lost value."""
+NUL_ESCAPE: Final = "\\u0000"
 
+_NUL_OR_BACKSLASH: Final = re.compile(r"\\(?:u0000|\\)")
 _CONFIG: Final = ConfigDict(ser_json_bytes="base64", val_json_bytes="base64", ser_json_inf_nan="constants")
 
 
@@ -89,7 +92,8 @@ class ReturnCodec:
         """Return *value* as JSON text. Raises Unstorable.
 
         Args:
-            field, max_bytes, nul: As for `encode_value`.
+            field, max_bytes: As for `encode_value`.
+            nul: The text is for a json column, so large floats need not be written as jsonb writes them.
             by_name: Write models without their aliases and computed fields.
         """
         try:
@@ -105,7 +109,10 @@ class ReturnCodec:
                 raise Unstorable(f"{field} {TOO_DEEP}") from None
             raise Unstorable(f"writing it as JSON raised {type(error).__name__}") from error
         try:
-            return encode_value(plain, field=field, max_bytes=max_bytes, allow_nul=nul)
+            if not nul:
+                with suppress(InvalidJob):  # the value may have a NUL
+                    return encode_value(plain, field=field, max_bytes=max_bytes)
+            return encode_value(plain, field=field, max_bytes=max_bytes, allow_nul=True)
         except InvalidJob as error:
             raise Unstorable(f"{error.field} {error.reason}") from None
 
@@ -247,6 +254,22 @@ def returns_nothing(fn: Callable[..., object], *, per_batch_item: bool = False) 
     return annotation is NoneType or (per_batch_item and _entry_type(annotation) in (None, NoneType))
 
 
+def promises_value(fn: Callable[..., object], *, per_batch_item: bool = False) -> bool:
+    """Whether *fn* has a return annotation other than None and Any. *per_batch_item* is as for `ReturnCodec`."""
+    try:
+        annotation = _return_annotation(fn)
+    except Unstorable:  # it names a type that is not imported
+        return True
+    if per_batch_item and annotation is not NoneType:
+        annotation = _entry_type(annotation)
+    return annotation not in (None, NoneType, Any, typing.NoReturn, typing.Never)
+
+
+def without_nul(text: str) -> str:
+    """Return the JSON *text* with U+FFFD in place of each NUL, which jsonb cannot hold."""
+    return _NUL_OR_BACKSLASH.sub(lambda escape: "\\ufffd" if escape[0] == NUL_ESCAPE else escape[0], text)
+
+
 def _return_annotation(fn: Callable[..., object]) -> Any:
     while isinstance(fn, partial):
         fn = fn.func
@@ -265,7 +288,7 @@ def _return_annotation(fn: Callable[..., object]) -> Any:
             f"its return type names {error.name!r}, which is not there at run time: import it at module "
             "level, outside `if TYPE_CHECKING`"
         ) from error
-    except (TypeError, SyntaxError) as error:
+    except Exception as error:  # an annotation is the user's code
         raise Unstorable(f"its return type cannot be read: {error}") from error
     return type_without_lazy_objects(_without_coroutines(hints["return"]))
 

@@ -120,7 +120,7 @@ class RunServices(Protocol):
     """What the worker does for a running job. Called from handler threads too."""
 
     def cancelled(self) -> bool:
-        """Whether the run must stop: timeout, lost lease, operator, or drain deadline."""
+        """Whether the run must stop: timeout, lost lease, operator, or drain deadline. This counts as seeing it."""
         ...
 
     @property

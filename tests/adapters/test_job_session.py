@@ -300,7 +300,7 @@ def test_a_second_transaction_of_a_job_is_refused_with_the_cause(db: Database) -
     with psycopg.connect(db.conninfo) as conn:
         two_transactions.enqueue(conn)
         [ran] = drain(conn)
-        assert (ran.status, conn.execute("select count(*) from effects").fetchone()) == ("done", (1,))
+        assert (ran.reason, conn.execute("select count(*) from effects").fetchone()) == ("committed", (1,))
         assert "was already finished by an earlier transaction" in str(ran.exception)
 
 
@@ -325,12 +325,12 @@ def test_the_session_of_a_batch_commits_with_all_of_its_jobs_or_with_none(db, se
     )
     if served:
         service(handlers="tests.support.session_handlers", processes=1)
-        db.wait_for("select count(*) from supervisor.job", 0, 60)
+        db.wait_for("select count(*) from supervisor.dead_letter", len(written + failed), 60)
     else:
         drain(conn)
 
-    statuses = dict(db.rows("select id, status from supervisor.jobs"))
-    assert statuses == dict.fromkeys(written, "done") | dict.fromkeys(failed, "dead")
+    reasons = dict(db.rows("select id, reason from supervisor.jobs"))
+    assert reasons == dict.fromkeys(written, "committed") | dict.fromkeys(failed, "attempts")
     assert db.value("select array_agg(job_id order by job_id) from effects") == written
 
 

@@ -46,6 +46,7 @@ class Cell:
             "CONTRACT_MEMORY_LIMIT": "yes" * has_memory_limit,
         }
         (folder / "notes").touch()
+        db.execute("create table written (n int); grant insert on written to public")
         if has_memory_limit:
             (folder / "sitecustomize.py").write_text(CONTAINER)
             self.env["PYTHONPATH"] = f"{ROOT}:{folder}"
@@ -71,6 +72,7 @@ class Cell:
         env = Service(self.db, handlers=HANDLERS, env=self.env, roles="operator worker").env
         done = warm.run([sys.executable, *words], cwd=ROOT, env=env, text=True, timeout=DEADLINE_S)
         assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
 
     def jobs(self, count, action="return", kind="subject", **options):
         """Describe jobs for `enqueue`."""

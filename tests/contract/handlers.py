@@ -2,14 +2,16 @@
 
 import asyncio
 import ctypes
+import fcntl
 import importlib
 import os
 import sys
 import time
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from supervisor import Batch, Job, handler, on_worker_start
+from supervisor import Batch, Job, handler, on_worker_start, workflow
 from tests.contract.table import WAYS
 
 WAY = WAYS[os.environ["CONTRACT_WAY"]]
@@ -17,6 +19,10 @@ FOLDER = Path(os.environ["CONTRACT_FOLDER"])
 OPTIONS = {**WAY.options, "kill_after": 0.5}
 if "isolated" in OPTIONS and os.environ["CONTRACT_MEMORY_LIMIT"]:
     OPTIONS["max_memory_mb"] = 100
+if "CONTRACT_RESULT_FOR" in os.environ:
+    OPTIONS["result_for"] = float(os.environ["CONTRACT_RESULT_FOR"]) or None
+WRITE = "insert into written values (1)"
+VALUES = {"value": "a value", "commit_value": "a value", "nul": "a\0b\\u0000"}
 sys.path.append(str(FOLDER / "vendor"))
 
 
@@ -52,8 +58,8 @@ def model() -> str:
 def pauses(items, is_cancelled=bool, value="nothing", *, computes=WAY.name == "paced"):
     """Do what the *items* of one call ask for, and yield the seconds to sleep in between."""
     note("start", *(item.name for item in items))
-    end = time.thread_time() + 0.08 * computes
-    while time.thread_time() < end:
+    until = time.thread_time() + 0.08 * computes
+    while time.thread_time() < until:
         sum(range(10_000))
     actions = {item.action for item in items}
     if "crash" in actions:
@@ -70,14 +76,54 @@ def pauses(items, is_cancelled=bool, value="nothing", *, computes=WAY.name == "p
         yield 0.02
 
 
-def perform(*arguments, **options):
-    for seconds in pauses(*arguments, **options):
+def use_ledger(hangs):
+    """Make a blocking call that notes whether another one is in progress. The lock ends with its process."""
+    with (FOLDER / "ledger").open("w") as ledger:
+        try:
+            fcntl.flock(ledger, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            note("ledger", "overlap")
+        else:
+            note("ledger", "alone")
+        time.sleep(600 * hangs)
+
+
+def perform(items, is_cancelled=bool, value="nothing", transaction=None, **options):
+    for seconds in pauses(items, is_cancelled, value, **options):
         time.sleep(seconds)
+    action = items[0].action
+    if action.startswith("commit") and transaction is not None:
+        with transaction() as conn:
+            conn.execute(WRITE)
+    while action == "give_up" and not is_cancelled():
+        time.sleep(0.02)
+    if action.startswith("ledger"):
+        use_ledger(action == "ledger_hang")
+    return end(action)
 
 
-async def perform_async(name, action, value):
+async def perform_async(job: Job, name, action, value):
     for seconds in pauses([Item(name, action)], value=value):
         await asyncio.sleep(seconds)
+    if action.startswith("commit"):
+        async with job.transaction() as conn:
+            await conn.execute(WRITE)
+    while action == "give_up" and not job.cancelled:
+        with suppress(asyncio.CancelledError):
+            await asyncio.sleep(0.02)
+    if action.startswith("ledger"):
+        await asyncio.to_thread(use_ledger, action == "ledger_hang")
+    return end(action)
+
+
+def end(action):
+    if action == "commit_raise":
+        raise ConnectionError("the mail server is restarting")
+    return VALUES.get(action)
+
+
+def perform_for(job: Job, name, action, value):
+    return perform([Item(name, action)], lambda: job.cancelled, value, job.transaction)
 
 
 @handler("neighbour")
@@ -104,30 +150,43 @@ elif WAY.is_django:
 
         @task(takes_context=True, **OPTIONS)
         def subject(context, name, action, value=model.provided):
-            perform([Item(name, action)], lambda: context.job.cancelled, value)
+            return perform_for(context.job, name, action, value)
 
     else:
 
-        @task(**OPTIONS)
-        async def subject(name, action, value=model.provided):
-            await perform_async(name, action, value)
+        @task(takes_context=True, **OPTIONS)
+        async def subject(context, name, action, value=model.provided):
+            return await perform_async(context.job, name, action, value)
 
     importlib.import_module("supervisor.django.handlers")
 
 elif WAY.name == "async":
 
     @handler("subject", **OPTIONS)
-    async def subject(name: str, action: str, value: str = model.provided) -> None:
-        await perform_async(name, action, value)
+    async def subject(job: Job, name: str, action: str, value: str = model.provided):
+        return await perform_async(job, name, action, value)
+
+elif WAY.name == "step":
+
+    @workflow("subject", **OPTIONS)
+    def subject(job: Job, name: str, action: str, value: str = model.provided):
+        return job.step("work", perform_for, job, name, action, value)
+
+elif WAY.name == "step_async":
+
+    @workflow("subject", **OPTIONS)
+    async def subject(job: Job, name: str, action: str, value: str = model.provided):
+        return await job.step("work", perform_async, job, name, action, value)
 
 elif WAY.batch > 1:
 
     @handler("subject", **OPTIONS)
-    def subject(items: Batch[Item], value: str = model.provided) -> None:
-        perform(items, lambda: all(job.cancelled for job in items.jobs), value)
+    def subject(items: Batch[Item], value: str = model.provided):
+        result = perform(items, lambda: all(job.cancelled for job in items.jobs), value, items.transaction)
+        return [result] * len(items)
 
 else:
 
     @handler("subject", **OPTIONS)
-    def subject(job: Job, name: str, action: str, value: str = model.provided) -> None:
-        perform([Item(name, action)], lambda: job.cancelled, value)
+    def subject(job: Job, name: str, action: str, value: str = model.provided):
+        return perform_for(job, name, action, value)

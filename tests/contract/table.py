@@ -22,6 +22,10 @@ class Way(NamedTuple):
         return self.name.startswith("django")
 
     @property
+    def is_async(self):
+        return self.name.endswith("async")
+
+    @property
     def kind(self):
         return "tests.contract.handlers.subject" if self.is_django else "subject"
 
@@ -45,6 +49,8 @@ WAYS = {
         "celery": {},
         "django": {},
         "django_async": {},
+        "step": {},
+        "step_async": {},
     }.items()
 }
 
@@ -56,6 +62,8 @@ DIFFERENCES = {
     "fails_together": ({"batch", "batch_reuse"}, "A batch's exception or timeout counts against all of its jobs."),
     "finishes_anyway": ({"celery"}, "A running Celery task finishes even if you cancel its job, unless you force it."),
     "no_hook_values": ({"celery"}, "A Celery task cannot take the value of a start hook."),
+    "no_job": ({"celery"}, "A Celery task has no `Job`, and its result is in Celery's result backend."),
+    "commits_last": ({"step", "step_async"}, "A transaction in a step commits only when the step's function returns."),
 }
 """The ways whose cells differ by design, and the reason as docs/reference/crashes.md gives it."""
 

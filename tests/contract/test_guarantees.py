@@ -6,7 +6,8 @@ from datetime import timedelta
 
 import pytest
 
-from supervisor import cancel_jobs, forecast
+from supervisor import cancel_jobs, forecast, result_of
+from supervisor.errors import ResultNotStored
 from supervisor.runtime import exit_codes
 from tests.contract.conftest import HANDLERS
 from tests.process.apart import DEADLINE_S, wait_status
@@ -217,3 +218,112 @@ def test_a_worker_the_try_command_and_the_test_helpers_give_the_same_hooks_and_p
     takes_value = not cell.differs("no_hook_values")
     assert cell.notes("seen") == [["weights" if takes_value else "nothing", "vendored"]] * 3
     assert cell.notes("hook") == [["model"]] * 3 * takes_value
+
+
+# ---- a job is done only when its handler has finished its work
+
+
+def ends_of(db, jobs):
+    return set(db.rows("select status, reason from supervisor.jobs where id = any(%s)", [jobs]))
+
+
+def check_the_end_after_a_commit(db, cell, jobs):
+    has_committed = not (cell.differs("no_job") or cell.differs("commits_last"))
+    reason = "committed" if has_committed else "no_retry" if cell.differs("no_job") else "attempts"
+    assert ends_of(db, jobs) == {("dead", reason)}
+    assert db.value("select exists (select from written)") == has_committed
+
+
+def test_an_exception_after_the_commit_makes_the_job_dead(db, cell):
+    [jobs] = cell.enqueue(cell.calls(1, "commit_raise", max_attempts=1))
+
+    cell.start()
+    wait_status(db, jobs, "dead")
+
+    check_the_end_after_a_commit(db, cell, jobs)
+
+
+def test_a_run_that_returns_because_it_must_stop_was_interrupted(db, cell):
+    service = cell.start(drain_timeout_s=0.1)
+    [jobs] = cell.enqueue(cell.calls(1, "give_up"))
+    cell.wait_started(jobs)
+
+    service.stop()
+
+    assert ends_of(db, jobs) == {("dead", "crashes") if cell.differs("no_job") else ("queued", None)}
+    assert db.rows("select name from supervisor.step where state = 'done'") == []
+
+
+def test_the_next_job_of_a_key_does_not_run_beside_a_call_that_has_timed_out(db, cell):
+    service = cell.start()
+    neighbour = busy_neighbour(cell)
+    hanging, following = cell.enqueue(
+        cell.jobs(1, "ledger_hang", ordering_key="ledger", timeout=2, max_attempts=1),
+        cell.jobs(1, "ledger", ordering_key="ledger"),
+    )
+
+    if cell.way.is_async:
+        service.wait_event("job.thread_stuck", DEADLINE_S)
+        [other] = cell.enqueue(cell.neighbours(1))
+        wait_status(db, other, "done")
+        assert ends_of(db, hanging + neighbour) == {("running", None)}
+        cell.finish()
+    wait_status(db, following, "done")
+
+    assert (ends_of(db, hanging), cell.notes("ledger")) == ({("dead", "attempts")}, [["alone"]] * 2)
+    assert not cell.way.is_async or cell.started(neighbour) == neighbour
+
+
+def results(db, jobs):
+    def result(job_id):
+        try:
+            return result_of(db.connect(), job_id, timeout=DEADLINE_S)
+        except ResultNotStored as error:
+            return next(remedy for remedy in ("result_for", "set_result") if remedy in str(error))
+
+    return [result(job_id) for job_id in jobs]
+
+
+def enqueue_one_by_one(db, cell, actions):
+    """Yield a job for each action once the previous one is done, so that no two share a batch."""
+    for action in actions:
+        [[job_id]] = cell.enqueue(cell.jobs(1, action))
+        yield job_id
+        wait_status(db, [job_id], "done")
+
+
+def test_a_value_without_result_for_does_not_read_as_none(db, cell):
+    cell.env["CONTRACT_RESULT_FOR"] = "0"
+    cell.start()
+
+    found = results(db, enqueue_one_by_one(db, cell, ["value", "return", "commit"]))
+
+    assert found == [None if cell.differs("no_job") else "result_for", None, None]
+
+
+def test_a_result_is_stored_whole_unless_it_comes_after_the_commit(db, cell):
+    cell.env["CONTRACT_RESULT_FOR"] = "60"
+    cell.start()
+
+    found = results(db, enqueue_one_by_one(db, cell, ["nul", "commit_value", "commit"]))
+
+    late = "a value" if cell.differs("commits_last") else "set_result"
+    assert found == ([None] * 3 if cell.differs("no_job") else ["a\0b\\u0000", late, None])
+
+
+def test_the_test_helpers_end_a_job_as_a_worker_does(db, cell):
+    cell.env["CONTRACT_RESULT_FOR"] = "60"
+    raising, nul = cell.enqueue(cell.jobs(1, "commit_raise", max_attempts=1), cell.jobs(1, "nul"))
+    item = {"name": "test", "action": "give_up"}
+    new_job = f"subject.new_job(**{item})" if cell.way.is_django else f"NewJob('subject', {item})"
+    imports = f"import os, psycopg; from {HANDLERS} import subject; from supervisor import NewJob, testing"
+    if cell.way.name == "celery":
+        imports += f"; from supervisor.celery import handlers; handlers.declare('{HANDLERS}:app')"
+
+    connect = "psycopg.connect(os.environ['SUPERVISOR_DATABASE_URL'], autocommit=True)"
+    cell.python("-c", f"{imports}; testing.drain({connect})")
+
+    check_the_end_after_a_commit(db, cell, raising)
+    if not cell.differs("no_job"):
+        assert results(db, nul) == ["a\0b\\u0000"]
+        assert cell.python("-c", f"{imports}; print(testing.run_job({new_job}, cancel=True).status)") == "cancelled\n"

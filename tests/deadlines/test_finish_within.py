@@ -207,16 +207,19 @@ def test_a_transaction_that_has_timed_out_runs_again_in_the_next_attempt(stage):
     assert stage.play(order).done() == ["book"] * 2
 
 
-def test_a_plain_function_that_returns_late_is_not_called_again(stage):
+@pytest.mark.parametrize("reads_flag", [False, True])
+def test_the_late_result_of_a_plain_function_counts_unless_it_has_seen_the_timeout(stage, reads_flag):
     def charge(job):
-        while not job.cancelled:
-            time.sleep(0.002)
-        return stage.do("charge")
+        time.sleep(0.05)
+        return stage.do("gave up" if reads_flag and job.cancelled else "charge")
 
     async def order(job: Job):
-        return await job.step("charge", charge, job, timeout=0.01, attempts=3)
+        with suppress(StepTimeout):
+            return await job.step("charge", charge, job, timeout=0.01, attempts=3, backoff=lambda _: 0)
+        return "timeout"
 
-    assert (stage.play(order).result, stage.effects) == ("charge", ["charge"])
+    expected = ("timeout", ["gave up"] * 3) if reads_flag else ("charge", ["charge"])
+    assert (stage.play(order).result, stage.effects) == expected
 
 
 def test_a_step_that_has_timed_out_is_looked_for_before_it_is_called_again(stage):

@@ -14,8 +14,9 @@ from psycopg.conninfo import conninfo_to_dict
 
 import supervisor.django.handlers  # noqa: F401  # as a worker does
 from supervisor import result_of
-from supervisor.django import interface
-from supervisor.errors import ResultGone
+from supervisor.django import interface, job_atomic
+from supervisor.django import task as declare_task
+from supervisor.errors import ResultGone, ResultNotStored
 from supervisor.model.handler import registry
 from supervisor.runtime import encryption
 from supervisor.testing import drain
@@ -115,6 +116,53 @@ def test_reading_an_expired_value_warns_unless_it_was_none(django_conn, shop, ca
         assert value is None
         assert f"{add.module_path} (id {zero.id}) has expired" in warning
     assert warnings_of(nothing.get_result(none.id)) == (None, [])
+
+
+@declare_task(result_for=None)
+def unkept(value):
+    return value
+
+
+@declare_task(takes_context=True)
+def late(context, value):
+    with job_atomic(context.job):
+        pass
+    return value
+
+
+@declare_task
+def with_nul():
+    return ["a\0b"]
+
+
+@pytest.mark.parametrize(("subject", "remedy"), [(unkept, "result_for"), (late, "set_result")])
+def test_reading_a_value_that_was_not_stored_raises(django_conn, subject, remedy):
+    value, none = subject.enqueue(3), subject.enqueue(None)
+    drain(django_conn)
+
+    value.refresh()
+    with pytest.raises(ResultNotStored, match=remedy):
+        _ = value.return_value
+    assert subject.get_result(none.id).return_value is None
+
+
+def test_a_task_is_running_while_its_worker_owes_the_value(django_conn, shop):
+    result = late.enqueue(3)
+    drain(django_conn)
+    shop.execute("update supervisor.result set owed_by = (select max(id) from supervisor.session)")
+
+    shop.execute("update supervisor.session set closed_at = null, closed_as = null")
+    assert late.get_result(result.id).status == Status.RUNNING
+    shop.execute("update supervisor.session set closed_at = now(), closed_as = 'ended'")
+    with pytest.raises(ResultNotStored, match="set_result"):
+        _ = late.get_result(result.id).return_value
+
+
+def test_a_value_may_have_a_nul(django_conn):
+    result = with_nul.enqueue()
+    drain(django_conn)
+
+    assert with_nul.get_result(result.id).return_value == ["a\0b"]
 
 
 def test_a_none_is_recognized_whatever_its_retention(django_conn, shop, caplog, monkeypatch):

@@ -115,10 +115,10 @@ def test_a_child_that_ends_in_its_own_transaction_has_its_result(conn, then, exp
     assert result(conn, parent) == [expected]
 
 
-def test_a_child_that_raises_after_its_own_transaction_has_no_result(db, conn):
+def test_a_child_that_raises_after_its_own_transaction_has_failed(db, conn):
     parent = gather(conn, spec("g.commits", {"then": "raise"}))
     drain(conn)
-    assert "has left no result" in error(db, parent, "jobs")
+    assert "ValueError: after the commit" in error(db, parent, "jobs")
 
 
 def test_the_sum_of_results_has_no_limit(db, conn):

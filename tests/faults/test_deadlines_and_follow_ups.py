@@ -66,7 +66,8 @@ def test_a_batch_is_killed_for_a_deadline_only_when_none_of_its_jobs_has_time_le
         conn.execute("select supervisor.limit_finish(%s::bigint[])", [list(ids)])
 
     miss_deadline(goes_on[0], deaf[0])
-    db.wait_for("select count(*) from supervisor.history", 2, 30)
+    db.wait_for("select count(*) from supervisor.job", 2, 30)
+    assert [get_job(conn, one).status for one in goes_on] == ["dead", "done"]
     assert running.events("job.killed") == []
     miss_deadline(deaf[1])
     db.wait_for("select count(*) from supervisor.job", 0, 30)

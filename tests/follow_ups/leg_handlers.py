@@ -39,7 +39,7 @@ def leg(job: Job, name: str, what: str, full: str, kill: str) -> tuple[str, str]
     if what == full:
         raise Reject("full")
     booking = book(name, what, str(job.id), kill)
-    while name == "late" and not job.cancelled:
+    while name == "late" and job.services.run.stop_reason is None:  # it finishes without noticing the request
         time.sleep(0.02)
     return booking
 

@@ -13,7 +13,7 @@ import pytest
 from psycopg_pool import AsyncConnectionPool, ConnectionPool
 
 from supervisor import Results, enqueue, result_of, stream_of
-from supervisor.errors import CannotWait, JobCancelled, JobFailed, JobUnknown, ResultGone
+from supervisor.errors import CannotWait, JobCancelled, JobFailed, JobUnknown, ResultGone, ResultNotStored
 from tests.process.shared import db, service, shared, shared_in_file, shares_service  # noqa: F401
 from tests.support import proc
 from tests.support.database import Database
@@ -63,15 +63,18 @@ async def test_every_outcome_reaches_the_waiting_caller(db: Database, service: S
         assert await answer("r.add", a=1, b=2) == {"total": 3, "parts": [1, 2]}
         assert await answer("r.add_sync", a=2, b=2) == 4
         assert await answer("r.none") is None
-        assert await answer("r.plain") is None, "a handler without result_for keeps nothing"
+        with pytest.raises(ResultNotStored, match="result_for"):
+            await answer("r.plain")
+        assert await answer("r.nul") == {"te\0xt": ["a\0b", 10**18]}
         assert await answer("r.in_transaction") == {"from": "the transaction"}
-        assert await answer("r.in_transaction", give=False) is None
+        with pytest.raises(ResultNotStored, match="set_result"):
+            await answer("r.in_transaction", give=False)
         assert await answer("r.in_transaction_sync") == [1, 2]
 
         for kind, payload, reason, text in (
             ("r.large", {"size": 70_000}, "result", "70002 bytes encoded, the limit is 65536"),
             ("r.wrong", {}, "result", "a str does not fit its return type: expected `int`"),
-            ("r.unstorable", {}, "result", "result.text holds a NUL character"),
+            ("r.unstorable", {}, "result", "result.number"),
             ("r.sets_without_keeping", {}, "result", "set result_for on the handler"),
             ("r.cancel", {}, "cancel", "no use"),
             ("r.fail", {}, "attempts", "it went wrong"),

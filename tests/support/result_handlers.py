@@ -54,7 +54,12 @@ async def wrong() -> int:
 
 @handler("r.unstorable", result_for=3600)
 async def unstorable() -> Any:
-    return {"text": "a\0b"}
+    return {"number": float("nan")}
+
+
+@handler("r.nul", result_for=3600)
+async def nul() -> Any:
+    return {"te\0xt": ["a\0b", 1e18]}
 
 
 @handler("r.sleep", result_for=3600)

@@ -52,7 +52,7 @@ def write_batch(items: Batch[dict[str, str]]) -> None:
         session.add_all(Effect(**effect(job)) for job in items.jobs)
         session.flush()
         assert items[0]["fails"] != "inside"
-    raise ValueError("too late to fail any job")
+    raise ValueError("too late to roll back")
 
 
 @handler("session.async_batch", batch=3, max_attempts=1)
@@ -61,7 +61,7 @@ async def write_batch_async(items: Batch[dict[str, str]]) -> None:
         session.add_all(Effect(**effect(job)) for job in items.jobs)
         await session.flush()
         assert items[0]["fails"] != "inside"
-    raise ValueError("too late to fail any job")
+    raise ValueError("too late to roll back")
 
 
 @handler("session.ends")

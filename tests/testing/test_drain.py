@@ -153,7 +153,7 @@ def test_a_jobs_own_transaction_is_the_callers(conn: psycopg.Connection[Any], sh
     writes.enqueue(conn, 1)
     writes.enqueue(conn, 2, fail=True)
     after.enqueue(conn)
-    assert [ran.status for ran in drain(conn)] == ["done", "queued", "done"]
+    assert [ran.status for ran in drain(conn)] == ["done", "queued", "dead"]
     assert conn.execute("select id from business").fetchall() == [(1,)]
     conn.rollback()
     assert shop.rows("select id from business") == []

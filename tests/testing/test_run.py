@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -176,3 +177,24 @@ def test_whatever_a_handler_raises_is_its_outcome() -> None:
     for one in (leaves, leaves_too):
         ran = run(one)
         assert (ran.status, isinstance(ran.exception, SystemExit)) == ("queued", True)
+
+
+async def test_a_failed_run_and_a_failed_step_last_until_their_threads_have_ended() -> None:
+    events = []
+
+    def call() -> None:
+        events.append("start")
+        time.sleep(0.2)
+        events.append("end")
+
+    async def give_up() -> None:
+        await asyncio.wait_for(asyncio.to_thread(call), 0.05)
+
+    @handler("r.gives_up")
+    async def gives_up(job: Job) -> None:
+        with suppress(TimeoutError):
+            await job.step("call", give_up, attempts=2, backoff=lambda _: 0)
+        await give_up()
+
+    assert (await run_async(gives_up)).status == "queued"
+    assert events == ["start", "end"] * 3

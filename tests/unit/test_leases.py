@@ -78,6 +78,7 @@ class Worker:
 
     ids: tuple[int, ...] = (1,)
     busy: bool = True
+    load: int = 0
     runs_at_most_once: bool = False
     until: float = 0.0
     fenced: list[float] = field(default_factory=list)

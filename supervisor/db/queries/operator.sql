@@ -31,7 +31,7 @@ select id, status, queue, kind, priority, attempts, max_attempts, crashes, max_c
        (select {begun_version} from {schema}.job j join {schema}.follow_up f on f.kind = j.kind
          where j.id = %(id)s::bigint and {begun_version} > {deployed_version}) as missing_version
   from {schema}.jobs_of(array[%(id)s::bigint]) jobs
-  left join {schema}.result r on r.job_id = %(id)s::bigint and r.expires_at > now()
+  left join {schema}.result r on r.job_id = %(id)s::bigint and r.expires_at > now() and r.owed_by is null
 
 
 -- job_names: read what a link to each of these jobs says.

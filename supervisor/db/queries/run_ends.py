@@ -71,8 +71,8 @@ def _settle_parameters(
     }
 
 
-End: TypeAlias = tuple[Ack, str | None, float]
-"""A successful run: its acknowledgement, its result as JSON text or None, and the result's retention in seconds."""
+End: TypeAlias = tuple[Ack, str | None, float | None]
+"""A successful run: its acknowledgement, its result as JSON text, and its retention (`Run.result_and_retention`)."""
 
 
 async def finish_with_results(
@@ -100,6 +100,13 @@ def bury_parameters(job: ClaimedJob, error: str | None, keep: int) -> dict[str, 
     return {"job": json.dumps(columns), "payload": job.payload, "headers": job.headers, "keep": keep}
 
 
+async def bury_if_finished(conn: AsyncConnection, schema: str, job_id: int, token: int, error: str | None) -> bool:
+    """Make the job of a dead worker dead if the history says that its run has finished it. Return whether it is."""
+    job = json.dumps({"id": job_id, "claims": token, "last_error": error})
+    await rows(conn, schema, "bury_finished", job=job, payload=None, headers=None, keep=1)
+    return bool(await rows(conn, schema, "is_dead_after_commit", id=job_id))
+
+
 def finish_with_results_parameters(session: int, ends: Sequence[End], keep: int) -> dict[str, object]:
     """The parameters of finish_with_results."""
     return {
@@ -109,14 +116,14 @@ def finish_with_results_parameters(session: int, ends: Sequence[End], keep: int)
         "took": numbers([ack.took_s for ack, _, _ in ends]),
         "keep": keep,
         "results": quoted([value for _, value, _ in ends]),
-        "for_s": numbers([None if value is None else kept_s for _, value, kept_s in ends]),
+        "for_s": numbers([kept_s for _, _, kept_s in ends]),
     }
 
 
 def ack_statement(session: int, ends: Sequence[End], keep: int) -> LastStatement:
     """The statement that acknowledges jobs in the transaction of their handler."""
-    ack, result, _ = ends[0]
-    if len(ends) > 1 or result is not None:
+    ack, _, kept_s = ends[0]
+    if len(ends) > 1 or kept_s is not None:
         return LastStatement("finish_with_results", finish_with_results_parameters(session, ends, keep), len(ends))
     parameters: dict[str, object] = {
         "session": session,

@@ -11,6 +11,13 @@ select * from {schema}.finish_with_results(%(session)s, %(ids)s::bigint[], %(cla
                                            %(results)s::text[], %(for_s)s::float8[])
 
 
--- bury_finished: make a job dead that its handler's transaction has ended before a step. See
+-- bury_finished: make a job dead that its handler's transaction has finished too early. See
 -- functions/055_finish_in_transaction.sql.
-select {schema}.bury_finished(%(job)s::jsonb || jsonb_build_object('payload', %(payload)s::jsonb, 'headers', %(headers)s::jsonb), %(keep)s)
+select {schema}.bury_finished(%(job)s::jsonb || case when %(payload)s::jsonb is null then '{}'
+                              else jsonb_build_object('payload', %(payload)s::jsonb, 'headers', %(headers)s::jsonb) end, %(keep)s)
+
+
+-- is_dead_after_commit: one row if bury_finished has made the job dead.
+--
+-- Index    dead_letter_pkey.
+select true from {schema}.dead_letter d where d.id = %(id)s and d.reason = 'committed'

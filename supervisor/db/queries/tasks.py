@@ -8,8 +8,9 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from supervisor.db.arrays import numbers
 from supervisor.db.queries.lookups import look_up, without_lookups
-from supervisor.db.sending import parse_timestamp, positional_statement, send
+from supervisor.db.sending import ask, parse_timestamp, positional_statement, send
 from supervisor.db.statements import DEFAULT_SCHEMA
 from supervisor.runtime.encryption import key_id_of, unseal
 
@@ -35,6 +36,15 @@ def job(schema: str, job_id: int) -> Operation[dict[str, Any] | None]:
     if not rows:
         return None
     columns: dict[str, Any] = json.loads(rows[0][0])
+    if columns["unstored"] == "owed":
+        [(_, status, _, value, _, remedy, *_)] = yield from ask(
+            schema, "await_results", waiter=None, ids=numbers([job_id]), for_s=0.0
+        )
+        columns |= {
+            "status": status,
+            "value": value and json.loads(value),
+            "unstored": remedy if status == "done" else None,
+        }
     for name in ("payload", "value"):
         if key_id_of(columns[name]) is not None:
             columns[name] = json.loads(unseal(json.dumps(columns[name])))

@@ -3,16 +3,20 @@
 -- Params   id.
 -- Returns  one JSON document, so that the codecs of the caller's library do not matter. `value` is what the task
 --          returned; null if that is not kept. `has_expired`: whether it was kept, but no longer is. That is false
---          for a None, which is kept one microsecond longer (NONE_MARK_S). No row if there is no such job.
+--          for a None, which is kept one microsecond longer (NONE_MARK_S). `unstored`: the remedy if the value was
+--          never stored, or 'owed' if its worker has not said. No row if there is no such job.
 -- Locks    none.
 -- Index    job_pkey, dead_letter_pkey, history_id, result_pkey.
 select row_to_json(task)::text
   from (select j.id, j.status, j.kind, j.queue, j.priority, j.attempts, j.created_at, j.run_at, j.started_at, j.finished_at,
                j.locked_by, j.waits_for, j.last_error, j.errors, j.payload,
-               (select r.value from {schema}.result r where r.job_id = j.id and r.expires_at > now()) as value,
+               case when strpos(r.exact::text, chr(92) || 'u0000') > 0 then r.exact else r.value::json end as value,
+               case when j.result_until = j.finished_at or r.owed_by = 0 and r.owed_claims is null then 'result_for'
+                    when r.owed_by = 0 then 'set_result' when r.owed_by > 0 then 'owed' end as unstored,
                j.result_until <= now()
                    and mod(extract(microseconds from j.result_until - j.finished_at) - 1, 1000) <> 0 as has_expired
-          from {schema}.jobs_of(array[%(id)s::bigint]) j) task
+          from {schema}.jobs_of(array[%(id)s::bigint]) j
+          left join {schema}.result r on r.job_id = %(id)s::bigint and r.expires_at > now()) task
 
 
 -- task_created_at: when a job was enqueued.

@@ -377,7 +377,7 @@ def settle(schema: str, session: int, settlement: Settlement) -> Operation[Settl
     return SettledJob(*rows[0]) if rows else None
 
 
-def finish(schema: str, session: int, ack: Ack, result: str | None, kept_s: float) -> Operation[bool]:
+def finish(schema: str, session: int, ack: Ack, result: str | None, kept_s: float | None) -> Operation[bool]:
     """Acknowledge a successful run and store its result. False if the session no longer holds the job."""
     parameters = finish_with_results_parameters(session, [(ack, result, kept_s)], KEEP_ALL)
     return bool((yield from ask(schema, "finish_with_results", **parameters)))

@@ -11,6 +11,7 @@ from supervisor.model.backoff import JITTER
 from supervisor.model.claims import CLAIM_BYTES, SUSPECTS
 from supervisor.model.job_options import MAX_DELAY_S, MAX_PREREQUISITES
 from supervisor.model.outcome import (
+    DISCARDED,
     DIVERGED_PREFIX,
     MAX_NEED_BYTES,
     NOT_BEGUN_PREFIX,
@@ -213,6 +214,7 @@ PLACEHOLDERS: Final = {
     "reported_prefix": f"'{REPORTED_PREFIX}'",
     "lone_failure_limit": "interval '72 hours'",  # then a job that lacks a dependency alone uses attempts
     "timeout_prefix": f"'{TIMEOUT_PREFIX}'",
+    "discarded": f"'{DISCARDED}'",
     "not_begun_prefix": f"'{NOT_BEGUN_PREFIX}'",
     "recycled_prefix": f"'{RECYCLED_PREFIX}'",
     **{f"{name}_prefix": f"'{prefix}'" for name, prefix in STEP_TIMER_PREFIXES.items()},

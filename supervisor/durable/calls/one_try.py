@@ -1,6 +1,7 @@
 """One attempt of a step's function, including the commit or rollback of any transaction that it opened.
 
-Always true: the transaction ends in the function's own thread or task, before anything else runs there.
+Always true: the transaction ends in the function's own thread or task, before anything else runs there. A function
+that has seen `job.cancelled` and then returns was interrupted, as if it had called `job.raise_if_cancelled()`.
 
 Elsewhere: the transaction (transaction.py); retries, timeouts and threads (step.py).
 """
@@ -35,6 +36,7 @@ _ORM_WRITE_REASON: Final = (
     "its function writes through an ORM, whose connection is not the transaction of step_transaction. Use job.step, "
     "and write in job_atomic(job) or job_session(job)"
 )
+_SEEN_STOP: Final = "the step must stop, and its function has seen job.cancelled"
 
 
 class StepAttempt(Writes):
@@ -60,6 +62,8 @@ class StepAttempt(Writes):
         self.thread_and_mode = (threading.get_ident(), False)
         try:
             value = function(*args) if self.call.kind == "step" else self._with_connection(function, args)
+            if self.has_seen_stop or self.run.has_seen_stop_outside_steps:
+                raise asyncio.CancelledError(_SEEN_STOP)
             if value is not None:
                 value = resolve_lazy_objects(value)
             if self.is_commit_deferred and (streams := self._steps.conductor.notes.streams) is not None:
@@ -83,6 +87,8 @@ class StepAttempt(Writes):
         self.thread_and_mode = (threading.get_ident(), True)
         try:
             value = await work
+            if self.has_seen_stop or self.run.has_seen_stop_outside_steps:
+                raise asyncio.CancelledError(_SEEN_STOP)
             if value is not None and type(value) is not int:
                 value = resolve_lazy_objects(value)
             if self.is_commit_deferred and (streams := self._steps.conductor.notes.streams) is not None:

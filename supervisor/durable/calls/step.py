@@ -7,8 +7,8 @@
 The same coroutine serves async code and threads. In a thread it never suspends: it blocks wherever it would await.
 
 Always true: a function that has returned is never called again, even if its result cannot be stored, or the step was
-cancelled while the function ran in a thread. The exception is a run whose subprocesses the worker has killed: then
-neither the result nor the error counts.
+cancelled while the function ran in a thread. The exceptions are a function that has seen `job.cancelled`, and a run
+whose subprocesses the worker has killed. In that run, neither the result nor the error counts.
 
 Elsewhere: when the function may run, and when the handler receives the outcome (branches/conductor.py).
 """
@@ -36,6 +36,7 @@ from supervisor.durable.journal.call import UNSTORABLE, Call, Unsure
 from supervisor.durable.values import stored_errors
 from supervisor.durable.values.forms import ANYTHING, describe_misuse
 from supervisor.errors import InvalidStep, StepTimeout
+from supervisor.model import thread_calls
 from supervisor.model.annotations import inspect_signature
 from supervisor.model.backoff import Backoff, BackoffFunction, evaluate_backoff
 from supervisor.model.compensation import Compensation
@@ -44,6 +45,7 @@ from supervisor.model.losses import PLAIN_DATA_HINT, first_loss, first_type_chan
 from supervisor.model.outcome import InDoubt, Outcome, Reject, is_failure
 from supervisor.model.return_values import ReturnCodec, Unfit, Unstorable
 from supervisor.model.steps import Found, Waiting, inside_step
+from supervisor.model.transitions import JobEvent
 from supervisor.runtime import encryption
 from supervisor.runtime.blocking_calls import BlockingCall
 from supervisor.runtime.causes import with_causes
@@ -227,10 +229,26 @@ class StepFunction:
             await self._at_conductor(conductor.end(call))
             return value
         try:
+            if thread_calls.unfinished and thread_calls.has_calls(call):
+                await self._at_conductor(self._wait_for_threads())
             await self._handle_failure(raised, attempt)
         finally:
             del raised  # its traceback refers to this frame
         return None
+
+    async def _wait_for_threads(self) -> None:
+        """Let a failed attempt last until its `asyncio.to_thread` calls have ended, so that nothing runs beside them.
+
+        If they outlast `kill_after`, the failure is recorded, and the workflow continues once this process has ended.
+        """
+        conductor = self.steps.conductor
+        try:
+            if not await thread_calls.wait(self.call, self.steps.host.kill_after_s(self.steps.run)):
+                conductor.leave(Outcome(JobEvent.SNOOZED, None, 0.0))
+        except asyncio.CancelledError:
+            self.end_attempt(returned=False)
+            await conductor.give_up(self.call)
+            raise
 
     async def _with_hooks(self, function: Callable[..., Any], positional_count: int) -> Callable[..., Any]:
         if not (hooks := start_hooks.hooks_needed_by(function, positional_count)):

@@ -60,6 +60,8 @@ class Writes:
     row: StoredStep | None = None
     """The row that is committed with the writes. Set when the commit starts, and reset if the database rejects it."""
     committed = False
+    has_seen_stop = False
+    """Whether the function has read `job.cancelled` as true, so that its work may be incomplete."""
     after: tuple[Callable[[], Any], ...] = ()
     """The callbacks to run after the commit."""
     _transaction: Commit | None = None

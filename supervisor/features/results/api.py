@@ -82,13 +82,15 @@ def result_of(
         schema: The PostgreSQL schema of the queue. The default is `SUPERVISOR_SCHEMA`, or else `"supervisor"`.
 
     Returns:
-        The handler's return value, or `None` if the handler has no `result_for`.
+        The handler's return value. A handler that returns `None` needs no `result_for`.
 
     Raises:
         JobFailed: The job is dead. The exception has the reason and the job's last error.
         JobCancelled: The job was cancelled.
         JobUnknown: The job does not exist. Its transaction may not have committed, or it may have been deleted.
         ResultGone: The job succeeded, but its result has expired. This is a subclass of `JobUnknown`.
+        ResultNotStored: The job succeeded, but its handler has no `result_for`, or returned its value after
+            `job.transaction()` had committed. This is a subclass of `ResultGone`.
         TimeoutError: The job did not finish in time, or the pool had no free connection. The job itself is not
             affected.
         CannotWait: `source` cannot be used for waiting, for example because it is in a transaction. A job that was

@@ -41,6 +41,7 @@ from supervisor.errors import (
     JobFailed,
     JobUnknown,
     ResultGone,
+    ResultNotStored,
     SchemaMissing,
     SupervisorError,
 )
@@ -105,6 +106,8 @@ class AwaitedJob:
                         self.value = json.loads(unseal(state.value))
                     except SupervisorError as error:  # its key is missing, or the setting with the keys is invalid
                         self.error = error
+                elif state.reason is not None:
+                    self.error = ResultNotStored(self.id, state.reason)
                 elif state.kept_until is not None:
                     self.error = ResultGone(self.id)
             case "dead":

@@ -75,17 +75,17 @@ class WorkerDrain:
     ) -> Drained:
         """Let the running jobs finish or interrupt them, and store the results. *claim_task* runs *claim_loop*."""
         finished_before = claim_loop.jobs_done
-        while not self.is_shutdown and any(run.protected for run in executor.running.values()):
+        while not self.is_shutdown and any(run.protected for run in executor.active_runs()):
             self._deadline = time.monotonic() + self._timeout_s
             await asyncio.sleep(_PROTECTED_POLL_S)
-        await self._wait_while(lambda: bool(executor.running))
+        await self._wait_while(lambda: bool(executor.active_runs()))
         finished = claim_loop.jobs_done - finished_before
         interrupted = set(executor.running)
         if interrupted:
             executor.interrupt(recycled=not self.is_shutdown)
             # The parent kills at its own, later deadline; give cancelled handlers a moment to clean up.
             self._deadline = time.monotonic() + _CUT_GRACE_S
-            await self._wait_while(lambda: bool(executor.running))
+            await self._wait_while(lambda: bool(executor.active_runs()))
         claim_loop.close()
         try:
             async with asyncio.timeout(self.left_s + _LAST_STORE_S):
@@ -112,7 +112,7 @@ class WorkerDrain:
         logger.warning(
             "drain.cut",
             slot=self._number,
-            job_ids=sorted({job_id for job_id, _ in executor.running})[:20],
+            job_ids=sorted({run.job.id for run in executor.active_runs()})[:20],
             did="interrupted them; they are requeued when their lease expires"
             if self._orphaned
             else "interrupted them; they are requeued without using an attempt",

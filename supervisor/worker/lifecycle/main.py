@@ -556,9 +556,9 @@ class Worker:
         self._board.set_header(state=WorkerState.DRAINED)
         self._channel.send(drained if self._leftovers is None else replace(drained, threads=self._leftovers.threads()))
         await self._channel.flush(0.5)
-        if self._jobs.running:
+        if self._executor.active_runs():
             drain.log_interrupted(self._executor)
-        else:
+        elif not self._jobs.running:
             await close_quietly(pools.close())
         await close_quietly(link.close())
         await self._features.close(drain.flush_timeout_s)
@@ -585,7 +585,9 @@ class Worker:
                 self._freezes.tick()
             if (gevent_problem := gevent_check.problem()) is not None:
                 self._replace_worker(gevent_problem)
-            self._limits.tick(len(self._jobs.running))
+            if stuck_count := len(self._calls.ends.stuck):
+                self._limits.mark_reached("stuck_thread")
+            self._limits.tick(len(self._jobs.running) - stuck_count)
             self._retire_if_idle()
             self._counts.tick()
             self._executor.tick()

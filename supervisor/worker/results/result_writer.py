@@ -168,20 +168,9 @@ class ResultWriter:
         if outcome is not _SUCCESS and run.revoked_success is not None:
             self._with_result.append(run)
             return
-        if run.finished and outcome.event != JobEvent.DONE:
-            log.warning("job.raised_after_commit", job_id=run.job.id, kind=run.job.kind, error=outcome.error)
         if run.has_unstored_result:
             self._with_result.append(run)
             return
-        if run.is_result_too_late:
-            self._log_throttle.emit(
-                log.warning,
-                "result.too_late",
-                job_id=run.job.id,
-                kind=run.job.kind,
-                reason="job.transaction() finished the job before the handler returned its result",
-                remedy="call job.set_result(value) before the transaction ends",
-            )
         if run.finished:
             if self._job_log.logs_every_outcome:
                 self._job_log.done(run)
@@ -201,7 +190,9 @@ class ResultWriter:
 
     def _queue_outcome(self, run: Run, outcome: Outcome) -> None:
         if outcome.event == JobEvent.DONE:
-            is_plain = run.result is None and self._keep_level_of(run) == self._keep_level
+            is_plain = (
+                run.result is None and not run.is_value_discarded and self._keep_level_of(run) == self._keep_level
+            )
             (self._done if is_plain else self._with_result).append(run)
         else:
             self._is_urgent = outcome.event != JobEvent.WAITING or (self._is_urgent and bool(self._unsettled))

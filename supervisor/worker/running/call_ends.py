@@ -4,7 +4,8 @@
     a thread returns ------------------------------------------------------+--> ended --> the executor frees the slots
 
 Always true: the end of every call is noticed once, even without memory. A stopped run keeps its slot and its job until
-its subprocesses have exited.
+its subprocesses have exited. So does a run that did not succeed, until its calls of `asyncio.to_thread` have ended. If
+they outlast `kill_after`, the run is *stuck*: the worker is recycled, and the parent then stores the run's outcome.
 
 Elsewhere: a task that returns adds itself to `ended`, which saves a call for each job (executor.py).
 """
@@ -15,6 +16,7 @@ import time
 from collections.abc import Callable, Coroutine, Mapping
 
 from supervisor.metrics import metrics
+from supervisor.model import thread_calls
 from supervisor.model.outcome import Outcome
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import LogThrottle, get_logger
@@ -36,6 +38,7 @@ class CallEnds:
 
     Args:
         finish: Finishes the runs in `ended`.
+        kill_after_s: Returns the `kill_after` of a run.
         starved: Releases a run whose task cannot be watched for lack of memory.
     """
 
@@ -46,12 +49,14 @@ class CallEnds:
         running: Mapping[RunKey, Run],
         *,
         finish: Callable[[], None],
+        kill_after_s: Callable[[Run], float],
         starved: Callable[[Run, BaseException], None],
     ) -> None:
         self._board = board
         self._invoker = invoker
         self._running = running
         self._finish = finish
+        self._kill_after_s = kill_after_s
         self._starved = starved
         self._loop = asyncio.get_running_loop()
         self._log_throttle = LogThrottle(5.0)
@@ -63,6 +68,8 @@ class CallEnds:
         """Runs whose tasks were just created, until `watch_new_tasks`."""
         self.ended: list[Run] = []
         """Runs whose calls have returned, until the executor finishes them."""
+        self.stuck: set[RunKey] = set()
+        """The runs that last only because of threads which do not end."""
 
     def watch_new_tasks(self) -> None:
         """Make sure that the end of each task that was just created is noticed.
@@ -144,6 +151,32 @@ class CallEnds:
         programs.detach(every=rules is not None and rules.recycles_workers)
         return False
 
+    def waits_for_threads(self, run: Run) -> bool:
+        """Whether *run* keeps its slot, so that its job cannot run again beside its `asyncio.to_thread` calls."""
+        if not any(map(_is_unfinished, run.batch_runs or (run,))) or not thread_calls.has_calls(run):
+            return False
+        self._finish_after(run, self._wait_for_threads(run))
+        return True
+
+    async def _wait_for_threads(self, run: Run) -> None:
+        if await thread_calls.wait(run, self._kill_after_s(run)):
+            return
+        metrics().errors.labels("stuck_thread").inc()
+        log.error(
+            "job.thread_stuck",
+            **run.log_fields(),
+            error=run.outcome and run.outcome.error,
+            reason="the attempt has ended, but one of its asyncio.to_thread calls was still running after kill_after",
+            did="stopped this worker from claiming; it ends when its other jobs have finished, and so does the attempt",
+            remedy="give the blocking call its own timeout, because cancelling cannot stop it",
+        )
+        keys = {member.key for member in run.batch_runs or (run,)}
+        self.stuck |= keys
+        try:
+            await thread_calls.wait(run)
+        finally:
+            self.stuck -= keys
+
     def _finish_after(self, run: Run, work: Coroutine[None, None, None]) -> None:
         """Let *run* keep its slot until *work* has ended."""
 
@@ -157,3 +190,8 @@ class CallEnds:
         task = self._loop.create_task(work)
         self._cleanup_tasks.add(task)
         task.add_done_callback(on_done)
+
+
+def _is_unfinished(run: Run) -> bool:
+    """Whether *run* has failed, has snoozed or was stopped. If its own transaction has ended the job, nothing waits."""
+    return not run.finished and run.outcome is not None and run.outcome.event not in (JobEvent.DONE, JobEvent.WAITING)

@@ -33,6 +33,7 @@ from typing import Protocol
 
 from supervisor.db.connections.handler_pools import HandlerPools
 from supervisor.metrics import metrics
+from supervisor.model import thread_calls
 from supervisor.model.claims import ClaimedJob
 from supervisor.model.finders import find_handler, unknown_kind
 from supervisor.model.handler import Handler
@@ -175,6 +176,10 @@ class Executor:
             pools=pools if isinstance(pools, HandlerPools) else None,
             on_observed=self._check_again,
         )
+
+    def active_runs(self) -> list[Run]:
+        """The running jobs that are worth waiting for: all except the stuck ones (call_ends.py)."""
+        return [run for key, run in self.running.items() if key not in self._ends.stuck]
 
     def set_slots(self, slots: int) -> None:
         """Change the number of slots. Running jobs are not affected."""
@@ -516,7 +521,9 @@ class Executor:
             self.pacer.forget_all()
         for run in ended:
             try:
-                if run.programs is None or not ends.waits_for_subprocesses(run, run.programs):
+                if run.programs is not None and ends.waits_for_subprocesses(run, run.programs):
+                    continue
+                if not (thread_calls.unfinished and ends.waits_for_threads(run)):
                     self._finish(run, finished)
             except Exception as error:  # the other runs of the group must still be finished
                 self._loop.call_exception_handler({"message": "a job could not be finished", "exception": error})

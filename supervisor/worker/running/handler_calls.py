@@ -79,7 +79,9 @@ class HandlerCalls:
         self._logs_starts = enabled("debug")
         self.directory = WorkingDirectoryRestorer()
         self.invoker = Invoker(board, shared, jobs.running)
-        self.ends = CallEnds(board, self.invoker, jobs.running, finish=finish, starved=starved)
+        self.ends = CallEnds(
+            board, self.invoker, jobs.running, finish=finish, kill_after_s=self._timeouts.kill_after_s, starved=starved
+        )
         self.threads = Threads(self._loop, release_connections, IDLE_S)
         self._main_thread = main_thread or self.threads
         self.threads.after_ends = self._main_thread.after_ends = finish

@@ -36,7 +36,7 @@ from supervisor.model.claims import ClaimedJob
 from supervisor.model.handler import Handler, Job
 from supervisor.model.hooks import hooks
 from supervisor.model.job_timeout import effective_timeout
-from supervisor.model.outcome import NOT_BEGUN_PREFIX, RECYCLED, REJECTED, WORKER_FROZEN_ERROR, Outcome
+from supervisor.model.outcome import COMMITTED, NOT_BEGUN_PREFIX, RECYCLED, REJECTED, WORKER_FROZEN_ERROR, Outcome
 from supervisor.model.retry_on import apply_retry_rules
 from supervisor.model.run_services import RunServices
 from supervisor.model.steps import FOLLOW_UP_SOURCE_JOB_HEADER, INHERITED_HEADER, is_wait
@@ -300,6 +300,8 @@ class Invoker:
         run.ended = time.monotonic()
         run.outcome = outcome
         reason = outcome.sql_reason if outcome.diverged else outcome.reason  # the test saves a call
+        if run.finished and outcome.event != JobEvent.DONE and run.revoked_success is not None:
+            reason = COMMITTED
         self._board.note_returned(run.entry, outcome.event, outcome.error, outcome.delay, reason)
         if (thread := self.django_thread) is not None and (thread.connections.changes or thread.changed_in_executor):
             thread.note_run_ended()
@@ -322,13 +324,14 @@ def reject_generator(handler: Handler[...], value: object) -> None:
 
 def failure_of(run: Run, outcome: Outcome, error: BaseException) -> BaseException | None:
     """The exception to pass to the error hooks for a run that raised *error*, or None if the attempt did not fail."""
-    if outcome.event not in (JobEvent.FAILED, JobEvent.DEAD) or outcome.reason in ("retry", REJECTED) or run.finished:
+    has_failed = run.finished or (outcome.event in (JobEvent.FAILED, JobEvent.DEAD) and outcome.reason != "retry")
+    if not has_failed or outcome.reason == REJECTED:
         return None
     if run.stop_reason == "timeout":
         timeout_error = TimeoutError((outcome.error or "").partition("\n")[0]).with_traceback(error.__traceback__)
         timeout_error.__cause__ = error
         return timeout_error
-    return error if run.stop_reason is None else None
+    return error if run.stop_reason is None or run.finished else None
 
 
 def outcome_of_error(run: Run, error: BaseException) -> Outcome:

@@ -41,8 +41,19 @@ class WorkerRunServices:
         return self._run
 
     def cancelled(self) -> bool:
-        """Whether the run was asked to stop, or the current step has timed out."""
-        return self._run.stop_reason is not None or is_out_of_time()
+        """Whether the run was asked to stop, or the current step has timed out. Only the application may ask this.
+
+        After a true answer, it is no success if the handler or the step's function returns.
+        """
+        run = self._run
+        if run.stop_reason is None and not is_out_of_time():
+            return False
+        run.has_seen_stop = run.has_seen_stop or run.stop_reason is not None
+        if (attempt := writes_of_caller(run)) is not None:
+            attempt.has_seen_stop = True
+        elif run.stop_reason is not None:
+            run.has_seen_stop_outside_steps = True
+        return True
 
     @property
     def rehearsal(self) -> bool:

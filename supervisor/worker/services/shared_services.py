@@ -128,6 +128,11 @@ class SharedServices:
         assert isinstance(run, Run)
         return self.time_limits.enforce_deadline(run, deadline)
 
+    def kill_after_s(self, run: HostedRun) -> float:
+        """The handler's `kill_after`."""
+        assert isinstance(run, Run)
+        return self.time_limits.kill_after_s(run)
+
     def on_thread_exit(self) -> None:
         """Close this thread's Django connections."""
         close_all_connections()

@@ -6,7 +6,8 @@
 Always true: other calls, such as those of `asyncio.to_thread`, run as in Python's own executor. If the application
 sets another executor, this one gets no more calls.
 
-Elsewhere: when a call has waited too long (runtime/blocking_calls.py).
+Elsewhere: when a call has waited too long (runtime/blocking_calls.py); calls that outlive their attempt
+(model/thread_calls.py).
 """
 
 import asyncio
@@ -18,6 +19,7 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Final, NamedTuple, ParamSpec, TypeVar
 
+from supervisor.model import thread_calls
 from supervisor.runtime.blocking_calls import CHECK_EVERY_S, BlockingCall, ThreadWait, runs_with_own_thread
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.worker.leftovers.frameworks import (
@@ -62,8 +64,8 @@ class SharedThreads(ThreadPoolExecutor):
         """Queue a call. Submit a `BlockingCall` only on the event loop."""
         if not isinstance(fn, BlockingCall):
             if "django.db" in sys.modules:
-                return super().submit(_tracked(fn, *args, **kwargs))
-            return super().submit(fn, *args, **kwargs)
+                return thread_calls.track(super().submit(_tracked(fn, *args, **kwargs)), fn)
+            return thread_calls.track(super().submit(fn, *args, **kwargs), fn)
         result: Future[T] = Future()
         self._queued[fn] = _Queued(
             result, ThreadWait(self._finished), _tracked(fn) if "django.db" in sys.modules else fn

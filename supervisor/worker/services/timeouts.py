@@ -50,13 +50,18 @@ class _TimeoutPause:
 class RunTimeouts:
     """The timeouts of one worker's runs. Thread-safe. Without a *board*, nothing is killed."""
 
-    def __init__(self, board: Scoreboard | None = None, kill_after_s: float = 0.0) -> None:
+    def __init__(self, board: Scoreboard | None = None, kill_after_s: float = 5.0) -> None:
         self._board = board
         self._kill_after_s = kill_after_s
         self._step_deadlines: dict[Run, list[float]] = {}
         self._progress_pauses: dict[Run, _ProgressPause] = {}
         self._timeout_pauses: dict[Run, _TimeoutPause] = {}
         self._lock = threading.Lock()
+
+    def kill_after_s(self, run: Run) -> float:
+        """The seconds that the code of *run* gets to stop."""
+        own_s = None if run.handler is None else run.handler.own_kill_after
+        return self._kill_after_s if own_s is None else own_s
 
     @contextmanager
     def enforce_deadline(self, run: Run, deadline: float) -> Iterator[None]:
@@ -173,10 +178,7 @@ class RunTimeouts:
         if self._board is None or run.handler is None or run.outcome is not None:  # the entry may have been reused
             return
         deadline = min([run.deadline, *self._step_deadlines.get(run, ())])
-        kill_after_s = run.handler.own_kill_after
-        kill_at = (deadline if deadline > earliest else earliest) + (
-            self._kill_after_s if kill_after_s is None else kill_after_s
-        )
+        kill_at = (deadline if deadline > earliest else earliest) + self.kill_after_s(run)
         self._board.set_deadline(run.entry, 0 if kill_at == math.inf else to_ns(kill_at))
 
 

@@ -13,9 +13,7 @@ Elsewhere: the pools (db/connections/handler_pools.py); steps (durable/calls/tra
 
 from __future__ import annotations
 
-import asyncio
 import math
-import sys
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import (
@@ -273,7 +271,6 @@ class FinishingTransaction(HandlerTransaction):
     def __init__(self, runs: Sequence[Run], transactions: Transactions) -> None:
         super().__init__(runs[0], transactions)
         self._runs = runs
-        self._is_cleanup = False
 
     @property
     def _steps(self) -> WorkerSteps | None:
@@ -281,18 +278,12 @@ class FinishingTransaction(HandlerTransaction):
         return root.steps if root is not None and root.is_durable else None
 
     async def __aenter__(self) -> Any:
-        self._is_cleanup = self._run.all_stopped or isinstance(sys.exception(), asyncio.CancelledError)
         if (steps := self._steps) is not None:
             await steps.wait_for_other_branches()
         self._run.finishing_conn = await super().__aenter__()
         return self._conn
 
     def __enter__(self) -> Any:
-        # A thread may go on with its work although it was asked to stop, so only an exception shows that it has not.
-        current_error = sys.exception()
-        self._is_cleanup = current_error is not None and (
-            self._run.all_stopped or isinstance(current_error, asyncio.CancelledError)
-        )
         if (steps := self._steps) is not None:
             steps.wait_for_other_branches_sync()
         self._run.finishing_conn = super().__enter__()
@@ -326,9 +317,9 @@ class FinishingTransaction(HandlerTransaction):
     def _on_commit(self) -> None:
         for run in self._runs:
             run.finished = True
-            run.finished_in_cleanup = self._is_cleanup
 
     def _on_end(self, accepted: bool) -> None:
         for run in self._runs:
             run.finishing = False
+            run.must_store_result &= run.finished
             run.is_result_in_doubt = accepted and not run.finished

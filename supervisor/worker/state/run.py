@@ -10,8 +10,9 @@ Always true:
   while the first run is still in progress.
 * A run is asked to stop at most once, and the first reason wins.
 * A run that has lost its lease writes nothing more.
-* A run that finished its job in the handler's own transaction is not acknowledged again. If a gather is waiting for the
-  job, the handler's return value is stored separately afterwards.
+* A run that finished its job in the handler's own transaction is not acknowledged again. If its result was not known
+  by then, the result is *owed* until the handler returns, and nobody reads it in the meantime.
+* A run has succeeded only if its handler has returned without having seen a request to stop.
 
 Elsewhere: starting and stopping (executor.py); storing outcomes (result_writer.py); the methods of `Job`
 (job_services.py).
@@ -35,9 +36,16 @@ from supervisor.model.claims import Ack, ClaimedJob
 from supervisor.model.handler import Handler, Job
 from supervisor.model.hooks import hooks
 from supervisor.model.inherited import batch_key
-from supervisor.model.outcome import Outcome
+from supervisor.model.outcome import COMMITTED, REJECTED, Outcome
 from supervisor.model.progress_timeout import PROGRESS_HEADER, progress_timeout_of
-from supervisor.model.return_values import MAX_RESULT_BYTES, ResultEncoder, returns_nothing
+from supervisor.model.return_values import (
+    MAX_RESULT_BYTES,
+    NUL_ESCAPE,
+    ResultEncoder,
+    promises_value,
+    returns_nothing,
+    without_nul,
+)
 from supervisor.model.steps import CHILD_RESULT_RETENTION_S, EXACT_RESULT_SEPARATOR, PARENT_HEADER
 from supervisor.model.task_rules import TaskRules
 from supervisor.model.transitions import JobEvent
@@ -85,12 +93,13 @@ class Run:
         "entry",
         "exact_result",
         "finished",
-        "finished_in_cleanup",
         "finishing",
         "finishing_conn",
         "handled_failed_step",
         "handler",
         "has_done_callback",
+        "has_seen_stop",
+        "has_seen_stop_outside_steps",
         "has_step_timed_out",
         "interpreter_time_s",
         "is_admitted_by_pacing",
@@ -98,6 +107,7 @@ class Run:
         "is_result_in_doubt",
         "is_result_too_late",
         "is_timeout_paused",
+        "is_value_discarded",
         "job",
         "key",
         "lost",
@@ -198,6 +208,10 @@ class Run:
 
         A timeout that is not its fault is `frozen` (isolation/freezes.py) or `no_thread` (running/django_thread.py).
         """
+        self.has_seen_stop = False
+        """Whether the application's code has read that request from its `Job`. A return is then no success."""
+        self.has_seen_stop_outside_steps = False
+        """Whether such a read belongs to no known step. It may come from a thread of any running step."""
         self.has_step_timed_out = False
         """Whether one of its steps has outlasted its own timeout."""
         self.stack = ""
@@ -206,8 +220,6 @@ class Run:
         """Whether its lease was lost; then its result is dropped."""
         self.finished = False
         """Whether its handler's own transaction has acknowledged it."""
-        self.finished_in_cleanup = False
-        """Whether that transaction began after the handler had been interrupted, as in a `finally` block."""
         self.finishing = False
         """Whether the handler's own transaction is about to acknowledge it."""
         self.is_result_in_doubt = False
@@ -215,7 +227,9 @@ class Run:
         self.is_result_too_late = False
         """Whether the handler returned a result after its own transaction had finished the job without one."""
         self.must_store_result = False
-        """Whether its own transaction finishes a gathered job, whose result must be stored afterwards."""
+        """Whether its own transaction finishes the job before the result is known, which must be stored afterwards."""
+        self.is_value_discarded = False
+        """Whether the handler returns a value although it stores no results. Waiting for that value is an error."""
 
     def batch_key(self, handler: Handler[...]) -> str:
         """A key derived from the headers. Runs can share a batch of *handler* only if their keys are equal."""
@@ -304,19 +318,21 @@ class Run:
     def returned(self, value: object) -> Outcome:
         """Return the outcome for a handler that returned *value*, and keep the value if results are stored.
 
-        Raises InvalidResult, or CancelledError from `raise_if_subprocesses_killed`.
+        Raises InvalidResult, or CancelledError from `raise_if_interrupted`.
         """
         if self.suspend_outcome is not None:
             return self.suspend_outcome
         if self.stop_reason is not None:
-            self.raise_if_subprocesses_killed()
+            self.raise_if_interrupted()
         handler = self.handler
         if (handler is not None and handler.returns is None and self.job.headers == "{}") or self.returns is None:
             # The first condition is a fast path. Only the worker knows `keep_payload`, hence `done_with_result()`.
-            return _SUCCESS if handler is None or handler.keep_payload is None else Outcome.done_with_result()
-        if self.finished and not self.must_store_result:
-            if value is not None and self.result is None:
-                self.is_result_too_late = True
+            self.is_value_discarded = value is not None and not self.finished
+            if handler is not None and handler.keep_payload is not None:
+                return Outcome.done_with_result()
+            return Outcome.done_with_discarded_value() if self.is_value_discarded else _SUCCESS
+        if self.finished and not (self.must_store_result and self._is_gathered):
+            self.is_result_too_late = value is not None and self.result is None
             return Outcome.done()
         if value is not None or self.result is None:
             try:
@@ -333,6 +349,12 @@ class Run:
                 return Outcome.done()
         return Outcome.done_with_result()
 
+    def raise_if_interrupted(self) -> None:
+        """Raise CancelledError if a handler that has returned may have left its work incomplete."""
+        if self.has_seen_stop:
+            raise asyncio.CancelledError(f"job {self.job.id} must stop, and its handler has seen job.cancelled")
+        self.raise_if_subprocesses_killed()
+
     def raise_if_subprocesses_killed(self) -> None:
         """Raise CancelledError if the run's subprocesses were terminated, because its work may be incomplete."""
         programs = (self if self.batch_runs is None else self.batch_runs[0]).programs
@@ -346,43 +368,43 @@ class Run:
         self.stop_reason = self.stop_reason or "drain"
         return True
 
-    def result_and_retention(self) -> tuple[str | None, float]:
-        """The result to store, as JSON, and its retention in seconds. (None, 0) if there is nothing to store.
+    def result_and_retention(self) -> tuple[str | None, float | None]:
+        """The result to store, as JSON, and its retention in seconds. (None, None) if there is nothing to store.
 
-        If the handler's own transaction finishes a gathered job before the result is known, this returns "" and sets
+        A value that the handler does not store is kept for no time: (None, 0). If the handler's own transaction
+        finishes the job, the return annotation says whether there will be such a value.
+
+        If that transaction finishes the job before a result to store is known, this returns "" and sets
         `must_store_result`. A later call returns the result, or "" again if there will be none.
         """
-        returns = self.returns
-        if returns is None or self.handler is None:
-            return None, 0.0
-        if not self._is_gathered:
-            return seal(self.result or "null"), returns.marked(returns.retention_s, self.result)
-        is_unknown = self.result is None and not _returns_nothing(self.handler)
-        if self.finishing:
-            self.must_store_result = is_unknown
-        kept_s = (
-            max(returns.retention_s, CHILD_RESULT_RETENTION_S)
-            if PARENT_HEADER in self.job.headers
-            else returns.retention_s
-        )
-        if is_unknown:
-            return ("", kept_s) if self.must_store_result else (None, 0.0)
-        exact = "" if self.exact_result is None else EXACT_RESULT_SEPARATOR + seal(self.exact_result)
-        return seal(self.result or "null") + exact, returns.marked(kept_s, self.result)
+        returns, handler = self.returns, self.handler
+        if returns is None or handler is None:
+            is_discarded = _promises_value(handler) if self.finishing and handler else self.is_value_discarded
+            return None, 0.0 if is_discarded else None
+        kept_s = returns.retention_s
+        if PARENT_HEADER in self.job.headers:
+            kept_s = max(kept_s, CHILD_RESULT_RETENTION_S)
+        if self.result is None and not _returns_nothing(handler):
+            if self.finishing:
+                self.must_store_result = True
+            if self._is_gathered:
+                return ("", kept_s) if self.must_store_result else (None, None)
+            if self.finishing or self.is_result_too_late:
+                return "", returns.marked(kept_s, None)
+        text, exact = seal(self.result or "null"), self.exact_result and seal(self.exact_result)
+        if NUL_ESCAPE in text:
+            text, exact = without_nul(text), exact or text
+        return text if exact is None else text + EXACT_RESULT_SEPARATOR + exact, returns.marked(kept_s, self.result)
 
     @property
     def revoked_success(self) -> Outcome | None:
-        """The outcome that makes the job dead although the handler's transaction has finished it, or None.
-
-        That happens if a later step was rejected, or if the transaction only cleaned up after an interruption.
-        """
-        if not self.finished or self.outcome is None:
+        """The outcome that makes the job dead although the handler's transaction has finished it, or None."""
+        outcome = self.outcome
+        if not self.finished or outcome is None or outcome.event == JobEvent.DONE or outcome.reason == REJECTED:
             return None
-        if self.outcome.reason == "step":
-            return replace(self.outcome, reason="committed")
-        if self.finished_in_cleanup and self.outcome.event != JobEvent.DONE:
-            return Outcome.interrupted_after_commit(self.outcome.error)
-        return None
+        if outcome.reason == "step":
+            return replace(outcome, reason=COMMITTED)
+        return Outcome.unfinished_after_commit(outcome.error)
 
     @property
     def has_unstored_result(self) -> bool:
@@ -470,7 +492,12 @@ class Run:
 
 @lru_cache(1024)
 def _returns_nothing(handler: Handler[...]) -> bool:
-    return returns_nothing(handler.fn, per_batch_item=handler.batch is not None)
+    return returns_nothing(handler.written, per_batch_item=handler.batch is not None)
+
+
+@lru_cache(1024)
+def _promises_value(handler: Handler[...]) -> bool:
+    return promises_value(handler.written, per_batch_item=handler.batch is not None)
 
 
 @lru_cache(1024)

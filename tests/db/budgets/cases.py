@@ -160,6 +160,7 @@ CASES = [
     case("claim_one", id="$unknown"),
     *each("dead_kinds retry_job gathered", ids="{$dead}"),
     case("retried", ids="{$dead}"),
+    case("is_dead_after_commit", id="$dead"),
     case("suspect_at_risk"),
     case("overtaken", ids="{$done,$running}", claims="{1,1}", gone="{t,t}"),
     case("read_streams", ids="{$running,$done}", streams="{s,s}", afters="{0,0}"),

@@ -33,12 +33,12 @@ begin
 end
 $fn$;
 
--- bury_finished: mark a job dead after its handler's transaction finished it, because a later step was rejected, or
--- because the transaction only cleaned up after an interruption.
+-- bury_finished: mark a job dead after its handler's transaction finished it, because the handler then raised or was
+-- interrupted.
 --
 -- Moves    done -> dead, with the reason 'committed'. The job gets no when_dead job and cannot be retried, because
 --          either would compensate or repeat the committed transaction. The call is idempotent.
--- Params   p_job: the columns of dead_letter that the run knows. p_keep: as in work.
+-- Params   p_job: the columns of dead_letter that the run, or the parent of its dead worker, knows. p_keep: as in work.
 -- Rights   those of its owner: a worker may only add to the history.
 create or replace function {schema}.bury_finished(p_job jsonb, p_keep integer) returns void
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
@@ -50,13 +50,14 @@ begin
     returning jsonb_strip_nulls(to_jsonb(h)) into v_done;
     insert into {schema}.dead_letter
     select * from jsonb_populate_record(null::{schema}.dead_letter,
-        jsonb_build_object('run_at', now(), 'created_at', now(), 'max_crashes', 0, 'errors', '[]'::jsonb) || coalesce(v_done, '{}')
+        jsonb_build_object('run_at', now(), 'created_at', now(), 'max_crashes', 0, 'errors', '[]'::jsonb,
+                           'payload', '{}'::jsonb, 'headers', '{}'::jsonb) || coalesce(v_done, '{}')
         || p_job || jsonb_build_object('status', 'dead', 'reason', 'committed', 'finished_at', clock_timestamp()))
      where v_done is not null or p_keep = 0
         on conflict do nothing;
     if found then
         delete from {schema}.result r where r.job_id = v_id;
-        perform {schema}.note_failures(array[v_id], array[p_job ->> 'kind'], array[p_job ->> 'last_error'], true);
+        perform {schema}.note_failures(array[v_id], array[coalesce(p_job ->> 'kind', v_done ->> 'kind')], array[p_job ->> 'last_error'], true);
         perform {schema}.add_alerts(array[v_id]);
     end if;
 end

@@ -305,7 +305,8 @@ $fn$;
 -- settle: record unsuccessful runs, release jobs that never started, and recover the jobs of a dead worker.
 --
 -- Moves    running -> queued, dead, cancelled or done, depending on each event (see move_jobs). The event 'done'
---          acknowledges a run whose handler had returned before its worker died.
+--          acknowledges a run whose handler had returned before its worker died. Its reason says whether the
+--          handler's value was discarded (see finish_with_results).
 -- Params   parallel arrays, as in move_jobs. p_claims: the fencing tokens. p_keep: as in work.
 -- Returns  one row per changed job: id, new status, and seconds until it is due (null unless it is queued for a known
 --          time). If an id is missing, the job's lease was lost and nothing was written for it.
@@ -320,6 +321,7 @@ language plpgsql {pinned_joins} as $fn$
 #variable_conflict use_column
 declare
     v_done       bigint[];
+    v_done_at    timestamptz;
     v_gated      bigint[];
     v_started    timestamptz[];
     v_admitted   bigint[];
@@ -335,6 +337,7 @@ begin
     end if;
     {seam.before_settle()}
     select array_agg(m.id) filter (where m.done) as done, array_agg(m.id) filter (where not m.done) as ids,
+           array_agg(m.id) filter (where m.done and m.reason = {discarded}) as discarded,
            array_agg(m.event) filter (where not m.done) as events, array_agg(m.error) filter (where not m.done) as errors,
            array_agg(m.reason) filter (where not m.done) as reasons, array_agg(m.delay_s) filter (where not m.done) as delays_s,
            array_agg(m.base_s) filter (where not m.done) as bases_s, array_agg(m.cap_s) filter (where not m.done) as caps_s
@@ -346,10 +349,12 @@ begin
      cross join lateral (select from {schema}.job j where j.id = m.id and j.lease = p_session and j.claims = m.claims for update) locked;
     v_done := v_outcomes.done;
     if v_done is not null then
+        v_done_at := clock_timestamp();
         with deleted as (delete from {schema}.job j where j.id = any (v_done) returning {job_as_history}, j.gated, j.started_at),
         archived as (
-            insert into {schema}.history (finished_at, started_at, {history_columns})
-            select clock_timestamp(), g.started_at, {g.history_columns} from deleted g where p_keep > 0)
+            insert into {schema}.history (finished_at, started_at, result_until, {history_columns})
+            select v_done_at, g.started_at, case when g.id = any (v_outcomes.discarded) then v_done_at end,
+                   {g.history_columns} from deleted g where p_keep > 0)
         select array_agg(g.id) filter (where g.gated), array_agg(g.started_at) filter (where g.gated)
           into v_gated, v_started from deleted g;
         {seam.done(v_done, v_gated, v_started, clock_timestamp(), false, v_admitted)}

@@ -6,9 +6,11 @@
 --
 -- Moves    running -> done for (ids, claims).
 -- Params   p_session, p_ids, p_claims, p_took, p_keep: as in work. p_values: JSON texts; null: no result. p_for_s: how
---          many seconds each result is kept, or null. Both are parallel to p_ids.
--- Exact    A child job's text may be followed by EXACT_RESULT_SEPARATOR (model/steps.py) and the form for its workflow.
--- Owed     An empty text means that a child job is finishing before its result is known. The run then calls again, with
+--          many seconds each result is kept, or null. Both are parallel to p_ids. A value that the handler does not
+--          store is null, and is kept for 0 seconds. Without a history, only those who are waiting learn of it.
+-- Exact    A text may be followed by EXACT_RESULT_SEPARATOR (model/steps.py) and a form that jsonb would change: that
+--          for a child job's workflow, or one with NUL.
+-- Owed     An empty text means that a job is finishing before its result is known. The run then calls again, with
 --          the result, or with the empty text if there is none.
 -- Returns  the ids that were acknowledged. If an id is missing, the job's lease was lost, and its result is not stored.
 -- Locks    rows of job, with the same locks and indexes as the acknowledgements in work.
@@ -55,6 +57,12 @@ begin
            set value = excluded.value, exact = excluded.exact, stored_at = excluded.stored_at, expires_at = excluded.expires_at)
     select coalesce(array_agg(g.id), '{}'), array_agg(g.id) filter (where g.gated), array_agg(g.started_at) filter (where g.gated)
       into v_acked, v_gated, v_started from gone g;
+    if p_keep = 0 and 0 = any (p_for_s) then
+        insert into {schema}.result (job_id, value, stored_at, expires_at, owed_by)
+        select a.job_id, 'null', v_now, max(a.until), 0 from {schema}.awaited a
+         where a.job_id = any (v_acked) and p_for_s[array_position(p_ids, a.job_id)] = 0 group by a.job_id
+            on conflict do nothing;
+    end if;
     {seam.done(v_acked, v_gated, v_started, v_now, false, v_admitted)}
     if cardinality(v_acked) < cardinality(p_ids) then
         return query
@@ -93,7 +101,9 @@ $fn$;
 --          seconds the subscription lasts. Call again to renew it.
 -- Returns  one row per id. `status` is null for an unknown job. If `busy` is true, the job is finishing and you may not
 --          be notified, so call again immediately. A finished job also has `value` (JSON text, or null if no result is
---          stored), `kept_until` (if it has or had a result), `reason`, `last_error` and `attempts`.
+--          stored), `kept_until` (if it has or had a result), `reason`, `last_error` and `attempts`. A done job has
+--          a `reason` if its value was never stored: the remedy, result_for or set_result. A job whose result is owed
+--          by a living worker counts as running.
 -- Order    It subscribes, takes a lock that blocks finishing the job, and then reads the job. A transaction that
 --          finishes the job later sees the subscription. If one is finishing it now, the lock is skipped and the row is
 --          busy. No completion can therefore be missed. A run waits for at most this one statement, which commits
@@ -120,19 +130,27 @@ begin
     -- One statement reads all tables, because jobs move between them.
     for id, status, value, kept_until, reason, last_error, attempts in
         with known as materialized (
-            select j.id, case when j.lease is null then 'queued' else 'running' end as status, null::jsonb as value,
+            select j.id, case when j.lease is null then 'queued' else 'running' end as status, null::text as value,
                    null::timestamptz as kept_until, null::text as reason, j.last_error, j.attempts, 1 as rank
               from {schema}.job j where j.id = any (p_ids)
             union all
             select d.id, d.status, null, null, d.reason, d.last_error, d.attempts, 2
               from {schema}.dead_letter d where d.id = any (p_ids)
             union all
-            select r.job_id, 'done', r.value, r.expires_at, null, null, null, 3
+            select r.job_id,
+                   case when r.owed_by > 0 and (select s.closed_at is null from {schema}.session s where s.id = r.owed_by)
+                        then 'running' else 'done' end,
+                   case when r.owed_by is not null then null
+                        when strpos(r.exact::text, chr(92) || 'u0000') > 0 then r.exact::text else r.value::text end,
+                   r.expires_at,
+                   case when r.owed_by is null then null when r.owed_claims is null then 'result_for' else 'set_result' end,
+                   null, null, 3
               from {schema}.result r where r.job_id = any (p_ids) and r.expires_at > clock_timestamp())
-        select distinct on (s.id) s.id, s.status, s.value::text, s.kept_until, s.reason, s.last_error, s.attempts
+        select distinct on (s.id) s.id, s.status, s.value, s.kept_until, s.reason, s.last_error, s.attempts
           from (table known
                 union all
-                select h.id, 'done', null, h.result_until, null, h.last_error, h.attempts, 4
+                select h.id, 'done', null, h.result_until, case when h.result_until = h.finished_at then 'result_for' end,
+                       h.last_error, h.attempts, 4
                   from {schema}.done_jobs(array(select unnest(p_ids) except select k.id from known k)) h
                 union all  -- otherwise a caller that has seen the job would assume that it succeeded
                 select x.id, 'cancelled', null, null, 'deleted', null, null, 5

@@ -46,6 +46,7 @@ from typing import Final
 from supervisor.model.claims import Settlement
 from supervisor.model.outcome import (
     CANCELLED_PREFIX,
+    COMMITTED,
     MAX_ERROR_BYTES,
     RECYCLED,
     TIMEOUT_PREFIX,
@@ -142,6 +143,21 @@ def _over_memory_limit(entry: ScoreboardEntry, job_count: int, death: Death) -> 
     if entry.single_attempt:
         return Outcome(JobEvent.FAILED, error, None, "error")
     return Outcome(JobEvent.SUSPECT, error, 0.0, "killed")
+
+
+def cut_short_runs(board: ScoreboardSnapshot, death: Death) -> set[tuple[int, int]]:
+    """The runs whose jobs must not stay done if their handlers' own transactions have finished them.
+
+    These handlers have raised after the commit, or did not stop when they were asked to. Any other handler may have
+    died just as its commit, the last of its work, was confirmed.
+    """
+    were_asked_to_stop = death.stop_reason in ("drain", "recycle")
+    return {
+        (entry.job_id, entry.token)
+        for entry in board.entries
+        if (entry.reason and COMMITTED.startswith(entry.reason))  # the scoreboard cuts reasons short
+        or (entry.phase is Phase.STARTED and (entry.killed or were_asked_to_stop))
+    }
 
 
 def runs_missing_from_metrics(

@@ -36,6 +36,7 @@ from supervisor.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.parent.workers.recovery.crash_policy import (
     Death,
     culprit,
+    cut_short_runs,
     runs_missing_from_metrics,
     settlements_after_crash,
 )
@@ -118,7 +119,7 @@ class CrashRecovery:
         settings = self._settings
         settlements = settlements_after_crash(board, death, base_s=settings.retry_base_s, cap_s=settings.retry_cap_s)
         try:
-            moved, live, finished = await self._store(worker.number, board, settlements)
+            moved, live, finished = await self._store(worker.number, board, settlements, cut_short_runs(board, death))
             moved += [SettledJob(job_id, "done", None) for job_id, _ in finished]
             settlements = [
                 replace(settlement, outcome=Outcome.done())
@@ -157,9 +158,9 @@ class CrashRecovery:
             worker.close()
 
     async def _store(
-        self, number: int, board: ScoreboardSnapshot, settlements: list[Settlement]
+        self, number: int, board: ScoreboardSnapshot, settlements: list[Settlement], cut_short: set[tuple[int, int]]
     ) -> tuple[list[SettledJob], bool, set[tuple[int, int]]]:
-        """Store the settlements and close the worker's sessions.
+        """Store the settlements and close the worker's sessions. No job of a run in *cut_short* stays done.
 
         Returns:
             The jobs that were moved; whether the worker's session still held its leases; and the runs (id, token) that
@@ -184,6 +185,12 @@ class CrashRecovery:
                     )
                 await sessions_sql.close_session(conn, settings.schema_, session=session)
             moved_ids = {job.id for job in moved}
+            for item in settlements:
+                if item.id not in moved_ids and (item.id, item.token) in cut_short:
+                    error = Outcome.unfinished_after_commit(item.outcome.error).error
+                    if await run_ends_sql.bury_if_finished(conn, settings.schema_, item.id, item.token, error):
+                        moved.append(SettledJob(item.id, "dead", None))
+                        moved_ids.add(item.id)
             unmoved = [
                 (entry.job_id, entry.token)
                 for entry in board.entries

@@ -51,6 +51,10 @@ class LeaseHolder(Protocol):
         """Whether it runs jobs now."""
 
     @property
+    def load(self) -> int:
+        """How many runs it had at its last tick, including those that only wait for their threads to end."""
+
+    @property
     def runs_at_most_once(self) -> bool:
         """Whether it runs a task that no other worker would run again."""
 
@@ -180,7 +184,7 @@ class Leases:
                 self._fence()
             if self._seconds_until_share(_KILL_AT) <= 0:
                 for holder in self._holders():
-                    if holder.busy and not holder.runs_at_most_once:
+                    if (holder.busy or holder.load) and not holder.runs_at_most_once:
                         holder.kill("fence")
             await asyncio.sleep(step)
 
@@ -196,5 +200,5 @@ class Leases:
             remedy="see why the database does not answer; raise SUPERVISOR_LEASE_S to survive longer outages",
         )
         for holder in self._holders():
-            if holder.busy:
+            if holder.busy or holder.load:
                 holder.fence()
