@@ -123,11 +123,11 @@ begin
               from (select e.entry ->> 'via', jsonb_agg(e.entry order by e.nth)
                       from jsonb_array_elements(p_ended -> 'sagas') with ordinality as e (entry, nth) group by 1) k (via, entries)),
         children as materialized (
-            select c.id, c.name, c.number, c.names_saga, k.by_child -> c.id::text as known,
+            select c.id, c.name, c.number, c.names_saga, (select k.by_child from known k) -> c.id::text as known,
                    (select l.member -> 'sagas' from {schema}.job_after l where l.parent = c.id and l.child + 0 = v_id) as kept,
                    exists (select from {schema}.job_after l where l.parent = c.id and l.child + 0 = v_id offset 0) as is_linked
-              from (select distinct on (m.id) m.id, g.* from gathers g, unnest(g.ids) as m (id)
-                     where m.id is not null order by m.id, g.is_compensated desc) c, known k
+              from (select distinct on (m.id) m.id, g.name, g.number, g.names_saga, g.is_compensated from gathers g, unnest(g.ids) as m (id)
+                     where m.id is not null order by m.id, g.is_compensated desc) c
              where not c.is_compensated and {schema}.kind_of_ended(c.id) is null),
         history as materialized (
             select jsonb_object_agg(h.id, case when exists (select from {schema}.follow_up f where f.kind = h.kind and f.job ? 'compensates')
@@ -140,8 +140,8 @@ begin
                    || case when v_is_earlier then '{"doubt": "earlier"}'
                            when exists (select from {schema}.job_after l where l.parent = c.id and l.child <> v_id and l.failed = 'gather' offset 0)
                            then '{"doubt": "shared"}' else '{}' end::jsonb end as entry
-              from children c, history h,
-                   jsonb_array_elements(coalesce(c.known, c.kept, h.by_child -> c.id::text,
+              from children c,
+                   jsonb_array_elements(coalesce(c.known, c.kept, (select h.by_child from history h) -> c.id::text,
                                                  case when case when c.is_linked then v_is_earlier and c.names_saga is not false else c.names_saga end
                                                       then jsonb_build_array(jsonb_build_object('id', c.id)) end)) with ordinality as e (entry, nth))
         select coalesce(jsonb_agg(case when e.bytes <= {max_ended_bytes} then e.entry else e.entry - 'ended' end order by e.id, e.nth), '[]')
