@@ -64,7 +64,7 @@ def test_the_check_and_the_log_say_whether_each_worker_repeats_the_first_signals
     options = plant(parts, signals="worker_init", settings={"broker_transport_options": {"visibility_timeout": 60}})
     running = service(**options)
     env = {**options["env"], "SUPERVISOR_DATABASE_URL": db.conninfo}
-    said = command(db, "check", "--json", "--celery", options["celery"], **env)
+    said = command(db, "check", "--import-network", "--json", "--celery", options["celery"], **env)
     assert said.returncode == 0, said
     found = json.loads(said.stdout)["findings"]
     assert found[0]["detail"].startswith("shutdown:")

@@ -53,6 +53,7 @@ migration:
     limits: {memory: 256Mi}
 
 # Checks the new handlers against the queued jobs, before the migration. A problem stops the deploy.
+# Add --import-network to args if your code needs the network at import.
 # A database that was down is checked when it recovers. A problem then fails only that database's migration Job.
 check:
   enabled: false
