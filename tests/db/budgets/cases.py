@@ -297,6 +297,7 @@ CASES = [
     case("select add_alerts('{$dead}')"),
     case("select kind_of_ended($dead)"),
     case("select is_saga($dead)"),
+    case("select first_origin($gathering)"),
     case("select follows_up('{\"supervisor-parent-job\": $gathering}')"),
     case("set_queue", max_running=5, rate_limit=5, rate_period_s=1, max_per_worker=1),
     case("unset_queue", queue="limited", what="max_running"),
