@@ -376,7 +376,7 @@ def test_a_producer_adds_jobs_in_its_own_transaction_by_every_way_the_client_has
         assert db.statuses() == {}
         conn.commit()
     assert db.statuses() == {"queued": 2 + 10 + 2500}
-    assert db.rows("select kind from supervisor.job where unique_key is not null") == [("new",)]
+    assert db.rows("select kind from supervisor.job where unique_key is not null") == [("k",)]
     stored = db.rows("select id, (payload->>'n')::int from supervisor.job where kind = 'many' order by id")
     assert stored == [(job.id, n) for n, job in enumerate(many)]
     assert len({one.id, *(job.id for job in few), *(job.id for job in many)}) == 2511
