@@ -14,7 +14,8 @@ from psycopg.conninfo import conninfo_to_dict
 from supervisor import Results, cancel_jobs, result_of, retry_jobs, stream_of
 from supervisor.db.arrays import numbers, texts
 from supervisor.db.statements import statement
-from supervisor.errors import InvalidJob, JobCancelled, JobUnknown
+from supervisor.errors import InvalidJob, JobCancelled, JobUnknown, ResultNotStored
+from supervisor.model.outcome import DISCARDED
 from tests.db.shared import own_db, shares_db
 from tests.support.database import Database
 from tests.support.queue import Held, Holder, enqueue, expire, pruning, reap, stored, sweep
@@ -427,3 +428,16 @@ def test_a_url_that_cannot_be_read_leaves_no_thread() -> None:
     with pytest.raises(psycopg.ProgrammingError), Results("nonsense"):
         pass
     assert "supervisor-results" not in {thread.name for thread in threading.enumerate()}
+
+
+def test_a_discarded_value_is_missed_also_if_the_parent_of_a_dead_worker_finishes_the_job(db: Database) -> None:
+    enqueue(db.connect(), 2)
+    holder = Holder(db)
+    value, nothing = holder.claim(2).jobs
+
+    holder.settle(value, "done", reason=DISCARDED)
+    holder.settle(nothing, "done")
+
+    assert result_of(db.connect(), nothing.id, timeout=0) is None
+    with pytest.raises(ResultNotStored, match="result_for"):
+        result_of(db.connect(), value.id, timeout=0)

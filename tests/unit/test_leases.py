@@ -167,6 +167,15 @@ async def test_a_worker_with_a_task_that_runs_at_most_once_is_not_killed(databas
 
 
 @in_virtual_time
+async def test_a_worker_whose_runs_only_wait_for_their_threads_is_fenced_too(database):
+    worker, database.trouble = Worker(busy=False, load=1), "unreachable"
+    async with parent(database, worker):
+        await asyncio.sleep(2 * LEASE_S)
+    assert worker.fenced == [70]
+    assert worker.killed
+
+
+@in_virtual_time
 async def test_fencing_can_be_turned_off(database):
     worker, database.trouble = Worker(), "unreachable"
     async with parent(database, worker, fence=False):
