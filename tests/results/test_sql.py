@@ -441,3 +441,22 @@ def test_a_discarded_value_is_missed_also_if_the_parent_of_a_dead_worker_finishe
     assert result_of(db.connect(), nothing.id, timeout=0) is None
     with pytest.raises(ResultNotStored, match="result_for"):
         result_of(db.connect(), value.id, timeout=0)
+
+
+@pytest.mark.parametrize(
+    ("value", "for_s", "keep", "remedy"),
+    [(None, 0, 1, "result_for"), (None, 0, 0, "result_for"), ("", 60, 1, "set_result")],
+)
+def test_a_value_that_was_never_stored_has_no_expiry(db: Database, value, for_s, keep, remedy) -> None:
+    """A producer of 0.10.0 ignores the reason. With an expiry, it raises ResultGone instead of returning None."""
+    enqueue(db.connect(), 1)
+    holder = Holder(db)
+    [job] = holder.claim(1).jobs
+    db.rows("select from supervisor.await_results('w', %s, 60)", [[job.id]])
+    finish = "select supervisor.finish_with_results(%s, %s, %s, '{0}', %s, %s::text[], %s::float8[])"
+
+    for _ in range(2):  # the second call says that no owed result will come
+        db.rows(finish, [holder.session, [job.id], [job.token], keep, [value], [for_s]])
+
+    answer = db.rows("select status, value, kept_until, reason from supervisor.await_results(null, %s, 0)", [[job.id]])
+    assert answer == [("done", None, None, remedy)]

@@ -142,15 +142,15 @@ begin
                         then 'running' else 'done' end,
                    case when r.owed_by is not null then null
                         when strpos(r.exact::text, chr(92) || 'u0000') > 0 then r.exact::text else r.value::text end,
-                   r.expires_at,
+                   case when r.owed_by is null then r.expires_at end,
                    case when r.owed_by is null then null when r.owed_claims is null then 'result_for' else 'set_result' end,
                    null, null, 3
               from {schema}.result r where r.job_id = any (p_ids) and r.expires_at > clock_timestamp())
         select distinct on (s.id) s.id, s.status, s.value, s.kept_until, s.reason, s.last_error, s.attempts
           from (table known
                 union all
-                select h.id, 'done', null, h.result_until, case when h.result_until = h.finished_at then 'result_for' end,
-                       h.last_error, h.attempts, 4
+                select h.id, 'done', null, nullif(h.result_until, h.finished_at),
+                       case when h.result_until = h.finished_at then 'result_for' end, h.last_error, h.attempts, 4
                   from {schema}.done_jobs(array(select unnest(p_ids) except select k.id from known k)) h
                 union all  -- otherwise a caller that has seen the job would assume that it succeeded
                 select x.id, 'cancelled', null, null, 'deleted', null, null, 5
