@@ -21,6 +21,10 @@ from supervisor.model.steps import USE_RUN_AGENT
 
 _STEP_METHODS: Final = ("step", "step_transaction")
 _EFFECTS: Final = ("enqueue", "signal", "send", "publish")
+_ENQUEUE_METHODS: Final = {
+    "celery": ("delay", "apply_async"),
+    **dict.fromkeys(("supervisor", "django", "django_tasks"), ("enqueue", "aenqueue")),
+}
 _CONTAINER_NODES: Final = (ast.List, ast.Dict, ast.Set, ast.ListComp, ast.DictComp, ast.SetComp)
 _CONTAINER_TYPES: Final = ("list", "dict", "set", "defaultdict", "Counter", "deque", "OrderedDict")
 _MUTATING_METHODS: Final = (
@@ -152,7 +156,7 @@ class _Source:
             is_global = text.partition(".")[0] in self._function.__globals__ and not text.startswith("asyncio.")
             if text.endswith(_CLOCKS) or callee in _RANDOM:
                 yield call.lineno, f"{text}() differs in each replay: use job.now(), job.uuid() or job.random()"
-            elif self._is_effect(call):
+            elif self._is_effect(call) and not self._depends_on_version(call):
                 yield call.lineno, f"each replay would call {text} again: call it in the function of a job.step"
             elif call in awaited and is_global and not self._has_job([call]) and not _mentions_job(callee):
                 owner = self._resolve_global(call.func.value) if isinstance(call.func, ast.Attribute) else None
@@ -163,11 +167,22 @@ class _Source:
                 yield call.lineno, advice
 
     def _is_effect(self, call: ast.Call) -> bool:
-        """Whether *call* is this package's `enqueue`, `signal`, `send` or `publish`, or a handler's `enqueue`."""
-        is_method = isinstance(call.func, ast.Attribute) and type(self._resolve_global(call.func.value)) is Handler
+        """Whether *call* is this package's `enqueue`, `signal`, `send` or `publish`, or enqueues a handler or task."""
+        if isinstance(call.func, ast.Attribute):
+            owner_type = type(self._resolve_global(call.func.value))  # it may be a lazy object
+            library = "supervisor" if owner_type is Handler else owner_type.__module__.partition(".")[0]
+            if call.func.attr in _ENQUEUE_METHODS.get(library, ()):
+                return True
         callee = self._resolve_global(call.func)
-        is_ours = is_method or (isinstance(callee, FunctionType) and callee.__module__.startswith("supervisor.client."))
+        is_ours = type(callee) is FunctionType and callee.__module__.startswith("supervisor.client.")
         return is_ours and name_of(call.func).startswith(_EFFECTS)
+
+    def _depends_on_version(self, call: ast.Call) -> bool:
+        """Whether *call* is under a test of `job.version`. Jobs of an earlier release may still need it."""
+        return any(
+            isinstance(node, ast.If) and "version" in map(name_of, ast.walk(node.test)) and call in ast.walk(node)
+            for node in self._nodes
+        )
 
     def in_nested_steps(self) -> Iterator[tuple[int, str]]:
         """The variables of this function that the function of a step, which it defines, changes for other code."""
@@ -180,7 +195,8 @@ class _Source:
             for function in (nested[name] for name in map(name_of, ast.walk(call.args[1])) if name in nested):
                 inside = set(ast.walk(function))
                 outside = [node for node in self._nodes if node not in inside]
-                for name in sorted(_outer_variables_changed_by(function, outside) & _variables_read(outside, call)):
+                changed = _outer_variables_changed_by(function, outside) - _variables_assigned_from(call, outside)
+                for name in sorted(changed & _variables_read(outside, call)):
                     yield call.lineno, f"a replay would miss how {function.name} changes {name!r}: return the new value"
 
     def in_loops(self) -> Iterator[tuple[int, str]]:
@@ -275,6 +291,12 @@ def _outer_variables_changed_by(function: ast.FunctionDef | ast.AsyncFunctionDef
             if not isinstance(node.ctx, ast.Load) or (name in containers and name_of(node) in _MUTATING_METHODS):
                 changed.add(name)
     return rebound | (changed & _variables_bound(outside)) - _variables_bound(nodes)
+
+
+def _variables_assigned_from(call: ast.Call, nodes: list[ast.AST]) -> set[str]:
+    """The variables that get the result of *call*."""
+    assignments = (node for node in nodes if isinstance(node, ast.Assign | ast.AnnAssign) and call in ast.walk(node))
+    return _variables_bound(part for node in assignments for part in ast.walk(node))
 
 
 def _base_variable(node: ast.AST) -> str:

@@ -28,6 +28,7 @@ _PLAIN_FORMS: Final = {
     ("django", "Promise"): "lazy",
     ("django", "TaskResult"): "id",
     ("django_tasks", "TaskResult"): "id",
+    ("celery", "AsyncResult"): "id",
     ("sqlalchemy", "Result"): "rows",
     ("sqlalchemy", "ScalarResult"): "rows",
     ("sqlalchemy", "MappingResult"): "rows",
@@ -43,7 +44,7 @@ def _plain_form(cls: type) -> str | None:
 
 
 def type_without_lazy_objects(annotation: Any) -> Any:
-    """Return the type of a value after `resolve_lazy_objects`. Only the result of a Django task changes its type."""
+    """Return the type of a value after `resolve_lazy_objects`. Only the result of a task changes its type."""
     cls = get_origin(annotation) or annotation
     return str if isinstance(cls, type) and _plain_form(cls) == "id" else annotation
 

@@ -63,7 +63,15 @@ BEGUN_BY_RELEASE_HEADER: Final = "supervisor-begun-by"
 COMPENSATION_SUFFIX: Final = ".compensate"
 """The kind of a compensation job is that of its workflow, followed by this."""
 HANDLER_MARK: Final = "h"
-"""Follows the version in the origin of a step that a `@handler` has recorded, and not a `@workflow`."""
+WORKFLOW_MARK: Final = "w"
+"""One of the two follows the version in a step's origin, and says what has recorded it. Earlier releases wrote none."""
+RECORDING_METHODS: Final = frozenset(
+    {
+        *("step", "step_transaction", "undo", "sleep", "sleep_until", "wait_for", "wait_for_first", "receive"),
+        *("receive_until", "gather", "spawn", "wait_all", "wait_first", "now"),
+    }
+)
+"""The methods of a `Job` that a replay must call in the same order."""
 HELD_PREFIX: Final = "held since the upgrade:"
 """Begins the error of a job that waits because the engine cannot replay it (durable/branches/holding.py)."""
 SKIPPED_PREFIX: Final = "skipped:"
@@ -131,8 +139,8 @@ inside_own_statement: Final[ContextVar[bool]] = ContextVar("library", default=Fa
 """Set while this package sends its own statements through an ORM. `note_queue_call` has already reported the call."""
 step_scope: Final[ContextVar[Callable[[], AbstractContextManager[None]] | None]] = ContextVar("scope", default=None)
 """Creates what encloses each function of a step and each branch, such as an application context of Flask."""
-check_orm_write: Final[ContextVar[Callable[[str, str | None], None] | None]] = ContextVar("orm_write", default=None)
-"""Set in the function of a `step_transaction`. Gets each statement of an ORM, and the name of its database."""
+check_orm_write: Final[ContextVar[Callable[[str, Any], None] | None]] = ContextVar("orm_write", default=None)
+"""Set in the function of a `step_transaction`. Gets each statement of an ORM, and the driver's connection for it."""
 
 
 def current_step() -> str | None:

@@ -128,7 +128,7 @@ RULES: Final = {
     "without_steps": Rule(
         "warning",
         "would wait, because steps are recorded and the handler has none",
-        "keep the workflow until these jobs are done",
+        "keep the workflow until these jobs are done. If the handler does call the steps, declare `steps=True`",
     ),
     "shared": _SHARED_NAME,
     "shared_in_task": _SHARED_NAME._replace(can_fail=False),

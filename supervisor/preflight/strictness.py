@@ -11,15 +11,13 @@ from typing import Final
 from supervisor.model.django_task import DjangoTask
 from supervisor.model.handler import Handler
 from supervisor.model.sources import JOB_TYPES, name_of, sources_of
+from supervisor.model.steps import RECORDING_METHODS
 
-_JOB_METHODS: Final = {
-    *("step", "step_transaction", "undo", "sleep", "sleep_until", "wait_for", "wait_for_first", "receive"),
-    *("receive_until", "gather", "spawn", "wait_all", "wait_first", "now"),
-}
 _BRANCHING_FUNCTIONS: Final = {
     *("gather", "create_task", "ensure_future", "as_completed", "shield", "start_soon", "to_thread", "run_sync"),
     *("run_in_executor", "sync_to_async", "async_to_sync", "Thread", "submit", "map"),
 }
+_USE_JOB_TIMEOUT: Final = "puts a timeout on steps or waits: write job.timeout"
 _TIMEOUT_FUNCTIONS: Final = {"timeout", "timeout_at", "wait_for", "fail_after", "move_on_after"}
 
 
@@ -36,9 +34,11 @@ def why_not_strict(handler: Handler[...] | DjangoTask[...]) -> list[str]:
 
 @cache
 def _why_not_strict(handler: Handler[...]) -> list[str]:
-    return _lines(handler, _is_step, partial(_findings, is_workflow=handler.is_workflow)) + _lines(
-        handler, _is_key_with_fixed_name, _shared_keys
-    )
+    return [
+        *_lines(handler, _is_step, partial(_findings, is_workflow=handler.is_workflow)),
+        *_lines(handler, lambda method, _: method in RECORDING_METHODS, _timeout_blocks),
+        *_lines(handler, _is_key_with_fixed_name, _shared_keys),
+    ]
 
 
 @cache
@@ -66,7 +66,7 @@ def _is_step(method: str, call: ast.Call | None) -> bool:
     """Whether only a branch may use this *method* of a job. *call* is None if the method is passed on."""
     if method in ("uuid", "random"):
         return call is None or not _has_item(call)
-    return method in _JOB_METHODS
+    return method in RECORDING_METHODS
 
 
 def _is_key_with_name(method: str, call: ast.Call | None) -> bool:
@@ -89,6 +89,8 @@ class _StepFinder:
     def __init__(self, nodes: list[ast.AST], counts: Callable[[str, ast.Call | None], bool]) -> None:
         self._counts = counts
         self._calls = {node.func: node for node in nodes if isinstance(node, ast.Call)}
+        functions = (node for node in nodes if isinstance(node, ast.AsyncFunctionDef))
+        self._async_code = {node for function in functions for node in ast.walk(function)}
         self._job_names = {"job", "_job"} | {
             node.arg for node in nodes if isinstance(node, ast.arg) and name_of(node.annotation) in JOB_TYPES
         }
@@ -103,7 +105,8 @@ class _StepFinder:
                 return [node.name]
             case ast.Assign([target], value) | ast.Call(ast.Attribute(target, "append"), [value]):
                 has_run = any(isinstance(child, ast.Await) for child in ast.walk(value))
-                is_value = isinstance(node, ast.Assign) and isinstance(value, ast.Call)
+                is_awaitable_in_list = isinstance(node, ast.Call) and node in self._async_code
+                is_value = isinstance(value, ast.Call) and not is_awaitable_in_list
                 return [name_of(target)] if self.has_steps_in([value]) and not has_run and not is_value else []
         return []
 
@@ -154,7 +157,7 @@ def _walk_outside_steps(node: ast.AST, steps: _StepFinder) -> Iterator[ast.AST]:
 
 def _children_outside_steps(node: ast.AST, steps: _StepFinder) -> Iterable[ast.AST]:
     """The children of *node*, but not the function that it gives to `job.step` or `job.spawn`."""
-    if isinstance(node, ast.Call) and steps.is_job_attribute(node.func) and name_of(node.func) in _JOB_METHODS:
+    if isinstance(node, ast.Call) and steps.is_job_attribute(node.func) and name_of(node.func) in RECORDING_METHODS:
         return [node.func]
     return ast.iter_child_nodes(node)
 
@@ -182,8 +185,6 @@ def _has_lambda(call: ast.Call) -> bool:
 
 
 def _findings(tree: ast.AST, steps: _StepFinder, *, is_workflow: bool) -> Iterator[tuple[int, str]]:
-    blocks = [node for node in ast.walk(tree) if isinstance(node, ast.With | ast.AsyncWith)]
-    bodies = {item.context_expr: block.body for block in blocks for item in block.items}
     for call in ast.walk(tree):
         if not isinstance(call, ast.Call):
             continue
@@ -199,5 +200,13 @@ def _findings(tree: ast.AST, steps: _StepFinder, *, is_workflow: bool) -> Iterat
             continue
         elif steps.starts_task_with_steps(call):
             yield call.lineno, f"{name} runs steps in another task or thread: write job.spawn and job.wait_all"
-        elif name in _TIMEOUT_FUNCTIONS and steps.has_steps_in([*call.args, *bodies.get(call, ())]):
-            yield call.lineno, f"{name} puts a timeout on steps or waits: write job.timeout"
+        elif name in _TIMEOUT_FUNCTIONS and steps.has_steps_in(call.args):
+            yield call.lineno, f"{name} {_USE_JOB_TIMEOUT}"
+
+
+def _timeout_blocks(tree: ast.AST, steps: _StepFinder) -> Iterator[tuple[int, str]]:
+    for block in (node for node in ast.walk(tree) if isinstance(node, ast.With | ast.AsyncWith)):
+        for call in (item.context_expr for item in block.items if isinstance(item.context_expr, ast.Call)):
+            is_timeout = name_of(call.func) in _TIMEOUT_FUNCTIONS and not steps.is_job_attribute(call.func)
+            if is_timeout and steps.has_steps_in(block.body):
+                yield call.lineno, f"{name_of(call.func)} {_USE_JOB_TIMEOUT}"

@@ -22,7 +22,7 @@ from functools import cached_property
 from typing import Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
-from sqlalchemy import Connection, Engine, event, inspect
+from sqlalchemy import Connection, Engine, event
 from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.orm import Session
 
@@ -33,6 +33,7 @@ from supervisor.model.steps import inside_step
 from supervisor.patches.sql_text import ends_transaction, may_modify_data
 from supervisor.patches.sqlalchemy_session import overriding_get_bind, private_attribute
 from supervisor.sqlalchemy.dialect import BorrowedConnection
+from supervisor.sqlalchemy.uncommitted import has_changed_since, unflushed_changes
 
 _TARGET_QUERY: Final = """
 select current_database() || ' ' || extract(epoch from pg_postmaster_start_time()),
@@ -102,7 +103,7 @@ class SessionBinding(AbstractContextManager["SessionBinding"]):
 
     def end(self) -> None:
         """Give the connection its own settings again, after the session's last statement."""
-        if (successor := self._successor()) is not None and _unflushed_changes(successor):
+        if (successor := self._successor()) is not None and unflushed_changes(successor):
             raise self._new_session_error()
         if self._engine_target is not None and self._engine_target != self._job_target:
             self._borrowed.set_local(self._job_target.settings)
@@ -141,11 +142,10 @@ class SessionBinding(AbstractContextManager["SessionBinding"]):
     @contextmanager
     def watch_changes(self, on_change: Callable[[], None]) -> Iterator[None]:
         """Call *on_change* if the session has got further changes: before a flush, and at the end."""
-        changes_before = _unflushed_changes(self._session)
+        changes_before = unflushed_changes(self._session)
 
         def check(*_: object) -> None:
-            changes = _unflushed_changes(self._session)
-            if any(key not in changes_before or changes_before[key] is not value for key, value in changes.items()):
+            if has_changed_since(changes_before, self._session):
                 on_change()
 
         event.listen(self._session, "before_flush", check, insert=True)
@@ -271,15 +271,6 @@ class SessionBinding(AbstractContextManager["SessionBinding"]):
 def _on_any_session_begin(session: Session, transaction: object, connection: Connection) -> None:
     if (binding := _scoped_binding.get()) is not None:
         binding.on_other_session_begin(session, connection)
-
-
-def _unflushed_changes(session: Session) -> dict[tuple[object, str], object]:
-    """What the next flush would write: the objects that are added or deleted, and the values that are set."""
-    changes: dict[tuple[object, str], object] = {(inspect(instance), "+"): None for instance in session.new}
-    changes |= {(inspect(instance), "-"): None for instance in session.deleted}
-    for state in map(inspect, (*session.new, *session.dirty)):
-        changes |= {(state, name): state.dict.get(name) for name in state.committed_state}
-    return changes
 
 
 def _as_async(connection: Connection) -> Any:

@@ -3,12 +3,15 @@
 import pytest
 from flask import Flask, current_app, g, has_app_context
 from flask.globals import app_ctx
+from flask_sqlalchemy import SQLAlchemy
+from sqlalchemy import text
 
 from supervisor import AsyncJob, Job, SyncJob, middleware
 from supervisor.flask import use_app
 from supervisor.model.hooks import hooks
 from supervisor.testing import provide
 from tests.durable.stage import db, shared_dbs, stage  # noqa: F401
+from tests.support.libraries import url
 
 # ruff: noqa: F811 - the fixtures
 
@@ -83,3 +86,50 @@ def test_a_test_can_provide_its_application_and_a_second_call_replaces_the_first
 
     with provide(application, app):
         assert stage.play(name).result == "shop"
+
+
+@pytest.mark.parametrize(
+    ("write", "said"),
+    [
+        ("added", "were not committed"),
+        ("flushed", "were not committed"),
+        ("sql", "were not committed"),
+        ("outside", "were not committed"),
+        ("inherited", "an object of its caller's db.session"),
+        ("committed", None),
+        ("read", None),
+    ],
+)
+def test_a_write_that_a_teardown_would_discard_makes_the_job_dead(stage, db, app, write, said):
+    app.config["SQLALCHEMY_DATABASE_URI"] = url(db, "psycopg")
+    orm = SQLAlchemy(app)
+
+    class Note(orm.Model):
+        __tablename__ = f"note_{write}"
+        id = orm.Column(orm.Integer, primary_key=True)
+        text = orm.Column(orm.Text)
+
+    db.execute(f"create table note_{write} as select 1 as id, '' as text")
+    use_app(app)
+
+    def step() -> None:
+        if write in ("added", "flushed", "committed"):
+            orm.session.add(Note(id=2))
+        {
+            "flushed": orm.session.flush,
+            "committed": orm.session.commit,
+            "sql": lambda: orm.session.execute(text("delete from note_sql")),
+            "inherited": lambda: setattr(g.note, "text", "changed"),
+        }.get(write, lambda: write == "read" and orm.session.get(Note, 1))()
+
+    def flow(job: SyncJob) -> None:
+        g.note = orm.session.get(Note, 1)
+        if write == "outside":
+            orm.session.add(Note(id=2))
+        job.step("write", step)
+
+    stage.play(flow)
+    with app.app_context():
+        orm.engine.dispose()
+    db.execute(f"drop table note_{write}")
+    assert stage.status == "done" if said is None else said in stage.error("step")

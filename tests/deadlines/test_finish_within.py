@@ -200,11 +200,12 @@ def test_a_transaction_that_has_timed_out_runs_again_in_the_next_attempt(stage):
     async def order(job: Job):
         async def book(_conn):
             stage.do("book")
-            await asyncio.sleep(turned(job, 600, 0))
+            await asyncio.sleep(600 if len(stage.effects) == 1 else 0)
 
-        await job.step_transaction("book", book, timeout=turned(job, 0.01, 600))
+        # The time may be up before the transaction has begun. The next attempt then gets more.
+        await job.step_transaction("book", book, timeout=600 if stage.effects else 0.01 * 2**job.token)
 
-    assert stage.play(order).done() == ["book"] * 2
+    assert stage.play(order, max_attempts=12).done() == ["book"] * 2
 
 
 @pytest.mark.parametrize("reads_flag", [False, True])

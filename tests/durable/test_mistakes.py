@@ -115,6 +115,15 @@ async def is_right(job: AsyncJob):
         own.append(await mail(str(uuid.uuid4())))
         return own[0]
 
+    cart = {}
+
+    async def fill() -> dict:
+        cart["total"] = 100
+        return cart
+
+    cart = await job.step("fill", fill)
+    if job.version < len(cart):
+        enqueue(None, "mail")
     await mail_in_step(job)
     await asyncio.sleep(0)
     branch = job.spawn("mail", mail_in_step, job)

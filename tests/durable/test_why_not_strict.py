@@ -49,6 +49,30 @@ async def replayable(job: Job):
     heartbeat.cancel()
 
 
+async def draws_in_a_timeout(job: Job):
+    async with asyncio.timeout(5):
+        await fetch(job.uuid())
+
+
+def upload_all(results):
+    with ThreadPoolExecutor() as pool:
+        pool.map(str, results)
+
+
+def collects_results(job: Job):
+    results = []
+    results.append(job.step("one", int))
+    job.step("upload", upload_all, results)
+
+
+async def passes_a_value_to_a_thread(job: Job):
+    await asyncio.to_thread(print, job.uuid(), job.step_key("charge"))
+
+
+async def draws_in_a_thread(job: Job):
+    await asyncio.to_thread(lambda: job.uuid())  # job.spawn  # noqa: PLW0108
+
+
 def reasons(function):
     try:
         return why_not_strict(handler("strictness")(function))
@@ -56,13 +80,14 @@ def reasons(function):
         del _registry["strictness"]
 
 
-@pytest.mark.parametrize("function", [gathers, limits, pools, has_block])
+@pytest.mark.parametrize("function", [gathers, limits, pools, has_block, draws_in_a_thread])
 def test_the_line_and_the_remedy_are_named(function):
     [reason] = reasons(function)
     path, line, advice = reason.split(":", 2)
-    _, remedy = linecache.getline(path, int(line)).split("# ")
+    remedy = linecache.getline(path, int(line)).split("# ")[1]
     assert remedy.strip() in advice
 
 
-def test_tasks_and_timeouts_without_steps_are_no_finding():
-    assert reasons(replayable) == []
+@pytest.mark.parametrize("function", [replayable, draws_in_a_timeout, collects_results, passes_a_value_to_a_thread])
+def test_tasks_and_timeouts_without_steps_are_no_finding(function):
+    assert reasons(function) == []

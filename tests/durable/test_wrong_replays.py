@@ -2,8 +2,11 @@
 
 import logging
 from functools import partial
+from types import SimpleNamespace
+from unittest import mock
 
 import pytest
+from celery.result import AsyncResult
 
 from supervisor import (
     AsyncJob,
@@ -164,7 +167,7 @@ def test_a_plain_handler_leaves_a_job_that_a_workflow_has_begun(stage, takes_job
         stage.do("charged")
 
     def with_job(job: Job) -> None:
-        stage.do("charged")
+        SimpleNamespace(step=lambda _: stage.do("charged")).step(job)
 
     stage.start(flow, declare=workflow)
     deploy(stage, handler, with_job if takes_job else plain)
@@ -172,7 +175,7 @@ def test_a_plain_handler_leaves_a_job_that_a_workflow_has_begun(stage, takes_job
     assert (stage.status, stage._column("attempts"), stage.effects) == ("queued", 0, ["charged"])
     assert "has recorded steps" in stage._column("last_error")
 
-    deploy(stage, workflow, flow)
+    deploy(stage, *([handler, flow] if takes_job else [workflow, flow]), **{"steps": True} if takes_job else {})
     assert stage.finish().done() == ["charged", "shipped"]
 
 
@@ -221,3 +224,13 @@ def test_stop_iteration_fails_a_synchronous_step(stage):
         await job.step("first", first, timeout=20)
 
     assert "the function raised StopIteration" in stage.play(flow, declare=workflow, max_attempts=1).error("attempts")
+
+
+def test_the_delay_of_a_celery_task_can_be_a_step(stage):
+    def delay():
+        return AsyncResult("7-a", backend=mock.Mock(), app=mock.Mock())
+
+    def flow(job: SyncJob) -> str:
+        return job.step("send", delay)
+
+    assert stage.play(flow, declare=workflow).result == "7-a"

@@ -213,7 +213,12 @@ def order(job: SyncJob) -> None:
 
 
 def plain(job: Job) -> None:
-    record(job, "again")
+    step = job.attempt
+    raise AssertionError(f"it would ignore the steps in attempt {step}")
+
+
+def passes_job_on(job: SyncJob) -> None:
+    {"order": order}["order"](job)
 
 
 async def plain_async() -> None:
@@ -230,6 +235,7 @@ def plain_batch(batch: Batch[Nothing]) -> None:
 
 
 workflow("announcing")(order)
+handler("strict", **{"replay": "strict"} if STAGE == "old" else {})(passes_job_on)
 for kind, function, options in (("sync", plain, {}), ("async", plain_async, {}), ("batch", plain_batch, {"batch": 5})):
     if STAGE == "same":
         handler(f"rolled_back.{kind}", **options)(function)

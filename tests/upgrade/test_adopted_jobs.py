@@ -198,7 +198,7 @@ def test_only_a_workflow_that_the_old_release_began_may_signal_outside_a_step(bl
 
 def test_a_handler_without_steps_leaves_a_workflow_that_the_old_release_began(blank_db, tmp_path):
     kinds = ["rolled_back.sync", "rolled_back.async", "rolled_back.batch"]
-    db, upgrade = blank_db, Upgrade(blank_db, tmp_path, kinds)
+    db, upgrade = blank_db, Upgrade(blank_db, tmp_path, [*kinds, "strict"])
     findings = json.loads(upgrade.command("check", "--json").out)["findings"]
     assert {one["kind"] for one in findings if "the handler has none" in str(one)} == set(kinds)
     migrate(db.conninfo)
@@ -207,8 +207,9 @@ def test_a_handler_without_steps_leaves_a_workflow_that_the_old_release_began(bl
         upgrade.wake()
         waiting = "select count(*) from supervisor.job where lease is null and last_error ~ 'has recorded steps'"
         db.wait_for(f"{waiting} and attempts = 0", len(kinds))
+        upgrade.wait_done(1)
     with upgrade.service("ported"):
         upgrade.wake()
-        upgrade.wait_done(len(kinds))
+        upgrade.wait_done(len(kinds) + 1)
 
-    assert Counter(note for _, note, _ in upgrade.calls()) == {"pay first": 3, "pay last": 3}
+    assert Counter(note for _, note, _ in upgrade.calls()) == {"pay first": 4, "pay last": 4}

@@ -172,7 +172,8 @@ class StepCaller:
             self.refuse(
                 name,
                 "job.step_key() was called with this name in two tasks or threads, and their requests would have the "
-                "same key. Pass `item=` to tell them apart. For one request, take the key once and pass it on",
+                "same key. For one request and its retries, take the key once and pass it on. For different requests, "
+                "pass `item=`",
             )
 
     def key_of(self, call: Call) -> str:

@@ -7,14 +7,14 @@ from typing import Final
 
 from supervisor.durable.journal.origin import FORGOTTEN, Origin
 from supervisor.durable.queries.steps import StoredStep
-from supervisor.model.steps import HANDLER_MARK
+from supervisor.model.steps import HANDLER_MARK, WORKFLOW_MARK
 
 _VERSION: Final = re.compile(r"[sv](\d+)\.")
 
 
 def code_of_version(version: int, *, is_workflow: bool) -> str:
     """Return an origin's `code`. Inferred replay began it with a `v`."""
-    return f"s{version}." if is_workflow else f"s{version}.{HANDLER_MARK}"
+    return f"s{version}.{WORKFLOW_MARK if is_workflow else HANDLER_MARK}"
 
 
 @lru_cache(1024)
