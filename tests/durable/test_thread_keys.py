@@ -68,7 +68,7 @@ def test_a_second_one_needs_an_item(place):
         for item in (1, 2, None, None):
             keys.append(await ELSEWHERE[place](lambda item=item: job.step_key("charge", item=item)))  # noqa: PERF401
 
-    assert "Pass `item=`" in run(code).error
+    assert "pass `item=`" in run(code).error
     assert len(set(keys)) == len(keys) == 3
 
 
