@@ -64,7 +64,7 @@ class Batch(list[T]):
     See docs/batches.md.
 
     Attributes:
-        jobs: The `Job` for each item, in the same order. Use it to check whether one job was cancelled
+        jobs: The `Job` for each item, in the same order. Use it to skip an item whose job must stop
             (`job.cancelled`), or to complete just that job (`job.transaction()`). The list is empty if a test created
             the batch without jobs.
     """

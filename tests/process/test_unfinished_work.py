@@ -63,6 +63,32 @@ def test_in_a_batch_only_the_job_whose_flag_was_read_is_interrupted(db, service)
     wait_status(db, [unread], "done")
 
 
+@pytest.mark.parametrize(("cause", "how"), [("timeout", "return"), ("timeout", "commit"), ("deploy", "return")])
+def test_a_stop_of_the_whole_batch_interrupts_the_jobs_that_were_not_reached(db, service, cause, how):
+    timeout = 2 if cause == "timeout" else 600
+    jobs = enqueue(db, "u.loop", {"how": how}, count=3, max_attempts=1, timeout=timeout)
+    running = service(handlers=HANDLERS, processes=1, drain_timeout_s=0.1)
+    wait_noted(db, "start")
+    if cause == "deploy":
+        running.stop()
+
+    wait_status(db, jobs[:1], "done")
+    wait_status(db, jobs[1:], "dead" if cause == "timeout" else "queued")
+
+    assert [job(db, job_id)["attempts"] for job_id in jobs] == ([1, 1, 1] if cause == "timeout" else [1, 0, 0])
+
+
+def test_the_cancellation_of_one_job_costs_the_others_of_its_batch_no_attempt(db, service):
+    first, cancelled, last = enqueue(db, "u.loop", {"how": "raise"}, count=3, max_attempts=1)
+    service(handlers=HANDLERS, processes=1)
+    wait_noted(db, "start")
+
+    cancel_jobs(db.connect(), [cancelled])
+
+    wait_status(db, [cancelled], "cancelled")
+    wait_status(db, [first, last], "done")
+
+
 @pytest.mark.parametrize(("kind", "then"), [("u.abandons", "error"), ("u.abandons", "snooze"), ("u.step", None)])
 def test_a_retry_waits_for_the_thread_of_the_last_attempt(db, service, end, kind, then):
     [job_id] = enqueue(db, kind, {"until": str(end)} | ({"then": then} if then else {}))

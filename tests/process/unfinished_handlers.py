@@ -38,6 +38,23 @@ def reads_one_flag(items: Batch[dict[str, int]]) -> None:
         time.sleep(0.01)
 
 
+@handler("u.loop", batch=3)
+def stops_at_second_item(items: Batch[dict[str, str]]) -> None:
+    if len(items) < 3:
+        return
+    first, second, _ = items.jobs
+    if items[0]["how"] == "commit":
+        with first.transaction():
+            pass
+    else:
+        first.raise_if_cancelled()
+    record(second, "start")
+    while not second.cancelled:
+        time.sleep(0.01)
+    if items[0]["how"] == "raise":
+        second.raise_if_cancelled()
+
+
 @handler("u.late", result_for=60)
 def late(job: Job, until: str, value: int | None) -> int | None:
     with job.transaction():

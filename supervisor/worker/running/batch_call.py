@@ -111,5 +111,26 @@ async def call_batch(
         )
     except BaseException as error:
         results = [error] * len(members)
+        if isinstance(error, asyncio.CancelledError):
+            _interrupt_others(runs, has_returned=False)
+    else:
+        _interrupt_others(runs, has_returned=True)
     for member, result in reversed([*zip(members, results, strict=True)]):  # so the layers of middleware close in order
         await member.end(result)
+
+
+def _interrupt_others(runs: Sequence[Run], *, has_returned: bool) -> None:
+    """If the handler has seen that one of *runs* must stop, interrupt the others whose work it may have left undone.
+
+    If it raised, that is all of them. If it returned, it is those that it has not reached, unless jobs were only
+    cancelled. Each run has its own timer, so some may not have been asked to stop yet.
+    """
+    if not any(run.has_seen_stop for run in runs):
+        return
+    reasons = {run.stop_reason for run in runs} - {None, "cancel"}
+    if has_returned and not reasons:
+        return
+    for run in runs:
+        if run.outcome is None and not (has_returned and run.is_reached):
+            run.stop_reason = run.stop_reason or ("timeout" if "timeout" in reasons else "batch")
+            run.has_seen_stop = True

@@ -357,6 +357,8 @@ def outcome_of_error(run: Run, error: BaseException) -> Outcome:
         return Outcome(JobEvent.INTERRUPTED, RECYCLED, reason="interrupted")
     if run.stop_reason == "drain":
         return Outcome(JobEvent.INTERRUPTED, "interrupted: its worker had to stop", reason="interrupted")
+    if run.stop_reason == "batch":
+        return Outcome(JobEvent.INTERRUPTED, "interrupted: another job of its batch had to stop", reason="interrupted")
     if isinstance(error, LeaseLost) and any(member.job.id == error.job_id for member in run.batch_runs or (run,)):
         # The run's transaction was rolled back. If the session has only moved, this worker still holds the job and
         # releases it. A LeaseLost for some other job, whose `Job` the handler kept, is an ordinary failure.

@@ -46,6 +46,7 @@ class WorkerRunServices:
         After a true answer, it is no success if the handler or the step's function returns.
         """
         run = self._run
+        run.is_reached = True
         if run.stop_reason is None and not is_out_of_time():
             return False
         run.has_seen_stop = run.has_seen_stop or run.stop_reason is not None

@@ -317,6 +317,7 @@ class FinishingTransaction(HandlerTransaction):
     def _on_commit(self) -> None:
         for run in self._runs:
             run.finished = True
+            run.is_reached |= len(self._runs) == 1
 
     def _on_end(self, accepted: bool) -> None:
         for run in self._runs:

@@ -104,6 +104,7 @@ class Run:
         "interpreter_time_s",
         "is_admitted_by_pacing",
         "is_before_function",
+        "is_reached",
         "is_result_in_doubt",
         "is_result_too_late",
         "is_timeout_paused",
@@ -207,7 +208,10 @@ class Run:
         """Why it was asked to stop: timeout, drain, recycle, cancel or lease; None if it was not.
 
         A timeout that is not its fault is `frozen` (isolation/freezes.py) or `no_thread` (running/django_thread.py).
+        `batch` means that its handler stopped because of another job (running/batch_call.py).
         """
+        self.is_reached = False
+        """Whether the handler has read this job's `cancelled`, or committed a transaction for this job alone."""
         self.has_seen_stop = False
         """Whether the application's code has read that request from its `Job`. A return is then no success."""
         self.has_seen_stop_outside_steps = False
