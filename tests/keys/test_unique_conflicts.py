@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import psycopg
 import pytest
 
-from supervisor import NewJob, enqueue, enqueue_batch, enqueue_many, handler
+from supervisor import NewJob, enqueue, enqueue_batch, enqueue_many, handler, send_or_start
 from supervisor.errors import InvalidHandler, UniqueConflict
 from tests.db.shared import shares_db
 from tests.support.gates import look
@@ -242,6 +242,44 @@ def test_a_job_that_snoozes_makes_way_for_its_successor_unless_others_wait_for_i
 
     assert [run.id for run in runs_of_key(worker)] == ([] if is_awaited else [successor.id])
     assert stored(db, first.id)["reason"] == (None if is_awaited else "replaced")
+
+
+def say(conn):
+    return send_or_start(conn, NewJob("a", {"n": 9}, unique_key="k"), "line", "hello")
+
+
+@pytest.mark.parametrize("state", ["running", "waiting", "being cancelled", "done"])
+def test_a_message_goes_to_the_workflow_that_blocks_a_successor(db, worker, state):
+    first = start(worker)
+    successor = replace(worker.conn, 1)
+    record_step(db, first.id, "step")
+    if state == "waiting":
+        worker.settle(first, "waiting", delay_s=3600.0)
+    elif state == "being cancelled":
+        cancel(db, first.id)
+    elif state == "done":
+        worker.ack(first)
+
+    receiver = first.id if state in ("running", "waiting") else successor.id
+    assert say(worker.conn) == (receiver, False)
+    assert db.rows("select job_id from supervisor.message") == [(receiver,)]
+
+
+@pytest.mark.parametrize("end", ["done", "replaced"])
+def test_a_message_that_commits_after_the_end_of_the_earlier_job_goes_to_the_successor(db, worker, end):
+    first, sender = start(worker), db.connect(autocommit=False)
+    successor = replace(worker.conn, 1)
+    assert say(sender).id == first.id
+    if end == "done":
+        worker.ack(first)
+    else:
+        worker.settle(first, "waiting", delay_s=3600.0)
+        assert stored(db, first.id)["reason"] == "replaced"
+    sender.commit()
+
+    look(worker.conn)
+
+    assert db.rows("select job_id from supervisor.message") == [(successor.id,)]
 
 
 @each_way

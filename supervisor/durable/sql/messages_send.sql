@@ -104,7 +104,7 @@ begin
 end
 $fn$;
 
--- adopt_messages: give a job the send_or_start messages that done jobs with the same key did not receive. Internal.
+-- adopt_messages: give a job the send_or_start messages that done or replaced jobs with its key did not receive. Internal.
 --
 -- Params   p_started: the job was enqueued for these messages, so the oldest of them must not start another job.
 -- Index    message_key.
@@ -115,7 +115,7 @@ begin
         select m.job_id, m.id from {schema}.message m
          where m.unique_key = p_key and not m.taken
            and not exists (select from {schema}.job j where j.id = m.job_id offset 0)
-           and not exists (select from {schema}.dead_letter d where d.id = m.job_id offset 0)
+           and not exists (select from {schema}.dead_letter d where d.id = m.job_id and d.reason is distinct from 'replaced' offset 0)
            for update skip locked)
     update {schema}.message m
        set job_id = p_job, step = null,
@@ -125,12 +125,28 @@ begin
 end
 $fn$;
 
+-- predecessor_of: the job that a successor waits for, unless it has ended or is being cancelled. Otherwise null. Internal.
+--
+-- The kind tells it from a cleanup job that has reserved the key, which has the same sort of link.
+create or replace function {schema}.predecessor_of(p_id bigint) returns bigint
+language plpgsql stable {pinned_joins} as $fn$
+begin
+    return (select min(p.id) from {schema}.job_after l
+             cross join lateral (select x.id, x.kind, x.cancel_at from {schema}.job x where x.id = l.parent offset 0) p
+             cross join lateral (select x.kind from {schema}.job x where x.id = l.child offset 0) s
+             where l.child = p_id and l.failed = 'run' and l.joined and p.cancel_at is null
+               and (p.kind = s.kind or {schema}.are_aliases(p.kind, s.kind)));
+end
+$fn$;
+
 -- try_send_or_start: like send_or_start, but return the reason for a rejection instead of raising an error.
 --
 -- Params   p_job: as an element of enqueue_many.
 -- Returns  refusal: as try_send.
 -- Held     A workflow whose compensation is held still has its key, so it gets the message, unless it has been
 --          cancelled. The lock makes a compensation wait until it can see the message.
+-- Replaced A successor cannot start before the earlier job has ended, which may need the message. So the earlier job
+--          gets it, unless it is being cancelled.
 create or replace function {schema}.try_send_or_start(p_job jsonb, p_topic text, p_value json,
                                                       out id bigint, out created boolean, out refusal text)
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
@@ -159,6 +175,8 @@ begin
             raise exception 'send_or_start finds its job by a unique_key: give one, or let the handler declare one' using errcode = '22023';
         elsif created then
             perform {schema}.adopt_messages(id, v_key, false);
+        else
+            id := coalesce({schema}.predecessor_of(id), id);
         end if;
         -- This message counts as having started the job only if no older message is ahead of it.
         if created and not exists (select from {schema}.message m where m.job_id = try_send_or_start.id) then
@@ -224,7 +242,7 @@ begin
         begin
             select m.* into v_first from {schema}.message m
              where m.job_id = v_id and not m.taken and m.starts is not null
-               and not exists (select from {schema}.dead_letter d where d.id = v_id)
+               and not exists (select from {schema}.dead_letter d where d.id = v_id and d.reason is distinct from 'replaced')
              order by m.id limit 1 for update;
             if found then
                 select e.id, e.created into v_new_job from {schema}.enqueue_many(jsonb_build_array(

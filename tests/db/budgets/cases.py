@@ -257,7 +257,7 @@ CASES = [
              "jobs": [{"kind": "k", "unique_key": "run"}]}')""",
          "select enqueue(kind, unique_key => 'run', on_conflict => 'replace') from job where id = $running",
          "select take_unique_key(job_id, 'run') from unique_hold where unique_key = 'run'",
-         "select drop_replaced('{$running}')",
+         "select drop_replaced('{$running}'), predecessor_of($running)",
          "select cancel_job(array[job_id]) from unique_hold where unique_key = 'run'"),
     case("select hold_from_tick($queued, now())"),
     case("select forget_received($gathering), take_back_all($gathering)"),
