@@ -594,7 +594,8 @@ class JobCancelled(SupervisorError):
       stopped waiting, for example at its deadline.
     * `rejected`: the handler raised `Reject`.
     * `expired`: the job did not start within `start_within`.
-    * `replaced`: the job got a successor through `on_conflict="replace"` while it ran, and then began to sleep or wait.
+    * `replaced`: the job got a successor through `on_conflict="replace"` while it ran, and would then have had to
+      wait, for example for a retry.
     * `deleted`: someone deleted the job.
 
     Attributes:
