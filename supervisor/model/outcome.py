@@ -371,6 +371,11 @@ class Outcome:
         """The handler caught the error of *step* and acted on it, and then raised *exc*."""
         return cls(JobEvent.DEAD, _error_text(exc), None, "handled").with_handled_step_note(step, job_id)
 
+    def with_ascii_error(self) -> Outcome:
+        """This outcome, with an error that a database of any encoding can store."""
+        text = self.error and cut_middle(self.error.encode("ascii", "backslashreplace").decode(), MAX_ERROR_BYTES)
+        return replace(self, error=text)
+
     def with_handled_step_note(self, step: str, job_id: int) -> Outcome:
         """This outcome, with an error that also says why a plain retry does not repeat the failed *step*."""
         headline, _, details = (self.error or "").partition("\n")

@@ -1,7 +1,8 @@
 """The messages between parent and worker.
 
     parent -> worker   Lanes, Foreign, NeedStates, Slots, Wake, Isolate, HandBack, CancelJob, Fence, Drain, Stop
-    worker -> parent   Starting, CompanionWanted, Ready, Hungry, More, Isolated, LimitReached, Drained, BootFailed
+    worker -> parent   Starting, CompanionWanted, Ready, Hungry, More, Isolated, Lingering, LimitReached, Drained,
+                       BootFailed
 
 The messages about extra workers are in hand_over_messages.py.
 
@@ -26,6 +27,7 @@ from typing import Annotated, Any, Final, Literal, NamedTuple
 from pydantic import ConfigDict, Field, TypeAdapter, ValidationError
 
 from supervisor.model.cron import CronEntry
+from supervisor.model.transitions import JobEvent
 from supervisor.wire.hand_over_messages import HandOverMessage, ProcessNeeds
 
 MAX_TEXT: Final = 100_000  # characters of a traceback; so the longest message stays far below channel.MAX_MESSAGE_BYTES
@@ -285,6 +287,29 @@ class Isolated:
 
 
 @dataclass(frozen=True, slots=True)
+class Lingering:
+    """An unsuccessful run is waiting for its threads. If the worker ends first, the parent stores this settlement.
+
+    The scoreboard has no room for the whole error, the name of a need or the backoff.
+    """
+
+    entry: int  # the index of the run's entry on the scoreboard
+    job_id: int
+    token: int
+    event: JobEvent
+    error: str | None
+    delay_s: float | None
+    reason: str | None  # as `Outcome.sql_reason`
+    base_s: float
+    cap_s: float
+    t: Literal["lingering"] = "lingering"
+
+    @property
+    def key(self) -> Hashable:
+        return (self.t, self.entry)
+
+
+@dataclass(frozen=True, slots=True)
 class LimitReached:
     """The worker has reached this *limit* and claims no more jobs. It waits to be recycled."""
 
@@ -335,7 +360,9 @@ class BootFailed:
 
 
 ToWorker = Wake | Lanes | Foreign | NeedStates | Slots | Isolate | HandBack | Drain | CancelJob | Fence | Stop
-ToParent = Starting | CompanionWanted | Ready | Hungry | More | Isolated | LimitReached | Drained | BootFailed
+ToParent = (
+    Starting | CompanionWanted | Ready | Hungry | More | Isolated | Lingering | LimitReached | Drained | BootFailed
+)
 Message = ToWorker | ToParent | HandOverMessage
 
 

@@ -4,6 +4,7 @@ import asyncio
 import os
 from collections.abc import Iterator
 from contextlib import closing
+from pathlib import Path
 
 import psycopg
 import pytest
@@ -50,6 +51,15 @@ def test_an_error_with_a_character_that_the_database_lacks_is_stored_with_an_esc
     with Service(ascii_db, processes=1):
         ascii_db.wait_for("select count(*)::int from supervisor.dead_letter", 1)
     assert ascii_db.value("select last_error from supervisor.dead_letter").startswith("ValueError: no \\U0001f642")
+
+
+@pytest.mark.parametrize("ascii_db", ["LATIN1"], indirect=True)
+def test_the_parent_also_escapes_the_error_of_a_run_with_a_stuck_thread(ascii_db: Database, tmp_path: Path) -> None:
+    with psycopg.connect(ascii_db.conninfo, autocommit=True) as conn:
+        enqueue(conn, "u.stuck", {"until": str(tmp_path / "never"), "then": "long"}, max_attempts=1)
+    with Service(ascii_db, processes=1, handlers="tests.process.unfinished_handlers"):
+        ascii_db.wait_for("select count(*)::int from supervisor.dead_letter", 1, 20)
+    assert "\\u20ac" in ascii_db.value("select last_error from supervisor.dead_letter")
 
 
 def test_a_job_with_a_byte_that_is_not_utf8_is_dead_alone(ascii_db: Database) -> None:

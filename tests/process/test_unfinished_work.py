@@ -123,6 +123,39 @@ def test_the_failure_of_a_run_with_a_stuck_thread_is_stored_when_its_worker_has_
     wait_status(db, enqueue(db, "t.sleep", {"seconds": 0}), "done")
 
 
+def is_postponed(db, job_id):
+    return db.value("select run_at > now() + interval '10 minutes' from supervisor.job where id = %s", [job_id])
+
+
+@pytest.mark.parametrize("kind", ["u.stuck_function", "u.stuck_backoff", "u.stuck_rule", "u.stuck_isolated"])
+def test_a_run_with_a_stuck_thread_keeps_its_backoff(db, service, end, kind):
+    [job_id] = enqueue(db, kind, {"until": str(end), "then": "error"})
+
+    service(handlers=HANDLERS, processes=1).wait_event("worker.recovered", DEADLINE_S, failed=1)
+
+    assert is_postponed(db, job_id)
+
+
+def test_a_run_with_a_stuck_thread_reports_its_unavailable_dependency(db, service, end):
+    [job_id] = enqueue(db, "u.stuck", {"until": str(end), "then": "unavailable"})
+
+    service(handlers=HANDLERS, processes=1).wait_event("worker.recovered", DEADLINE_S, unavailable=1)
+
+    db.wait_for("select array_agg(name) from supervisor.need", ["the-billing-provider"], DEADLINE_S)
+    assert (is_postponed(db, job_id), job(db, job_id)["attempts"]) == (True, 0)
+
+
+def test_a_run_whose_thread_outlasts_a_shutdown_keeps_its_backoff_and_its_whole_error(db, service, end):
+    [job_id] = enqueue(db, "u.lingers", {"until": str(end), "then": "long"})
+    running = service(handlers=HANDLERS, processes=1, drain_timeout_s=1)
+    wait_noted(db, "left")
+
+    running.stop()
+
+    assert is_postponed(db, job_id)
+    assert "\u20ac" in job(db, job_id)["last_error"]
+
+
 @pytest.mark.parametrize("kind", ["u.fallback", "u.sync_fallback"])
 def test_a_workflow_gets_the_error_of_a_step_with_a_stuck_thread_in_another_process(db, service, end, kind):
     [job_id] = enqueue(db, kind, {"until": str(end)}, max_attempts=1)

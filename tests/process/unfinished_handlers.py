@@ -5,11 +5,15 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from supervisor import Batch, Ended, Job, Reject, Retry, Snooze, handler, on_error, workflow
+from supervisor import Backoff, Batch, Ended, Job, Reject, Retry, Snooze, Unavailable, handler, on_error, workflow
 from supervisor.errors import StepTimeout
 from tests.support.handlers import record
 
 ERRORS = {"error": ConnectionError(), "retry": Retry(), "snooze": Snooze(0), "reject": Reject("declined")}
+ERRORS |= {
+    "unavailable": Unavailable("the-billing-provider", retry_after=7200),
+    "long": ValueError("." * 200 + "\u20ac"),
+}
 
 
 @on_error
@@ -88,6 +92,12 @@ async def abandon(job: Job, until: str, then: str) -> None:
 
 
 handler("u.abandons", kill_after=600, backoff=lambda _: 0)(abandon)
+handler("u.stuck", kill_after=0.2)(abandon)
+handler("u.stuck_function", kill_after=0.2, backoff=lambda _: 7200)(abandon)
+handler("u.stuck_backoff", kill_after=0.2, backoff=Backoff(7200, 7200))(abandon)
+handler("u.stuck_rule", kill_after=0.2, retry_on={ConnectionError: Backoff(7200, 7200)})(abandon)
+handler("u.stuck_isolated", kill_after=0.2, isolated=True, backoff=lambda _: 7200)(abandon)
+handler("u.lingers", kill_after=600, backoff=lambda _: 7200)(abandon)
 
 
 @handler("u.isolated", isolated="reuse", kill_after=0.2)

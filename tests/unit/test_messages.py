@@ -8,6 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from supervisor.model.cron import CronEntry
+from supervisor.model.transitions import JobEvent
 from supervisor.wire.messages import (
     BootFailed,
     CancelJob,
@@ -17,6 +18,7 @@ from supervisor.wire.messages import (
     LaneName,
     Lanes,
     LaneStart,
+    Lingering,
     Message,
     More,
     Ready,
@@ -41,6 +43,7 @@ ALL: list[Message] = [
     Hungry(None, True),
     Hungry(0.25, False),
     More(),
+    Lingering(0, 2**62, 3, JobEvent.FAILED, "é", None, "error", 1, 60.0),
     Drained(3, 2, 1),
     BootFailed("Traceback\n  ..."),
 ]

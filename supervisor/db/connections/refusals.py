@@ -14,6 +14,8 @@ from typing import Final
 
 from supervisor.db.connections.link import RETRYABLE_SQLSTATES
 
+NOT_IN_ENCODING: Final = "22P05"
+"""The SQLSTATE for a character that the encoding of the database lacks."""
 _SERVER_STATE_CLASSES: Final = frozenset({"08", "25", "26", "28", "3D", "3F", "42", "53", "57", "58", "F0", "XX"})
 """The SQLSTATE classes caused by the server's state. Class 26 means that psycopg has deallocated the prepared
 statements after a rollback; the next call prepares its statement again.

@@ -30,6 +30,7 @@ from supervisor.db.connections.handler_pools import HandlerPools
 from supervisor.db.connections.link import Link, first_line
 from supervisor.db.queries import worker as worker_sql
 from supervisor.errors import DatabaseUnavailable
+from supervisor.model.backoff import Backoff
 from supervisor.model.claims import Lane, Mark, mark_at
 from supervisor.model.handler import Handler
 from supervisor.model.hooks import hooks
@@ -51,6 +52,7 @@ from supervisor.wire.messages import (
     Isolate,
     Lanes,
     LimitReached,
+    Lingering,
     Message,
     More,
     Ready,
@@ -77,6 +79,7 @@ from supervisor.worker.lifecycle.drain import WorkerDrain, close_quietly
 from supervisor.worker.lifecycle.patch_probes import probe_patches
 from supervisor.worker.lifecycle.start_hooks import StartHooks
 from supervisor.worker.lifecycle.vitals import WorkerStatusPublisher
+from supervisor.worker.results.result_writer import settlement_of
 from supervisor.worker.results.run_metrics import RunMetrics
 from supervisor.worker.running.executor import Executor, Sink
 from supervisor.worker.running.main_thread import MainThread, needs_main_thread
@@ -92,6 +95,7 @@ from supervisor.worker.services.transactions import Transactions
 from supervisor.worker.state.claim_size import prefetch_of
 from supervisor.worker.state.hand_overs import HandOvers, process_needs_of
 from supervisor.worker.state.recycling import WorkerLimits
+from supervisor.worker.state.run import Run
 from supervisor.worker.state.session import Session, keep_alive
 from supervisor.worker.state.worker_jobs import WorkerJobs
 
@@ -209,6 +213,7 @@ class Worker:
         self._executor = executor = self._claim_loop.executor
         self._jobs: WorkerJobs = executor.jobs
         self._pacer, self._calls, self._lending = executor.pacer, executor.calls, executor.lending
+        self._calls.ends.on_lingering = self._send_settlement
         self._vitals = WorkerStatusPublisher(
             self._board, self._jobs, self._pacer, self._claim_loop, pools, self._links, self._replace_worker
         )
@@ -424,6 +429,13 @@ class Worker:
 
     def _send(self, message: Message) -> None:
         self._channel.send(message)
+
+    def _send_settlement(self, run: Run) -> None:
+        item = settlement_of(run, Backoff(self._settings.retry_base_s, self._settings.retry_cap_s))
+        end = item.outcome
+        self._send(
+            Lingering(run.entry, *run.key, end.event, end.error, end.delay, end.sql_reason, item.base_s, item.cap_s)
+        )
 
     def _report(self, message: Hungry | More) -> None:
         if not self._draining.begun.is_set():

@@ -26,7 +26,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from supervisor.db.connections.link import DatabaseError, Link, first_line
-from supervisor.db.connections.refusals import is_transient_sqlstate
+from supervisor.db.connections.refusals import NOT_IN_ENCODING, is_transient_sqlstate
 from supervisor.db.fetch import rows
 from supervisor.db.queries import run_ends as run_ends_sql
 from supervisor.db.queries import sessions as sessions_sql
@@ -34,11 +34,10 @@ from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import metrics
 from supervisor.model.backoff import Backoff, evaluate_backoff
 from supervisor.model.claims import AckRow, SettledJob, Settlement, WorkAnswer
-from supervisor.model.outcome import MAX_ERROR_BYTES, Outcome
+from supervisor.model.outcome import Outcome
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.database_faults import fault_of, remedy_for
 from supervisor.runtime.log import LogThrottle, get_logger
-from supervisor.runtime.tracebacks import cut_middle
 from supervisor.settings import Settings
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.results.outcome_log import OutcomeLog
@@ -53,7 +52,6 @@ _BATCH_S: Final = 0.025  # successes and suspended workflows
 _BATCH_RESULTS_S: Final = 0.005  # short, because a job runs again if its worker dies before its result is stored
 _BATCH_COUNTS_S: Final = 0.1  # runs that need only be counted
 _RETRY_S: Final = 10.0
-_NOT_IN_ENCODING: Final = "22P05"
 _SUCCESS: Final = Outcome.done()
 
 log = get_logger("worker")
@@ -437,9 +435,8 @@ class ResultWriter:
             self._unsettled.remove(run)
             self._set_aside(run, f"{error.sqlstate}: {first_line(error)}")
             return
-        if error.sqlstate == _NOT_IN_ENCODING and not (error_text := run.outcome.error or "").isascii():
-            escaped = cut_middle(error_text.encode("ascii", "backslashreplace").decode(), MAX_ERROR_BYTES)
-            run.outcome = replace(run.outcome, error=escaped)
+        if error.sqlstate == NOT_IN_ENCODING and not (run.outcome.error or "").isascii():
+            run.outcome = run.outcome.with_ascii_error()
             await self._settle(batch)
             return
         log.error("result.refused", job_id=run.job.id, reason=f"{error.sqlstate}: {first_line(error)}")

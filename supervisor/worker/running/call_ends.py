@@ -70,6 +70,8 @@ class CallEnds:
         """Runs whose calls have returned, until the executor finishes them."""
         self.stuck: set[RunKey] = set()
         """The runs that last only because of threads which do not end."""
+        self.on_lingering: Callable[[Run], None] | None = None
+        """Called with each unsuccessful run that begins to wait for its threads, and may so outlast the worker."""
 
     def watch_new_tasks(self) -> None:
         """Make sure that the end of each task that was just created is noticed.
@@ -159,6 +161,9 @@ class CallEnds:
         return True
 
     async def _wait_for_threads(self, run: Run) -> None:
+        if self.on_lingering is not None:
+            for member in filter(_is_unfinished, run.batch_runs or (run,)):
+                self.on_lingering(member)
         if await thread_calls.wait(run, self._kill_after_s(run)):
             return
         metrics().errors.labels("stuck_thread").inc()

@@ -59,6 +59,7 @@ from supervisor.wire.messages import (
     Hungry,
     Isolated,
     LimitReached,
+    Lingering,
     Message,
     More,
     Ready,
@@ -369,6 +370,8 @@ class Fleet(FleetEvents):
                 self.on_full_claim(worker)
             case Isolated():
                 self.on_isolated(worker, message)
+            case Lingering():
+                worker.lingering[message.entry] = message
             case LimitReached():
                 self.recycling.recycle_at_limit(worker, message.limit)
             case Retiring():

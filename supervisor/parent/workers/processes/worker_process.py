@@ -21,6 +21,7 @@ from supervisor.wire.messages import (
     BootFailed,
     Drain,
     Fence,
+    Lingering,
     Message,
     Starting,
     Stop,
@@ -87,6 +88,8 @@ class WorkerProcess:
         self.memory = MemoryMeter(self.pid)
         self.leftover_threads: tuple[str, ...] = ()
         """The threads of isolated runs that were still alive when it had drained."""
+        self.lingering: dict[int, Lingering] = {}
+        """For each entry of its scoreboard, the latest run that had to wait for its threads."""
         self.memory_limit_error = ""
         """By how much it has exceeded `max_memory_mb`, as a clause, if it was killed for that."""
         self._on_overdue = on_overdue

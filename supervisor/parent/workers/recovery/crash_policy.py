@@ -39,7 +39,7 @@ Elsewhere: the scoreboard (wire/scoreboard.py); what each event costs the job (`
 jobs of a lost machine, which leaves no scoreboard (functions/070_sweep.sql).
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -56,6 +56,7 @@ from supervisor.model.outcome import (
 from supervisor.model.transitions import JobEvent
 from supervisor.parent.workers.processes.exit_reasons import OVER_MEMORY_LIMIT
 from supervisor.runtime.tracebacks import shorten_traceback
+from supervisor.wire.messages import Lingering
 from supervisor.wire.scoreboard import Phase, ScoreboardEntry, ScoreboardSnapshot
 
 _SUSPECT_SPACING_S: Final = 0.001
@@ -83,13 +84,21 @@ class Death:
 
 
 def settlements_after_crash(
-    board: ScoreboardSnapshot, death: Death, *, base_s: float, cap_s: float
+    board: ScoreboardSnapshot, death: Death, *, base_s: float, cap_s: float, lingering: Iterable[Lingering] = ()
 ) -> list[Settlement]:
-    """Return one settlement for each job that the worker held."""
+    """Return one settlement for each job that the worker held. Those in *lingering* are the worker's own."""
     # Two runs of one job count as one suspect. The first of them had lost its lease.
     started = list({entry.job_id: entry for entry in board.entries if entry.phase is Phase.STARTED}.values())
+    reported = {
+        (run.job_id, run.token): Settlement(
+            run.job_id, run.token, Outcome(run.event, run.error, run.delay_s, run.reason), run.base_s, run.cap_s
+        )
+        for run in lingering
+    }
     return [
-        Settlement(entry.job_id, entry.token, _outcome(entry, started, death), base_s, cap_s) for entry in board.entries
+        reported.get((entry.job_id, entry.token))
+        or Settlement(entry.job_id, entry.token, _outcome(entry, started, death), base_s, cap_s)
+        for entry in board.entries
     ]
 
 

@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import Final
 
 from supervisor.db.connections.link import DatabaseError, first_line, in_transaction
+from supervisor.db.connections.refusals import NOT_IN_ENCODING
 from supervisor.db.connections.shared_links import AnyLink
 from supervisor.db.queries import run_ends as run_ends_sql
 from supervisor.db.queries import sessions as sessions_sql
@@ -117,7 +118,9 @@ class CrashRecovery:
             self.runs_counted_by(worker.identity) - worker.initial_run_count - board.runs_in_metrics
         )
         settings = self._settings
-        settlements = settlements_after_crash(board, death, base_s=settings.retry_base_s, cap_s=settings.retry_cap_s)
+        settlements = settlements_after_crash(
+            board, death, base_s=settings.retry_base_s, cap_s=settings.retry_cap_s, lingering=worker.lingering.values()
+        )
         try:
             moved, live, finished = await self._store(worker.number, board, settlements, cut_short_runs(board, death))
             moved += [SettledJob(job_id, "done", None) for job_id, _ in finished]
@@ -207,6 +210,8 @@ class CrashRecovery:
             try:
                 return await self._link.call(lambda conn: in_transaction(conn, apply))
             except (DatabaseUnavailable, DatabaseError) as error:
+                if isinstance(error, DatabaseError) and error.sqlstate == NOT_IN_ENCODING:
+                    settlements = [replace(item, outcome=item.outcome.with_ascii_error()) for item in settlements]
                 self._log_throttle.emit(log.warning, "recovery.delayed", slot=number, reason=first_line(error))
                 await asyncio.sleep(pauses.next_s() * random.uniform(0.5, 1.5))
 
