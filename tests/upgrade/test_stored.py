@@ -146,17 +146,22 @@ def test_a_right_on_all_objects_of_a_kind_covers_new_ones(stored, release, as_sc
 
 
 @pytest.mark.parametrize("as_script", [False, True])
-@pytest.mark.parametrize("release", list(SCHEMAS)[2:])
-def test_a_custom_role_with_the_rights_of_a_worker_has_exactly_those_after_the_upgrade(stored, release, as_script):
+@pytest.mark.parametrize(
+    ("release", "purpose"),
+    [*((release, "worker") for release in list(SCHEMAS)[2:]), ("0.10.0", "operator"), ("0.10.0", "reader")],
+)
+def test_a_custom_role_with_the_rights_of_a_group_has_exactly_those_after_the_upgrade(
+    stored, release, purpose, as_script
+):
     groups = roles.names(stored.name)
     stored.server.execute(" ".join(roles.creations(groups.values())))
     assert releases.of(release).command(stored, "migrate", "--roles", "--role-prefix", stored.name).returncode == 0
-    for name, right, _ in held_by(stored, groups["worker"]):
+    for name, right, _ in held_by(stored, groups[purpose]):
         stored.execute(f"grant {right} on {'function ' if right == 'EXECUTE' else 'supervisor.'}{name} to pg_monitor")
 
     upgrade(stored, release, as_script)
 
-    difference = held_by(stored, "pg_monitor") ^ held_by(stored, groups["worker"])
+    difference = held_by(stored, "pg_monitor") ^ held_by(stored, groups[purpose])
     assert {one for one in difference if one[1] != "MAINTAIN"} == set()
 
 
@@ -237,12 +242,13 @@ def test_a_custom_producer_still_enqueues_many_jobs(stored):
     [
         (
             "select on supervisor.job, supervisor.step",
-            {"paused_kinds", "repeated_steps", "pending_follow_up", "command_effects"},
+            {"paused_kinds", "repeated_steps", "pending_follow_up", "command_effects", "needed_by_cleanups"},
         ),
         (
             "execute on function supervisor.matching",
-            {"paused_kinds", "repeated_steps", "pending_follow_up", "command_effects"},
+            {"paused_kinds", "repeated_steps", "pending_follow_up", "command_effects", "needed_by_cleanups"},
         ),
+        ("execute on function supervisor.delete_job", {"needed_by_cleanups"}),
         ("execute on function supervisor.celery_put", {"celery_swap", "celery_expire"}),
     ],
 )

@@ -41,7 +41,10 @@ _CLIENT_CALLS: Final = {
     "claim_one": ("is_taken",),
     "retry_job": ("repeated_steps", "orphans", "workflow_fate"),
     "retry_job_from": ("repeated_steps", "retry_workflows"),
+    "delete_job": ("needed_by_cleanups",),
     "repeated_steps": ("command_effects",),
+    "command_effects": ("needed_by_cleanups",),  # the dry run of a deletion
+    "family_notices": ("saga_notices",),
     "step": ("repeated_steps", "command_effects"),
     "job": ("paused_kinds",),
     "matching": ("paused_kinds", "repeated_steps"),
