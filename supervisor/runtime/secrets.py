@@ -321,6 +321,8 @@ def sources() -> tuple[Source, ...]:
 
 _ANY_URL = re.compile(r"[A-Za-z][A-Za-z0-9+.-]{0,30}://")
 _PORT_ONLY = re.compile(r"\d{0,5}(?=[/?,\s'\")\].;]|: |$)")
+# With these schemes, a user without a password is usually a token.
+_URL_TOKEN = re.compile(r"""\b((?:nats|tls|wss?|https?)://)[^\s/:@?#,"'<>\\]+@""", re.IGNORECASE)
 # User:password@host without a scheme.
 _BARE_CREDENTIALS = re.compile(r"(?<![\w/:@*])([\w.+-]{1,64}):[^\s@/]+@(?=[\w\[.-])")
 _SECRET_OPTION = re.compile(
@@ -360,7 +362,7 @@ def mask(text: str) -> str:
             pieces.append(text[last:start])
             pieces.append(_mask_authority(text[start:limit], text[max(0, start - 40) : start].lower()))
             last = limit
-        text = "".join(pieces) + text[last:]
+        text = _URL_TOKEN.sub(rf"\1{HIDDEN}@", "".join(pieces) + text[last:])
     if _names_password(text):
         text = _SECRET_OPTION.sub(lambda match: match["name"] + HIDDEN, text)
     if "@" in text:

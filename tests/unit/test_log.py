@@ -145,6 +145,8 @@ def test_passwords_are_hidden_in_any_shape(password: str) -> None:
     [
         "postgresql://db:5432/shop",
         "postgresql://bob@[::1]:5432/shop",
+        "postgresql://bob@db/shop and ssh://git@host/shop.git",
+        "https://example.com/@bob, https://example.com,bob@example.com",
         "serving on http://127.0.0.1:9090/metrics",
         "password authentication failed for user bob",
         "at 12:30 mail went to a@b.example",
@@ -560,6 +562,15 @@ def test_errors_have_no_values_of_a_query(pipe: Pipe, message: str, shown: str) 
     assert record["error"] == shown
     assert f"ValueError: {shown}" in record["exception"]
     assert f"ValueError: {shown}" in _error_text(error)
+
+
+@pytest.mark.parametrize("scheme", ["nats", "tls", "wss", "https", "git+https"])
+def test_a_token_in_place_of_a_urls_user_is_hidden(pipe: Pipe, scheme: str) -> None:
+    message, shown = (f"no answer from '{scheme}://{user}@host:4222'" for user in ("s3cr_T-k%2B=", "***"))
+    log.configure("json", stream=pipe.stream)
+    logging.getLogger("shop").warning(message)
+    assert [record["event"] for record in pipe.records()] == [shown]
+    assert shown in _error_text(RuntimeError(message))
 
 
 @pytest.mark.parametrize("own_level", [logging.NOTSET, logging.INFO])
