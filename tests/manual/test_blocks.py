@@ -101,6 +101,7 @@ client = AsyncMock()
 client.summarize.return_value.usage.total_tokens = 1200
 """
 STAGES = {
+    "batches.md": Stage(A_DOCUMENT),
     "reference/commands.md": Stage(jobs=job_41),
     "cron.md": Stage(sql="select supervisor.add_schedule('report.daily', 'report.daily', '0 3 * * *')"),
     "dashboard.md": Stage(
