@@ -26,7 +26,7 @@ from supervisor.django.one_database import current_atomic_block, other_database_
 from supervisor.errors import NotExactlyOnce
 from supervisor.model.batch import Batch, first_job
 from supervisor.model.job import Job
-from supervisor.model.run_services import TransactionInStep
+from supervisor.model.run_services import MarkableTransaction, TransactionInStep
 from supervisor.patches.django_internals import is_test_block
 from supervisor.patches.sql_text import ends_transaction, may_modify_data, text_of
 
@@ -60,10 +60,10 @@ def job_atomic(job: Job | Batch[Any], *, read_committed: bool = False) -> Iterat
         begin = job.services.batch_transaction if is_batch else job.services.transaction
         block = begin(partial(_open_transaction, job, alias, read_committed, in_test=job.services.in_test))
         stack.enter_context(block)
-        if isinstance(block, TransactionInStep):
+        if isinstance(block, MarkableTransaction):
             transaction.on_commit(block.mark_committed, using=alias)  # before those of the block, which may raise
-            if was_open:  # by an earlier block of the step
-                stack.enter_context(transaction.atomic(using=alias))
+        if was_open and isinstance(block, TransactionInStep):  # by an earlier block of the step
+            stack.enter_context(transaction.atomic(using=alias))
         stack.enter_context(connections[alias].execute_wrapper(partial(_refuse_transaction_end, job)))
         for other_conn in connections.all():
             if other_conn.alias != alias:

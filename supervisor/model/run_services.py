@@ -46,16 +46,20 @@ class JobTransaction(Protocol):
     ) -> bool | None: ...
 
 
-class TransactionInStep(ABC):
+class MarkableTransaction(ABC):
+    """A `JobTransaction` that a library can tell of its commit, before it calls callbacks that may raise."""
+
+    @abstractmethod
+    def mark_committed(self) -> None:
+        """Record that the library that lent the connection has committed."""
+
+
+class TransactionInStep(MarkableTransaction):
     """A `JobTransaction` inside a step. Leaving its block does not commit yet."""
 
     @abstractmethod
     def after_commit(self, call: Callable[[], Any]) -> Any:
         """Call *call* once the writes of the block are committed."""
-
-    @abstractmethod
-    def mark_committed(self) -> None:
-        """Record that the library that lent the connection has committed."""
 
 
 class LostCallSteps(Protocol):

@@ -337,3 +337,15 @@ def test_the_session_of_a_batch_commits_with_all_of_its_jobs_or_with_none(db, se
 def test_a_batch_without_jobs_has_no_session():
     with pytest.raises(RuntimeError, match="not in a worker"):
         job_session(Batch([{}]))
+
+
+def test_a_failing_after_commit_listener_makes_the_job_dead(db, service):
+    for kind in (kinds.with_failing_listener, kinds.with_failing_listener_async):
+        kind.enqueue(db.connect())
+    service(handlers="tests.support.session_handlers", processes=1)
+
+    db.wait_for("select count(*) from supervisor.dead_letter", 2, 30)
+
+    ends = db.rows("select distinct reason, split_part(last_error, ':', 1) from supervisor.jobs")
+    assert ends == [("committed", "ZeroDivisionError")]
+    assert db.rows(NOTES) == [("written",)] * 2

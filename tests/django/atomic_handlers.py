@@ -23,6 +23,7 @@ THEN = {
     "set_rollback": lambda: transaction.set_rollback(True),
     "commit": lambda: connection.cursor().execute("commit"),
     "catch": _catch,
+    "failing callback": lambda: transaction.on_commit(lambda: 1 / 0),
     "collide": lambda: ContentType.objects.create(app_label="atomic", model="collide"),
 }
 
@@ -42,7 +43,7 @@ def write_batch(items: Batch[dict[str, str]]) -> None:
         for job in items.jobs:
             ContentType.objects.create(app_label="atomic", model=str(job.id))
         THEN[items[0]["then"]]()
-    raise ValueError("too late to fail any job")
+    raise ValueError("after the commit")
 
 
 @handler("atomic.step", max_attempts=2)

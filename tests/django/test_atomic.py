@@ -41,6 +41,23 @@ def test_a_block_commits_with_its_job_or_is_refused(site: Any, db: Database, ser
     assert db.rows(WRITTEN) == [("nothing",), ("read elsewhere",)]
 
 
+def test_a_failing_on_commit_callback_makes_the_job_dead(site: Any, db: Database, service: Any) -> None:
+    db.execute("grant all on django_content_type to public")
+    atomic_handlers.write.enqueue(site, then="failing callback")
+    atomic_handlers.write_batch.enqueue(site, {"then": "failing callback"})
+    service(
+        processes=1,
+        handlers="supervisor.django.handlers,tests.django.atomic_handlers",
+        env={"DJANGO_SETTINGS_MODULE": "tests.support.project.settings"},
+    )
+
+    db.wait_for("select count(*) from supervisor.dead_letter", 2, 30)
+
+    ends = db.rows("select distinct reason, split_part(last_error, ':', 1) from supervisor.jobs")
+    assert ends == [("committed", "ZeroDivisionError")]
+    assert db.rows(WRITTEN) == [("2",), ("failing callback",)]
+
+
 def test_a_failed_block_leaves_the_transaction_of_a_test_usable(site: Any, db: Database) -> None:
     with transaction.atomic():
         for then in ("collide", "set_rollback", "nothing"):
@@ -103,9 +120,9 @@ def test_the_block_of_a_batch_commits_with_all_of_its_jobs_or_with_none(site, db
             handlers="supervisor.django.handlers,tests.django.atomic_handlers",
             env={"DJANGO_SETTINGS_MODULE": "tests.support.project.settings"},
         )
-        db.wait_for("select count(*) from supervisor.job", 0, 60)
+        db.wait_for("select count(*) from supervisor.dead_letter", 6, 60)
     else:
         with transaction.atomic():
             drain(site)
-    assert db.statuses() == {"done": 3, "dead": 3}
+    assert dict(db.rows("select reason, count(*) from supervisor.jobs group by 1")) == {"committed": 3, "attempts": 3}
     assert db.rows(WRITTEN) == [("1",), ("2",), ("3",)]

@@ -3,7 +3,7 @@
 import os
 from typing import Any
 
-from sqlalchemy import insert
+from sqlalchemy import event, insert
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 from supervisor import Batch, Job, enqueue, handler
@@ -73,3 +73,17 @@ def end_itself(job: Job) -> None:
         session.execute(insert(Effect), effect(job, "rolled back"))
         session.rollback()
         enqueue(session, "session.sync")
+
+
+@handler("session.failing_listener")
+def with_failing_listener(job: Job) -> None:
+    with job_session(job) as session:
+        event.listen(session, "after_commit", lambda _: 1 / 0)
+        session.execute(insert(Effect), effect(job, "written"))
+
+
+@handler("session.failing_listener_async")
+async def with_failing_listener_async(job: Job) -> None:
+    async with job_session(job) as session:
+        event.listen(session.sync_session, "after_commit", lambda _: 1 / 0)
+        await session.execute(insert(Effect), effect(job, "written"))

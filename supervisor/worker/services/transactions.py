@@ -34,7 +34,7 @@ from supervisor.db.connections.pool_limits import PoolExhausted
 from supervisor.db.queries.last_statement import LastStatement, send_last, send_last_commits, send_last_sync
 from supervisor.db.queries.run_ends import Cost, ack_statement, store_rate_costs, store_rate_costs_sync
 from supervisor.errors import LeaseLost
-from supervisor.model.run_services import LibraryTransactionFactory
+from supervisor.model.run_services import LibraryTransactionFactory, MarkableTransaction
 from supervisor.worker.services.timeouts import RunTimeouts
 from supervisor.worker.state.run import Run
 
@@ -265,7 +265,7 @@ class StepCommit(HandlerTransaction):
         self.was_sent = accepted
 
 
-class FinishingTransaction(HandlerTransaction):
+class FinishingTransaction(HandlerTransaction, MarkableTransaction):
     """A transaction whose last statement acknowledges the jobs of *runs*: a single run, or one batch."""
 
     def __init__(self, runs: Sequence[Run], transactions: Transactions) -> None:
@@ -315,6 +315,10 @@ class FinishingTransaction(HandlerTransaction):
             run.finishing = succeeded
 
     def _on_commit(self) -> None:
+        self.mark_committed()
+
+    def mark_committed(self) -> None:
+        """Record that the commit has finished the jobs."""
         for run in self._runs:
             run.finished = True
             run.is_reached |= len(self._runs) == 1
