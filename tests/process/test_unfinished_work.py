@@ -50,6 +50,10 @@ def test_a_handler_that_is_killed_after_its_commit_is_dead(db, service, cause):
 
     assert job(db, job_id)["reason"] == "committed"
     assert db.value("select count(*) from supervisor.jobs where kind = 'u.alert'") == 1
+    logged = running.wait_event("job.dead")
+    assert (logged["job_id"], logged["reason"]) == (job_id, "committed")
+    if cause == "deploy":
+        assert "do not run again" in running.wait_event("drain.cut")["did"]
 
 
 def test_in_a_batch_only_the_job_whose_flag_was_read_is_interrupted(db, service):

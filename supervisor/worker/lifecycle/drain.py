@@ -12,6 +12,7 @@ Elsewhere: what begins a drain (main.py); the exit of the process (starting/boot
 
 import asyncio
 import time
+from collections import defaultdict
 from collections.abc import Callable, Coroutine
 from typing import Final
 
@@ -22,6 +23,7 @@ from supervisor.runtime.log import get_logger
 from supervisor.wire.messages import Drained
 from supervisor.worker.claiming.claim_loop import ClaimLoop
 from supervisor.worker.running.executor import Executor
+from supervisor.worker.state.run import Run
 from supervisor.worker.state.session import Session
 
 _PROTECTED_POLL_S: Final = 0.05
@@ -109,15 +111,24 @@ class WorkerDrain:
         Without a parent, the session stays open until its lease expires. Closing it now would let other workers start
         these jobs while nothing guarantees that this process has exited.
         """
-        logger.warning(
-            "drain.cut",
-            slot=self._number,
-            job_ids=sorted({run.job.id for run in executor.active_runs()})[:20],
-            did="interrupted them; they are requeued when their lease expires"
-            if self._orphaned
-            else "interrupted them; they are requeued without using an attempt",
-            remedy=self._remedy(),
-        )
+        ids_by_fate = defaultdict[str, set[int]](set)
+        for run in executor.active_runs():
+            ids_by_fate[self._fate(run)].add(run.job.id)
+        for fate, ids in ids_by_fate.items():
+            logger.warning(
+                "drain.cut",
+                slot=self._number,
+                job_ids=sorted(ids)[:20],
+                did=f"interrupted them; {fate}",
+                remedy=self._remedy(),
+            )
+
+    def _fate(self, run: Run) -> str:
+        if run.finished:
+            return "they do not run again, because their transactions have committed"
+        if run.at_most_once or (run.handler is not None and run.handler.max_crashes == 0 and run.job.max_attempts == 1):
+            return "they do not run again, because they allow no retry"
+        return "they are requeued " + ("when their lease expires" if self._orphaned else "without using an attempt")
 
     def _remedy(self) -> str:
         if self.fenced:

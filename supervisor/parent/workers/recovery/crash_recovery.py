@@ -31,7 +31,7 @@ from supervisor.db.queries.worker import Connection
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import bounded_label, metrics, totals
 from supervisor.model.claims import SettledJob, Settlement
-from supervisor.model.outcome import Outcome
+from supervisor.model.outcome import COMMITTED, Outcome
 from supervisor.model.transitions import JobEvent
 from supervisor.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.parent.workers.recovery.crash_policy import (
@@ -172,8 +172,11 @@ class CrashRecovery:
         settings = self._settings
         sessions = [session for session in (board.session, board.next_session) if session]
 
+        buried: dict[int, Settlement] = {}
+
         async def apply(conn: Connection) -> tuple[list[SettledJob], bool, set[tuple[int, int]]]:
             moved = []
+            buried.clear()
             # This also locks the sessions against the reaper, which would charge jobs without knowing what ran.
             live = await sessions_sql.renew(conn, settings.schema_, sessions=sessions, lease_s=settings.lease_s)
             for session in sessions:
@@ -194,6 +197,7 @@ class CrashRecovery:
                     if await run_ends_sql.bury_if_finished(conn, settings.schema_, item.id, item.token, error):
                         moved.append(SettledJob(item.id, "dead", None))
                         moved_ids.add(item.id)
+                        buried[item.id] = item
             unmoved = [
                 (entry.job_id, entry.token)
                 for entry in board.entries
@@ -208,12 +212,18 @@ class CrashRecovery:
         pauses = RetryDelays(*_PAUSE_S)
         while True:
             try:
-                return await self._link.call(lambda conn: in_transaction(conn, apply))
+                stored = await self._link.call(lambda conn: in_transaction(conn, apply))
             except (DatabaseUnavailable, DatabaseError) as error:
                 if isinstance(error, DatabaseError) and error.sqlstate == NOT_IN_ENCODING:
                     settlements = [replace(item, outcome=item.outcome.with_ascii_error()) for item in settlements]
                 self._log_throttle.emit(log.warning, "recovery.delayed", slot=number, reason=first_line(error))
                 await asyncio.sleep(pauses.next_s() * random.uniform(0.5, 1.5))
+            else:
+                kinds = {entry.job_id: entry.kind for entry in board.entries}
+                for job_id, item in buried.items():
+                    headline = (item.outcome.error or "").partition("\n")[0]
+                    log.error("job.dead", job_id=job_id, kind=kinds[job_id], error=headline, reason=COMMITTED)
+                return stored
 
     def _count_runs(
         self,
