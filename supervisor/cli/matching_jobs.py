@@ -201,6 +201,11 @@ def _print_skipped(
             f"skipping {count_with_noun(skipped, 'job that was', 'jobs that were')} rejected on purpose (Reject): "
             "to retry one, give its id"
         )
+    if selection.no_committed and (skipped := extra_matches(replace(selection, no_committed=False))) > 0:
+        print_notice(
+            f"skipping {count_with_noun(skipped, 'job whose transaction has', 'jobs whose transactions have')} "
+            "committed: a retry would repeat those writes, so do the remaining work by hand"
+        )
     if selection.no_replaced and (skipped := extra_matches(replace(selection, no_replaced=False))) > 0:
         print_notice(
             f"skipping {count_with_noun(skipped, 'child job that was', 'child jobs that were')} replaced: "

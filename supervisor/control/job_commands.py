@@ -32,6 +32,7 @@ class RetryJobs(JobCommand):
 
     A workflow resumes after its finished steps. A filter takes only dead jobs, unless you give a status. It skips jobs
     that were rejected on purpose (Reject), and child jobs whose workflow has replaced them or has been compensated.
+    A job that is dead with the reason `committed` cannot be retried.
     """
 
     name = verb = "retry"
@@ -57,7 +58,7 @@ class RetryJobs(JobCommand):
 
     @classmethod
     def select(cls, values: Mapping[str, Any], *, any_name: bool = False) -> Selection:
-        selection = replace(super().select(values, any_name=any_name), no_replaced=True)
+        selection = replace(super().select(values, any_name=any_name), no_committed=True, no_replaced=True)
         if "failure" not in selection.conditions:
             return replace(selection, no_rejected="cancelled" in selection.statuses)
         if "dead" not in selection.statuses:

@@ -186,8 +186,8 @@ def retry_jobs(
     """Requeue dead jobs, and reset their attempt and crash counts.
 
     To retry cancelled jobs with a filter, pass `status="cancelled"`. A filter skips jobs that were rejected
-    (`Reject`), and child jobs whose workflow has replaced them or has been compensated. The common arguments are
-    described under `cancel_jobs`.
+    (`Reject`), and child jobs whose workflow has replaced them or has been compensated. A job that is dead with the
+    reason `committed` is always skipped. The common arguments are described under `cancel_jobs`.
 
     If you pass *jobs* by id and a queued or running job holds the unique key of any of them, the database raises a
     unique violation (23505) and no job is requeued.

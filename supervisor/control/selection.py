@@ -239,6 +239,7 @@ class Selection:
         only_ids: Only jobs with one of these ids, which are sorted. This is for commands, not for lists.
         no_follow_ups: Exclude failure handlers and their child jobs.
         no_rejected: Exclude jobs whose handler has raised `Reject`.
+        no_committed: Exclude jobs that are dead although their transaction has committed.
         no_replaced: Exclude child jobs that their workflow has replaced with new ones.
         with_held: Count a workflow that is dead until other code is deployed as queued.
     """
@@ -248,6 +249,7 @@ class Selection:
     only_ids: tuple[int, ...] | None = None
     no_follow_ups: bool = False
     no_rejected: bool = False
+    no_committed: bool = False
     no_replaced: bool = False
     with_held: bool = False
 
@@ -269,7 +271,9 @@ class Selection:
     def document(self, at: int | None = None) -> dict[str, object]:
         """The filter as JSON data for the SQL. *at* is when the operator was asked to confirm, in epoch seconds."""
         flags: dict[str, object] = {
-            name: True for name in ("no_follow_ups", "no_rejected", "no_replaced") if getattr(self, name)
+            name: True
+            for name in ("no_follow_ups", "no_rejected", "no_committed", "no_replaced")
+            if getattr(self, name)
         }
         if self.with_held and "queued" in self.statuses:
             flags |= {"status": (*self.statuses, "dead"), "with_held": True}

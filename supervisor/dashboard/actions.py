@@ -22,6 +22,7 @@ from starlette.datastructures import QueryParams
 from supervisor.adapters.operation import Operation
 from supervisor.control import job_commands, jobs, paging, signals
 from supervisor.control.commands import JobCommand
+from supervisor.control.selection import Selection
 from supervisor.dashboard import parameters
 from supervisor.dashboard.correction import correct
 from supervisor.dashboard.error_pages import RequestRefused
@@ -43,7 +44,18 @@ from supervisor.runtime.log import get_logger
 
 JOB_COMMANDS: Final = {command.name.partition("-")[0]: command for command in job_commands.COMMANDS}
 COMMANDS: Final = (*JOB_COMMANDS, "force", "answer", "signal", "send", "correct")
-_COUNTS: Final = ("done", "asked", "taken", "missing", "waiting", "recorded", "orphans", "dropped", "replaced")
+_COUNTS: Final = (
+    "done",
+    "asked",
+    "taken",
+    "missing",
+    "waiting",
+    "recorded",
+    "orphans",
+    "dropped",
+    "replaced",
+    "committed",
+)
 FORCE_GRACE_S: Final = 5.0
 """How long a handler may take to stop before its worker is killed, if a job is cancelled by force."""
 QUEUE_COMMANDS: Final = ("pause", "resume", "limit", "unlimit", "rate", "unrate")
@@ -97,6 +109,7 @@ class ActionResult:
         asked, recorded: Its `asked_to_stop` and `cancellations_recorded`.
         dropped: 1 if a schedule has lost runs that were due.
         replaced: Child jobs that were left out, because their workflow has replaced them.
+        committed: Dead jobs that were left out, because their transaction has committed.
     """
 
     command: str
@@ -109,6 +122,7 @@ class ActionResult:
     orphans: int = 0
     dropped: int = 0
     replaced: int = 0
+    committed: int = 0
 
     def __add__(self, other: ActionResult) -> ActionResult:
         return ActionResult(self.command, *map(sum, zip(astuple(self)[1:], astuple(other)[1:], strict=True)))
@@ -194,6 +208,8 @@ class ActionResult:
             parts.append(f"{_jobs_text(self.orphans)} left out: the workflow has been compensated.")
         if self.replaced:
             parts.append(f"{_jobs_text(self.replaced)} left out: the workflow has enqueued new child jobs instead.")
+        if self.committed:
+            parts.append(f"{_jobs_text(self.committed)} left out: a retry would repeat a committed transaction.")
         if self.asked > self.recorded:
             limit = f" within {FORCE_GRACE_S:g} s" if self.command == "force" else ""
             parts.append(f"{_jobs_text(self.asked - self.recorded)} running and asked to stop{limit}.")
@@ -372,20 +388,23 @@ async def run_failure_action(answers: SharedAnswers, trials: Trials, fields: Map
             trials.start(failure, {"rehearse": "rehearsal"}.get(command, command))
         log_action("dashboard.order", order=command, failure=failure)
         return ActionResult(command)
+    selection = job_commands.RetryJobs.select({"failure": failure})
+    left_out = partial(_count_left_out, selection=selection)
     result = ActionResult(
-        "retry", replaced=await answers.read_long_operation(partial(_count_replaced, failure=failure))
+        "retry",
+        replaced=await answers.read_long_operation(partial(left_out, wider=replace(selection, no_replaced=False))),
+        committed=await answers.read_long_operation(partial(left_out, wider=replace(selection, no_committed=False))),
     )
-    async for ids, _ in answers.batches(job_commands.RetryJobs.select({"failure": failure})):
+    async for ids, _ in answers.batches(selection):
         if ids:
             result += await run_job_action(answers, "retry", ids, failure_retry_fields(fields))
     log_action("dashboard.order", order="retry", failure=failure, done=result.done, asked=0)
     return replace(result, missing=0)
 
 
-def _count_replaced(schema: str, failure: str) -> Operation[int]:
-    """How many dead jobs of *failure* are replaced child jobs. 0 if the failure has too many jobs to tell."""
-    selection = job_commands.RetryJobs.select({"failure": failure})
-    dead = yield from paging.count(schema, replace(selection, no_replaced=False), max_count=MAX_COUNTED, kept=None)
+def _count_left_out(schema: str, selection: Selection, wider: Selection) -> Operation[int]:
+    """How many jobs of *wider* are not in *selection*. 0 if there are too many jobs to tell."""
+    dead = yield from paging.count(schema, wider, max_count=MAX_COUNTED, kept=None)
     if dead.more or not dead.ids:
         return 0
     retryable = yield from paging.count(schema, replace(selection, only_ids=tuple(sorted(dead.ids))))

@@ -41,7 +41,7 @@ from supervisor.db.statements import queue_schema, render
 from supervisor.django.database import queue_alias, queue_connection
 from supervisor.django.models import Job, Queue, Schedule
 from supervisor.errors import InvalidJob, SupervisorError
-from supervisor.model.outcome import REJECTED
+from supervisor.model.outcome import COMMITTED, REJECTED
 from supervisor.runtime.encryption import key_id_of
 from supervisor.runtime.formatting import clean, first_line, format_duration, rate
 from supervisor.runtime.tracebacks import shorten_traceback
@@ -351,6 +351,8 @@ class JobAdmin(QueueAdminBase):
         reasons = ", or ".join(filter(None, (kind.ineligible_phrase, kind.skip_reason)))
         skipped_label = _SKIPPED_LABELS.get(kind.name, f"Skipped ({reasons})")
         skipped_label += ", or its workflow has been compensated" * bool(answer.orphans)
+        if kind.name == "retry" and any(job.reason == COMMITTED for job in selected_jobs):
+            skipped_label += ", or its transaction has committed"
         self.command(request, selected_jobs, lambda job: job.pk not in unchanged_ids, kind.past_tense, skipped_label)
         return None
 
@@ -360,6 +362,9 @@ class JobAdmin(QueueAdminBase):
         from supervisor.control.job_commands import DEPENDENT_WORK_CHOICES, RetryJobs
 
         ids = list(jobs.values_list("pk", flat=True)) if isinstance(jobs, QuerySet) else [job.pk for job in jobs]
+        if kind is RetryJobs:
+            committed = Job.objects.using(queue_alias()).filter(pk__in=ids, status="dead", reason=COMMITTED)
+            ids = sorted(set(ids).difference(committed.values_list("pk", flat=True)))
         try:
             preview: Any = adapters.of(queue_connection()).run(
                 consequences.preview(queue_schema(None), _build_command(request, kind), ids)

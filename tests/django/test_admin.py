@@ -243,6 +243,16 @@ def test_a_retry_of_all_that_match_takes_only_dead_jobs(browser: Any, db: Databa
     assert db.rows("select status from supervisor.jobs order by id") == [("cancelled",), ("queued",)]
 
 
+def test_a_retry_says_that_a_transaction_has_committed(browser: Any, db: Database) -> None:
+    admin, jobs = browser("view_job", "change_job"), [enqueue(connection, "k").id]
+    told(admin, "job/", action="cancel", _selected_action=jobs)
+    db.execute("update supervisor.dead_letter set status = 'dead', reason = 'committed'")
+
+    [said] = told(admin, "job/", action="retry", _selected_action=jobs)
+
+    assert said.endswith("or its transaction has committed: 1")
+
+
 def test_a_job_shows_only_the_headers_of_the_application(browser: Any) -> None:
     job = enqueue(connection, "k", headers={"tenant": "acme", "supervisor-round": 81}).id
     page = browser("view_job").get(f"/admin/supervisor/job/{job}/change/").content.decode()

@@ -7,6 +7,7 @@ from tests.dashboard.conftest import dashboard  # noqa: F401
 from tests.e2e.test_cli import cli  # noqa: F401
 from tests.follow_ups.test_child_jobs import Trip, refunded
 from tests.follow_ups.test_dependent_work import own_registry  # noqa: F401
+from tests.support.jobs import dead
 
 # ruff: noqa: F811 - the fixtures
 
@@ -39,6 +40,24 @@ def test_a_retry_takes_neither_cancelled_jobs_nor_orphans(db, by_filter, way):
     by_filter(way, "retry")
 
     assert trip.work() == ["invoice"]
+
+
+def test_a_retry_counts_no_job_whose_transaction_has_committed_and_says_why(db, cli, dashboard):
+    committed, _ = dead(db, "k")
+    db.execute("update supervisor.dead_letter set reason = 'committed'")
+    page, retry = dashboard(), ("jobs", "retry", "--kind", "k")
+    [failure] = page.json("/failures")["failures"]
+
+    preview, answer = cli(*retry, "--dry-run"), cli(*retry, "--yes")
+
+    assert "would retry 0 jobs" in preview.out
+    assert all("skipping 1 job whose transaction has committed" in ran.err for ran in (preview, answer))
+    assert retry_jobs(db.connect(), kind="k", dry_run=True).retried == 0
+    assert db.value("select retried from supervisor.retry_jobs(kind => 'k', dry_run => true)") == 0
+    assert page.json("/jobs/all?order=retry&kind=k")["matching"] == 0
+    said = page.order("/failures/order", order="retry", failure=failure["id"]).headers["location"]
+    assert "would repeat a committed transaction" in page.get(said).text
+    assert db.rows("select id from supervisor.dead_letter") == [(committed,)]
 
 
 @pytest.mark.parametrize("way", ["command line", "python", "dashboard"])

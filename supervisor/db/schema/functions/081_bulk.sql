@@ -99,7 +99,8 @@ begin
     select m.ids, m.edge into v_ids, edge
       from {schema}.matching(false, statuses, null, kind, queue, older_than, key, after,
                              coalesce(upto, 9223372036854775807), most, 20000) m;
-    v_ids := array(select d.id from {schema}.dead_letter d where d.id = any (v_ids) and d.reason <> 'rejected' and not {seam.is_replaced(d)});
+    v_ids := array(select d.id from {schema}.dead_letter d where d.id = any (v_ids) and d.reason not in ('rejected', 'committed')
+                      and not {seam.is_replaced(d)});
     v_ids := array(select unnest(v_ids) except {seam.orphans(v_ids)} order by 1);
     retried := 0;
     taken := 0;

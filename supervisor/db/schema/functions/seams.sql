@@ -466,6 +466,8 @@ and (not $1 ? 'compensation' or x.status = 'dead' and x.headers -> {follow_up_he
                                 and {schema}.held_compensation(x.id) is not null)
 and (not $1 ? 'no_rejected' or x.status <> 'cancelled' or not exists (
          select from {schema}.dead_letter d where d.id = x.id and d.reason = 'rejected' offset 0))
+and (not $1 ? 'no_committed' or x.status <> 'dead' or not exists (
+         select from {schema}.dead_letter d where d.id = x.id and d.reason = 'committed' offset 0))
 and (not $1 ? 'no_replaced' or not {seam.is_replaced(x)})
 and (not $1 ? 'with_held' or x.status <> 'dead' or not x.headers ? {cancel_header} and {schema}.waits_for_code(x.id))
 and (not $1 ? 'no_follow_ups' or not x.headers ?| array[{follows_header}, {parent_header}] or not {schema}.follows_up(x.headers))
