@@ -22,7 +22,7 @@ from supervisor import adapters
 from supervisor.adapters.base import AsyncAdapter, SyncAdapter
 from supervisor.adapters.operation import drive, drive_async
 from supervisor.db.queries import testing as testing_sql
-from supervisor.db.queries.run_ends import bury_parameters
+from supervisor.db.queries.run_ends import bury_parameters, discarded_parameters
 from supervisor.db.sending import ask
 from supervisor.db.statements import queue_schema
 from supervisor.features.follow_ups import model as follow_up_rules
@@ -269,6 +269,8 @@ class Runs:
             yield ask(schema, "bury_finished", **bury_parameters(job, refusal.error, testing_sql.KEEP_ALL))
         elif done and writes_kept:
             outcome = Outcome.done()
+            if run.has_late_value:
+                yield ask(schema, "mark_discarded", **discarded_parameters([run.key]))
             stored = run.finished and not run.has_unstored_result
             if stored or (yield testing_sql.finish(schema, session, run.ack(), *run.result_and_retention())):
                 settled = SettledJob(job.id, "done", None)

@@ -16,7 +16,7 @@ from __future__ import annotations
 import inspect
 import re
 import typing
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Hashable, Sequence
 from contextlib import suppress
 from functools import partial
 from types import NoneType, SimpleNamespace, UnionType
@@ -255,14 +255,27 @@ def returns_nothing(fn: Callable[..., object], *, per_batch_item: bool = False) 
 
 
 def promises_value(fn: Callable[..., object], *, per_batch_item: bool = False) -> bool:
-    """Whether *fn* has a return annotation other than None and Any. *per_batch_item* is as for `ReturnCodec`."""
+    """Whether *fn* has a return annotation that rules out None. *per_batch_item* is as for `ReturnCodec`."""
     try:
         annotation = _return_annotation(fn)
     except Unstorable:  # it names a type that is not imported
-        return True
+        return False
     if per_batch_item and annotation is not NoneType:
         annotation = _entry_type(annotation)
-    return annotation not in (None, NoneType, Any, typing.NoReturn, typing.Never)
+    return annotation not in (typing.NoReturn, typing.Never) and not _may_be_none(annotation)
+
+
+def _may_be_none(annotation: Any) -> bool:
+    """Whether *annotation* admits None. True for any form that is not understood, such as an alias or a protocol."""
+    origin, parts = typing.get_origin(annotation), typing.get_args(annotation)
+    if origin in (typing.Union, UnionType):
+        return any(map(_may_be_none, parts))
+    if origin is typing.Annotated:
+        return _may_be_none(parts[0])
+    if origin is typing.Literal:
+        return None in parts
+    cls = origin or annotation
+    return not isinstance(cls, type) or cls in (NoneType, object, Any, Hashable) or typing.Protocol in cls.__bases__
 
 
 def without_nul(text: str) -> str:

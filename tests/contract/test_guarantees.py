@@ -301,6 +301,16 @@ def test_a_value_without_result_for_does_not_read_as_none(db, cell):
     assert found == [None if cell.differs("no_job") else "result_for", None, None]
 
 
+def test_a_value_after_the_commit_is_missed_without_result_for(db, cell):
+    cell.env["CONTRACT_RESULT_FOR"] = "0"
+    service = cell.start()
+
+    jobs = list(enqueue_one_by_one(db, cell, ["commit_value", "commit"]))
+    service.stop()  # the handlers have returned
+
+    assert results(db, jobs) == [None if cell.differs("no_job") else "result_for", None]
+
+
 def test_a_result_is_stored_whole_unless_it_comes_after_the_commit(db, cell):
     cell.env["CONTRACT_RESULT_FOR"] = "60"
     cell.start()

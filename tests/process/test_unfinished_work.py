@@ -1,5 +1,7 @@
 """A job is done only when its handler has finished its work. tests/contract has the main case of each rule."""
 
+import os
+import signal
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -196,3 +198,33 @@ def test_a_value_without_result_for_is_missed_after_a_commit_and_without_a_histo
         end.touch()
         with pytest.raises(ResultNotStored, match="result_for"):
             waiting.result()
+
+
+def test_after_a_commit_the_value_decides_if_the_annotation_admits_none(db, service):
+    nothing, value = jobs = [enqueue(db, "u.optional", {"value": value})[0] for value in (None, "x")]
+    running = service(handlers=HANDLERS, processes=1)
+    wait_status(db, jobs, "done")
+    running.stop()  # the handlers have returned
+
+    assert result_of(db.connect(), nothing, timeout=0) is None
+    with pytest.raises(ResultNotStored, match="result_for"):
+        result_of(db.connect(), value, timeout=0)
+
+
+def test_the_parent_records_a_value_after_the_commit_if_its_worker_has_died(db, service, end):
+    [job_id] = enqueue(db, "u.unannotated", {"until": str(end)})
+    running = service(handlers=HANDLERS, processes=1)
+    wait_noted(db, "start")
+    blocked = "select pid from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock'"
+
+    with (conn := db.connect()).transaction():
+        conn.execute("select from supervisor.history for update")
+        end.touch()
+        wait_until(lambda: db.rows(blocked), DEADLINE_S, "the worker is recording the value")
+        backend, worker = db.value(blocked), running.wait_event("worker.ready")["pid"]
+        os.kill(worker, signal.SIGKILL)
+        db.execute("select pg_terminate_backend(%s, 10000)", [backend])
+    running.wait_event("worker.recovered", DEADLINE_S)
+
+    with pytest.raises(ResultNotStored, match="result_for"):
+        result_of(db.connect(), job_id, timeout=0)

@@ -76,6 +76,21 @@ def unkept(job: Job, until: str, commit: bool = False) -> int:
     return 3
 
 
+@handler("u.optional")
+async def optional(job: Job, value: str | None) -> str | None:
+    async with job.transaction():
+        pass
+    return value
+
+
+@handler("u.unannotated")
+def unannotated(job: Job, until: str):
+    with job.transaction():
+        pass
+    block(job, until)
+    return 7
+
+
 def block(job: Job, until: str) -> None:
     record(job, "start")
     while not Path(until).exists():

@@ -4,18 +4,19 @@ import asyncio
 import threading
 from collections.abc import Callable
 from datetime import timedelta
-from typing import Any
+from typing import Annotated, Any, Literal
 
 import asyncpg
 import psycopg
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
-from supervisor import Results, cancel_jobs, result_of, retry_jobs, stream_of
+from supervisor import Job, Results, cancel_jobs, handler, result_of, retry_jobs, stream_of, testing
 from supervisor.db.arrays import numbers, texts
 from supervisor.db.statements import statement
 from supervisor.errors import InvalidJob, JobCancelled, JobUnknown, ResultNotStored
 from supervisor.model.outcome import DISCARDED
+from supervisor.model.return_values import promises_value
 from tests.db.shared import own_db, shares_db
 from tests.support.database import Database
 from tests.support.queue import Held, Holder, enqueue, expire, pruning, reap, stored, sweep
@@ -460,3 +461,37 @@ def test_a_value_that_was_never_stored_has_no_expiry(db: Database, value, for_s,
 
     answer = db.rows("select status, value, kept_until, reason from supervisor.await_results(null, %s, 0)", [[job.id]])
     assert answer == [("done", None, None, remedy)]
+
+
+@pytest.mark.parametrize(
+    ("annotation", "is_promised"),
+    [
+        *((form, True) for form in (int, list[int | None], int | str, Literal[1], Annotated[int, "unit"])),
+        *((form, False) for form in (None, Any, object, str | None, Literal[1, None], Annotated[int | None, "unit"])),
+        ("NotImported | None", False),
+    ],
+    ids=str,
+)
+def test_only_an_annotation_that_rules_out_none_promises_a_value(annotation: object, is_promised: bool) -> None:
+    def function(): ...
+
+    function.__annotations__ = {"return": annotation}
+
+    assert promises_value(function) is is_promised
+
+
+def test_the_test_helpers_record_a_value_that_is_returned_after_the_commit(db: Database) -> None:
+    @handler("results.after_commit")
+    def after_commit(job: Job, value: int | None):
+        with job.transaction():
+            pass
+        return value
+
+    conn = db.connect()
+    nothing, seven = (after_commit.enqueue(conn, value=value) for value in (None, 7))
+
+    testing.drain(conn)
+
+    assert result_of(conn, nothing.id, timeout=0) is None
+    with pytest.raises(ResultNotStored, match="result_for"):
+        result_of(conn, seven.id, timeout=0)

@@ -107,6 +107,11 @@ async def bury_if_finished(conn: AsyncConnection, schema: str, job_id: int, toke
     return bool(await rows(conn, schema, "is_dead_after_commit", id=job_id))
 
 
+def discarded_parameters(runs: Sequence[tuple[int, int]]) -> dict[str, object]:
+    """The parameters of mark_discarded. Each of *runs* is a job's id and a token."""
+    return {"ids": numbers([job_id for job_id, _ in runs]), "claims": numbers([token for _, token in runs])}
+
+
 def finish_with_results_parameters(session: int, ends: Sequence[End], keep: int) -> dict[str, object]:
     """The parameters of finish_with_results."""
     return {

@@ -11,6 +11,10 @@ select * from {schema}.finish_with_results(%(session)s, %(ids)s::bigint[], %(cla
                                            %(results)s::text[], %(for_s)s::float8[])
 
 
+-- mark_discarded: record that these runs returned values after their commits. See features/results/sql/results.sql.
+select {schema}.mark_discarded(%(ids)s::bigint[], %(claims)s::bigint[])
+
+
 -- bury_finished: make a job dead that its handler's transaction has finished too early. See
 -- functions/055_finish_in_transaction.sql.
 select {schema}.bury_finished(%(job)s::jsonb || case when %(payload)s::jsonb is null then '{}'

@@ -166,7 +166,7 @@ class ResultWriter:
         if outcome is not _SUCCESS and run.revoked_success is not None:
             self._with_result.append(run)
             return
-        if run.has_unstored_result:
+        if run.has_unstored_result or run.has_late_value:
             self._with_result.append(run)
             return
         if run.finished:
@@ -306,11 +306,13 @@ class ResultWriter:
         if (refusal := first.revoked_success) is not None:
             await self._bury(first, refusal)
             return [first]
+        if first.has_late_value:
+            return await self._mark_discarded()
         batch: list[Run] = []
         size = 0
         keep_level = self._keep_level_of(first)
         for run in self._with_result[: self._batch_size]:
-            if self._keep_level_of(run) != keep_level or run.revoked_success is not None:
+            if self._keep_level_of(run) != keep_level or run.revoked_success is not None or run.has_late_value:
                 continue
             size += len(run.result or "")
             if batch and size > _MAX_RESULT_CHARS:
@@ -318,6 +320,24 @@ class ResultWriter:
             batch.append(run)
         await self._store_with_results(batch)
         return batch
+
+    async def _mark_discarded(self) -> list[Run]:
+        """Record the next batch of values that were returned after a commit, and return their runs."""
+        late = [run for run in self._with_result[: self._batch_size] if run.has_late_value and not run.revoked_success]
+        parameters = run_ends_sql.discarded_parameters([run.key for run in late])
+        try:
+            await self._link.call(lambda conn: rows(conn, self._schema, "mark_discarded", **parameters))
+        except DatabaseError as error:
+            if is_transient_sqlstate(error.sqlstate):
+                raise
+            log.error("result.refused", job_id=late[0].job.id, reason=f"{error.sqlstate}: {first_line(error)}")
+        late_ids = set(map(id, late))
+        self._with_result = [run for run in self._with_result if id(run) not in late_ids]
+        self._count_done(late)
+        for run in late:
+            self._job_log.done(run)
+        self._forget(late)
+        return late
 
     async def _bury(self, run: Run, refusal: Outcome) -> None:
         """Make the job of *run* dead, although its transaction has stored it as done."""

@@ -233,7 +233,10 @@ class Run:
         self.must_store_result = False
         """Whether its own transaction finishes the job before the result is known, which must be stored afterwards."""
         self.is_value_discarded = False
-        """Whether the handler returns a value although it stores no results. Waiting for that value is an error."""
+        """Whether the handler returns a value although it stores no results. Waiting for that value is an error.
+
+        False if the handler's own transaction has already recorded that.
+        """
 
     def batch_key(self, handler: Handler[...]) -> str:
         """A key derived from the headers. Runs can share a batch of *handler* only if their keys are equal."""
@@ -331,7 +334,7 @@ class Run:
         handler = self.handler
         if (handler is not None and handler.returns is None and self.job.headers == "{}") or self.returns is None:
             # The first condition is a fast path. Only the worker knows `keep_payload`, hence `done_with_result()`.
-            self.is_value_discarded = value is not None and not self.finished
+            self.is_value_discarded = value is not None and not (self.finished and handler and _promises_value(handler))
             if handler is not None and handler.keep_payload is not None:
                 return Outcome.done_with_result()
             return Outcome.done_with_discarded_value() if self.is_value_discarded else _SUCCESS
@@ -376,7 +379,7 @@ class Run:
         """The result to store, as JSON, and its retention in seconds. (None, None) if there is nothing to store.
 
         A value that the handler does not store is kept for no time: (None, 0). If the handler's own transaction
-        finishes the job, the return annotation says whether there will be such a value.
+        finishes the job, that is known only if the return annotation rules out None. Otherwise see `has_late_value`.
 
         If that transaction finishes the job before a result to store is known, this returns "" and sets
         `must_store_result`. A later call returns the result, or "" again if there will be none.
@@ -414,6 +417,11 @@ class Run:
     def has_unstored_result(self) -> bool:
         """Whether the job is done, but its result has yet to be stored."""
         return self.finished and self.must_store_result
+
+    @property
+    def has_late_value(self) -> bool:
+        """Whether the job is done, but the history has yet to record that the handler's value was discarded."""
+        return self.finished and self.is_value_discarded
 
     def set_deadline(self, timeout: float | None, progress_timeout: float | None) -> None:
         """Set the deadline, counted from the start of the run."""

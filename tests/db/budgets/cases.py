@@ -177,6 +177,7 @@ CASES = [
     case(_ACK, "bury_finished", payload="{}", headers="{}",
          job='{"id": $running, "kind": "k", "claims": 1, "last_error": "e"}',
          grows=f"{DAYS} locks"),  # it finds the job by its id, in the history of any day
+    case(_ACK, "mark_discarded", ids="{$running}", claims="{1}"),
     case("finish_job", *_GATES, claims=1, took=1),
     case("select await_results('w', '{$running}', 60)", "finish_with_results", results="{1}", for_s="{60}"),
     *(case("note_spent", "settle", *_GATES, events=f"{{{event}}}", spent="{5}", **_SETTLE)

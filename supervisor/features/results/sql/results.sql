@@ -76,6 +76,22 @@ begin
 end
 $fn$;
 
+-- mark_discarded: record that handlers without result_for returned values after their transactions had finished the jobs.
+--
+-- Params   p_ids, p_claims: the runs, as parallel arrays. A run that is not in the history is skipped.
+-- Rights   those of its owner: a worker may only add to the history.
+-- Index    history_id.
+create or replace function {schema}.mark_discarded(p_ids bigint[], p_claims bigint[]) returns void
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+begin
+    -- Planned with its values, so that it reads and locks only the days on which the jobs finished.
+    execute 'update {schema}.history h set result_until = h.finished_at
+              where h.id = any ($1) and h.finished_at = any ($3) and h.claims = $2[array_position($1, h.id)]
+                and h.result_until is null'
+      using p_ids, p_claims, {schema}.done_at(p_ids);
+end
+$fn$;
+
 -- tell_awaited: notify the callers that are waiting for these jobs to finish. Internal.
 --
 -- Call it in the transaction that finishes the jobs, in a later statement than the delete, and only if anyone is

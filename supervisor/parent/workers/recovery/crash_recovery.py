@@ -25,13 +25,14 @@ from typing import Final
 from supervisor.db.connections.link import DatabaseError, first_line, in_transaction
 from supervisor.db.connections.refusals import NOT_IN_ENCODING
 from supervisor.db.connections.shared_links import AnyLink
+from supervisor.db.fetch import rows
 from supervisor.db.queries import run_ends as run_ends_sql
 from supervisor.db.queries import sessions as sessions_sql
 from supervisor.db.queries.worker import Connection
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import bounded_label, metrics, totals
 from supervisor.model.claims import SettledJob, Settlement
-from supervisor.model.outcome import COMMITTED, Outcome
+from supervisor.model.outcome import COMMITTED, DISCARDED, Outcome
 from supervisor.model.transitions import JobEvent
 from supervisor.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.parent.workers.recovery.crash_policy import (
@@ -198,6 +199,8 @@ class CrashRecovery:
                         moved.append(SettledJob(item.id, "dead", None))
                         moved_ids.add(item.id)
                         buried[item.id] = item
+            if late := [(entry.job_id, entry.token) for entry in board.entries if entry.reason == DISCARDED]:
+                await rows(conn, settings.schema_, "mark_discarded", **run_ends_sql.discarded_parameters(late))
             unmoved = [
                 (entry.job_id, entry.token)
                 for entry in board.entries
