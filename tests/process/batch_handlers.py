@@ -65,7 +65,7 @@ def rows_plain(items: Batch[Item]) -> list[str]:
                 [job.id, job.kind, job.attempt],
             )
             job.set_result(f"row of {job.id}")
-    return []
+    return [""] * len(items)  # too late to replace the results
 
 
 @middleware
