@@ -11,7 +11,7 @@ from __future__ import annotations
 import dataclasses
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Set
-from itertools import repeat
+from itertools import repeat, starmap
 from typing import Any, Final
 
 from pydantic import BaseModel
@@ -89,6 +89,23 @@ def first_type_change(value: Any, restored: Any, path: str = "the value", *, in_
         parts = zip(value, restored, repeat(f"{path}[...]"))
     changed = (part for part in parts if type(part[0]) not in _SCALARS or type(part[0]) is not type(part[1]))
     return next(filter(None, (first_type_change(*part, in_dict=isinstance(value, Mapping)) for part in changed)), None)
+
+
+def first_value_change(value: Any, restored: Any, path: str = "the value") -> str | None:
+    """Do what `first_type_change` does, but accept another class of container, and a value that is still equal."""
+    if type(restored) in _SCALARS:
+        return None if value == restored else first_type_change(value, restored, path)
+    parts: Iterable[tuple[Any, Any, str]] = ()
+    if (fields := _fields(value)) is not None:
+        members = (
+            restored if isinstance(restored, Mapping) else {name: getattr(restored, name, None) for name in fields}
+        )
+        parts = ((getattr(value, name, None), members[name], f"{path}.{name}") for name in fields if name in members)
+    elif isinstance(value, Mapping) and isinstance(restored, Mapping):
+        parts = zip([*value, *value.values()], [*restored, *restored.values()], repeat(f"{path}[...]"))
+    elif isinstance(value, list | tuple | deque | Set) and isinstance(restored, list | tuple | deque):
+        parts = zip(value, restored, repeat(f"{path}[...]"))
+    return next(filter(None, starmap(first_value_change, parts)), None)
 
 
 def _losses(value: Any, restored: Any, path: str) -> Iterator[str]:

@@ -29,7 +29,7 @@ from supervisor.errors import InvalidHandler, InvalidJob, InvalidResult
 from supervisor.model.annotations import raw_annotations_of
 from supervisor.model.conversions import FetchedValue, has_same_data, type_without_lazy_objects
 from supervisor.model.large_floats import accept_large_floats
-from supervisor.model.losses import first_loss, first_type_change, has_iterator, is_same_plain_data
+from supervisor.model.losses import first_loss, first_type_change, first_value_change, has_iterator, is_same_plain_data
 from supervisor.model.payload import SIMPLE_INT_BITS, TOO_DEEP, JsonText, encode_value, is_too_deep
 from supervisor.runtime.formatting import with_article
 
@@ -198,14 +198,24 @@ class ResultEncoder:
         is_used_up = has_iterator(value)
         try:
             exact = self._encode_exactly(value, text if is_used_up else None)
-        except Exception as error:  # comparing values runs the user's code
-            with suppress(Exception):  # the first error is the one to report
+        except Exception:  # comparing values runs the user's code
+            with suppress(Exception):  # the same comparison follows, and reports it
                 if not is_used_up:
                     return ChildResult(text, self._encode_exactly(self._codec.converted(value)))
-            loss = str(error) if isinstance(error, Unstorable) else f"comparing it raised {type(error).__name__}"
-            raise InvalidResult(self.kind, f"it would not reach its workflow unchanged: {loss}") from error
+            self._refuse_changed_data(value, text)
+            return ChildResult(text)
         survives_jsonb = exact == text and "{" not in text and "-0.0" not in text
         return ChildResult(text, None if survives_jsonb else exact)
+
+    def _refuse_changed_data(self, value: object, text: JsonText) -> None:
+        """Raise InvalidResult if *text* restores other data than *value*. A tuple that becomes a list is the same."""
+        try:
+            restored = self._codec.decode(text)
+            loss = first_loss(value, restored) or first_value_change(value, restored)
+        except Exception as error:  # comparing values runs the user's code
+            loss = str(error) if isinstance(error, Unstorable) else f"comparing it raised {type(error).__name__}"
+        if loss is not None:
+            raise InvalidResult(self.kind, f"it would not reach its workflow unchanged: {loss}")
 
     def _encode_exactly(self, value: object, only_text: JsonText | None = None) -> JsonText:
         """Return a text from which *value* is restored unchanged. *only_text* replaces encoding. Raises Unstorable."""

@@ -38,6 +38,22 @@ def test_only_the_workflow_gets_the_exact_result(db):
     assert (got[0].city_tax, result_of(conn, job_id + 1)) == (12, {"cityTax": 12})
 
 
+def test_a_result_may_arrive_in_another_container(db):
+    conn, got = db.connect(), []
+
+    @handler("pairs")
+    def pairs():
+        return (1, {"rows": iter([2]), "set": {3}})
+
+    @workflow("stay")
+    def stay(job: SyncJob) -> None:
+        got.extend(job.gather("pairs", [pairs.new_job()]))
+
+    stay.enqueue(conn)
+    drain(conn)
+    assert got == [[1, {"rows": [2], "set": [3]}]]
+
+
 def room() -> Room:
     return Room(door_code=SecretStr("sesame"))
 

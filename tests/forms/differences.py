@@ -21,4 +21,15 @@ class Listed:
         return re.search(self.cells, cell.name) is not None and set(aspects) <= set(self.aspects.split())
 
 
-LISTED: Final[tuple[Listed, ...]] = ()
+LISTED: Final[tuple[Listed, ...]] = (
+    Listed(
+        r"^(child job|compensation of a child): .*( date\(2030, 1, 2\)}|Flight = Upgraded\(.*)$",
+        "calls jobs result",
+        "The workflow got a string for a date, or lost the fields of a subclass. The child job is now dead.",
+    ),
+    Listed(
+        r"^step of a handler: function with .*LocalProxy",
+        "calls",
+        "Inferred replay evaluated a lazy default.",
+    ),
+)
