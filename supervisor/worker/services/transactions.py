@@ -302,6 +302,11 @@ class FinishingTransaction(HandlerTransaction, MarkableTransaction):
         for run in self._runs:
             if run.lost:
                 raise LeaseLost(self._run.job.id)
+            if run.is_result_in_doubt and run.returns is not None:  # the database would take this for its owed result
+                raise RuntimeError(
+                    f"an earlier transaction of its handler may have finished job {run.job.id}, because the reply to "
+                    "its commit was lost. The writes of this one are rolled back"
+                )
         transactions = self._transactions
         ends = [(run.ack(), *run.result_and_retention()) for run in self._runs]
         return ack_statement(transactions.session(), ends, transactions.keep)
@@ -327,4 +332,4 @@ class FinishingTransaction(HandlerTransaction, MarkableTransaction):
         for run in self._runs:
             run.finishing = False
             run.must_store_result &= run.finished
-            run.is_result_in_doubt = accepted and not run.finished
+            run.is_result_in_doubt = (accepted or run.is_result_in_doubt) and not run.finished
