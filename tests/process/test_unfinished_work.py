@@ -69,7 +69,9 @@ def test_in_a_batch_only_the_job_whose_flag_was_read_is_interrupted(db, service)
     wait_status(db, [unread], "done")
 
 
-@pytest.mark.parametrize(("cause", "how"), [("timeout", "return"), ("timeout", "commit"), ("deploy", "return")])
+@pytest.mark.parametrize(
+    ("cause", "how"), [("timeout", "return"), ("timeout", "commit"), ("deploy", "return"), ("deploy", "ahead")]
+)
 def test_a_stop_of_the_whole_batch_interrupts_the_jobs_that_were_not_reached(db, service, cause, how):
     timeout = 2 if cause == "timeout" else 600
     jobs = enqueue(db, "u.loop", {"how": how}, count=3, max_attempts=1, timeout=timeout)

@@ -46,12 +46,15 @@ def reads_one_flag(items: Batch[dict[str, int]]) -> None:
 def stops_at_second_item(items: Batch[dict[str, str]]) -> None:
     if len(items) < 3:
         return
-    first, second, _ = items.jobs
+    first, second, third = items.jobs
     if items[0]["how"] == "commit":
         with first.transaction():
             pass
     else:
         first.raise_if_cancelled()
+    if items[0]["how"] == "ahead":
+        second.raise_if_cancelled()
+        third.raise_if_cancelled()
     record(second, "start")
     while not second.cancelled:
         time.sleep(0.01)

@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import inspect
+import math
 from collections.abc import Sequence
 from typing import Any, cast
 
@@ -130,7 +131,9 @@ def _interrupt_others(runs: Sequence[Run], *, has_returned: bool) -> None:
     reasons = {run.stop_reason for run in runs} - {None, "cancel"}
     if has_returned and not reasons:
         return
+    # A flag that was read before its item's turn, as in `any(job.cancelled for ...)`, says nothing about the item.
+    stopped_at = min((run.reached_at for run in runs if run.has_seen_stop and run.reached_at), default=math.inf)
     for run in runs:
-        if run.outcome is None and not (has_returned and run.is_reached):
+        if run.outcome is None and not (has_returned and run.reached_at < stopped_at):
             run.stop_reason = run.stop_reason or ("timeout" if "timeout" in reasons else "batch")
             run.has_seen_stop = True

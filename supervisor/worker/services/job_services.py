@@ -5,6 +5,7 @@ This module imports the workflow engine, so a worker imports it only through wor
 Elsewhere: the interface (model/job.py); transactions (transactions.py); steps (durable/).
 """
 
+import time
 from typing import Final
 
 from supervisor.durable.calls.step import is_out_of_time
@@ -46,7 +47,7 @@ class WorkerRunServices:
         After a true answer, it is no success if the handler or the step's function returns.
         """
         run = self._run
-        run.is_reached = True
+        run.reached_at = min(run.reached_at, time.monotonic())
         if run.stop_reason is None and not is_out_of_time():
             return False
         run.has_seen_stop = run.has_seen_stop or run.stop_reason is not None

@@ -326,7 +326,8 @@ class FinishingTransaction(HandlerTransaction, MarkableTransaction):
         """Record that the commit has finished the jobs."""
         for run in self._runs:
             run.finished = True
-            run.is_reached |= len(self._runs) == 1
+        if len(self._runs) == 1:
+            self._run.reached_at = 0
 
     def _on_end(self, accepted: bool) -> None:
         for run in self._runs:

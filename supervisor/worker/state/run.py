@@ -104,7 +104,6 @@ class Run:
         "interpreter_time_s",
         "is_admitted_by_pacing",
         "is_before_function",
-        "is_reached",
         "is_result_in_doubt",
         "is_result_too_late",
         "is_timeout_paused",
@@ -118,6 +117,7 @@ class Run:
         "programs",
         "progress_extension",
         "rate_cost",
+        "reached_at",
         "result",
         "root",
         "stack",
@@ -210,8 +210,8 @@ class Run:
         A timeout that is not its fault is `frozen` (isolation/freezes.py) or `no_thread` (running/django_thread.py).
         `batch` means that its handler stopped because of another job (running/batch_call.py).
         """
-        self.is_reached = False
-        """Whether the handler has read this job's `cancelled`, or committed a transaction for this job alone."""
+        self.reached_at = math.inf
+        """When the handler first read this job's `cancelled` (monotonic). 0 if it has finished this job on its own."""
         self.has_seen_stop = False
         """Whether the application's code has read that request from its `Job`. A return is then no success."""
         self.has_seen_stop_outside_steps = False
