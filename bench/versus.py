@@ -43,6 +43,7 @@ _WHOLE: Final = {
     "options": "--rounds 1 --no-trips",
     "workflows": "--rounds 1 --orders 1000 --flow order",
     "features": "--rounds 1 --rows django",
+    "inserts": "--rounds 1 --scale 0.5",
     "isolated": "--rounds 1 --jobs 200 --alone",
     "pinned": "",
     "crash": "--kills 10",
@@ -205,6 +206,9 @@ def _whole(bench: str, jobs: int, processes: int) -> dict[str, float]:
         return {f"{row['flow']}s/s": row["rate"]["median"] for row in found["rows"]}
     if bench == "features":
         return {"Django tasks/s": found["jobs_per_s"]["django"]["service"]["median"]}
+    if bench == "inserts":
+        rates = found["jobs_per_s"]
+        return {f"{place}, {form}/s": rate for place in rates for form, [rate] in rates[place].items()}
     if bench == "isolated":
         return {f"{side}, {name}": value for side, [first] in found["rounds"].items() for name, value in first.items()}
     if bench == "pinned":
