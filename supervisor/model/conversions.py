@@ -87,6 +87,21 @@ class FetchedValue:
         return part
 
 
+def with_snapshot(value: Any) -> tuple[Any, Any]:
+    """Return *value* with fresh iterators, and a form with lists in their place, which serializing does not use up."""
+    items: dict[int, list[Any]] = {}
+
+    def listed(part: Any) -> Any:
+        if type(part).__module__ != "builtins" or not isinstance(part, Iterator):
+            return part
+        if id(part) not in items:
+            items[id(part)] = list(part)
+        return items[id(part)]
+
+    snapshot = _with_parts(value, listed, 0)
+    return _with_parts(value, lambda part: iter(items[id(part)]) if id(part) in items else part, 0), snapshot
+
+
 def _with_parts(value: Any, replacement: Callable[[Any], Any], depth: int) -> Any:
     """Return *value* with a *replacement* for whatever is not a list, a tuple or a dict."""
     cls: Any = type(value)

@@ -7,11 +7,11 @@ Elsewhere: a handler whose steps differ from the recorded ones (durable/branches
 
 import ast
 from functools import cache
-from itertools import islice
+from types import FunctionType
 
 from supervisor.model.handler import Handler
 from supervisor.model.hooks import hooks
-from supervisor.model.sources import name_of, sources_of
+from supervisor.model.sources import JOB_TYPES, name_of, resolve_global, sources_of
 from supervisor.model.steps import COMPENSATION_SUFFIX, HANDLER_MARK, RECORDING_METHODS, WORKFLOW_MARK
 
 
@@ -29,11 +29,19 @@ def can_continue(handler: Handler[...], origin: str) -> bool:
 
 @cache
 def _may_call_steps(handler: Handler[...]) -> bool:
-    """Whether *handler* records a step on its `Job`, or passes that on. True if its source does not tell."""
-    nodes = [node for _, tree in islice(sources_of(handler.written), 1) for node in ast.walk(tree)]
-    parameter = handler.signature.job_parameter
-    if not any(isinstance(node, ast.arg) and node.arg == parameter for node in nodes):
-        return True
-    attributes = (node for node in nodes if isinstance(node, ast.Attribute))
-    other_uses = {node.value for node in attributes if node.attr not in RECORDING_METHODS}
-    return any(name_of(node) == parameter and node not in other_uses for node in nodes)
+    """Whether *handler* or its helpers record a step on a `Job`, or pass one to code whose source is unknown."""
+    nodes = [(function, node) for function, tree in sources_of(handler.written) for node in ast.walk(tree)]
+    jobs = {"job", handler.signature.job_parameter}
+    jobs |= {node.arg for _, node in nodes if isinstance(node, ast.arg) and name_of(node.annotation) in JOB_TYPES}
+    for function, node in nodes:
+        if isinstance(node, ast.Attribute) and node.attr in RECORDING_METHODS and name_of(node.value) in jobs:
+            return True
+        if isinstance(node, ast.Call) and any(name_of(value) in jobs for value in _arguments(node)):
+            callee = resolve_global(node.func, function)
+            if type(callee) is not FunctionType or name_of(node.func) == "run_agent":
+                return True
+    return not nodes
+
+
+def _arguments(call: ast.Call) -> list[ast.expr]:
+    return [*call.args, *(keyword.value for keyword in call.keywords)]

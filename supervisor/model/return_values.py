@@ -27,7 +27,13 @@ from pydantic_core import PydanticSerializationError, to_json
 
 from supervisor.errors import InvalidHandler, InvalidJob, InvalidResult
 from supervisor.model.annotations import raw_annotations_of
-from supervisor.model.conversions import FetchedValue, has_same_data, type_without_lazy_objects
+from supervisor.model.conversions import (
+    FetchedValue,
+    has_same_data,
+    resolve_lazy_objects,
+    type_without_lazy_objects,
+    with_snapshot,
+)
 from supervisor.model.large_floats import accept_large_floats
 from supervisor.model.losses import first_loss, first_type_change, first_value_change, has_iterator, is_same_plain_data
 from supervisor.model.payload import SIMPLE_INT_BITS, TOO_DEEP, JsonText, encode_value, is_too_deep
@@ -194,6 +200,10 @@ class ResultEncoder:
         """
         if (simple := self._codec.encode_simple(value)) is not None and len(simple) <= self.max_bytes:
             return ChildResult(simple)
+        try:
+            value, snapshot = with_snapshot(value) if has_iterator(value) else (value, None)
+        except Exception as error:  # a generator is the user's code
+            raise InvalidResult(self.kind, f"reading its iterator raised {type(error).__name__}") from error
         text, value = self._encode_or_convert(value)
         is_used_up = has_iterator(value)
         try:
@@ -202,7 +212,7 @@ class ResultEncoder:
             with suppress(Exception):  # the same comparison follows, and reports it
                 if not is_used_up:
                     return ChildResult(text, self._encode_exactly(self._codec.converted(value)))
-            self._refuse_changed_data(value, text)
+            self._refuse_changed_data(value if snapshot is None else resolve_lazy_objects(snapshot), text)
             return ChildResult(text)
         survives_jsonb = exact == text and "{" not in text and "-0.0" not in text
         return ChildResult(text, None if survives_jsonb else exact)

@@ -139,8 +139,8 @@ inside_own_statement: Final[ContextVar[bool]] = ContextVar("library", default=Fa
 """Set while this package sends its own statements through an ORM. `note_queue_call` has already reported the call."""
 step_scope: Final[ContextVar[Callable[[], AbstractContextManager[None]] | None]] = ContextVar("scope", default=None)
 """Creates what encloses each function of a step and each branch, such as an application context of Flask."""
-check_orm_write: Final[ContextVar[Callable[[str, Any], None] | None]] = ContextVar("orm_write", default=None)
-"""Set in the function of a `step_transaction`. Gets each statement of an ORM, and the driver's connection for it."""
+check_orm_write: Final[ContextVar[Callable[[str, str | None], None] | None]] = ContextVar("orm_write", default=None)
+"""Set in the function of a `step_transaction`. Gets each statement of an ORM, and the name of its database."""
 
 
 def current_step() -> str | None:

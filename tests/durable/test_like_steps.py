@@ -62,7 +62,14 @@ def total() -> dict:
     return {"total": Decimal("9.90")}
 
 
-@pytest.mark.parametrize(("function", "said"), [(room, "door_code is a secret"), (total, "is of type Decimal")])
+def totals():
+    return {"totals": (Decimal(number) for number in "12")}
+
+
+@pytest.mark.parametrize(
+    ("function", "said"),
+    [(room, "door_code is a secret"), (total, "is of type Decimal"), (totals, "is of type Decimal")],
+)
 def test_a_result_that_would_arrive_changed_makes_the_child_dead_and_holds_the_compensations(db, function, said):
     conn, got, child = db.connect(), [], handler("child")(function)
 

@@ -214,6 +214,7 @@ def order(job: SyncJob) -> None:
 
 def plain(job: Job) -> None:
     step = job.attempt
+    record(job, "again")
     raise AssertionError(f"it would ignore the steps in attempt {step}")
 
 

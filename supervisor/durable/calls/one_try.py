@@ -144,10 +144,13 @@ class StepAttempt(Writes):
 
     @contextmanager
     def _refusing_orm_writes(self, conn: Any) -> Iterator[None]:
-        """Refuse a write of an ORM to the database of *conn* on another connection. Each attempt would repeat it."""
+        """Refuse a write of an ORM to the database of *conn* on another connection. Each attempt would repeat it.
 
-        def check(statement: str, driver: Any) -> None:
-            if self.call.this_try is self and _database_of(driver) == _database_of(conn) and may_modify_data(statement):
+        Only the names of the databases are compared, because a pooler gives one database several addresses.
+        """
+
+        def check(statement: str, database: str | None) -> None:
+            if self.call.this_try is self and database == conn.info.dbname and may_modify_data(statement):
                 self._steps.refuse(self.call.label, _ORM_WRITE_REASON)
 
         self._steps.host.watch_statements()
@@ -168,8 +171,3 @@ class StepAttempt(Writes):
                 raise
         if self.call.is_overdue():
             raise asyncio.CancelledError
-
-
-def _database_of(driver: Any) -> tuple[object, ...]:
-    """The server and database of a connection, as psycopg 2 and 3 report them."""
-    return tuple(getattr(getattr(driver, "info", None), name, None) for name in ("host", "port", "dbname"))

@@ -67,7 +67,7 @@ def _wrap(connection: Any, **_: object) -> None:
 
 def _on_sqlalchemy_statement(connection: Any, _cursor: object, statement: str, *_: object) -> None:
     if (check := check_orm_write.get()) is not None and connection.engine.url.drivername != _JOB_SESSION_DRIVER:
-        check(statement, connection.connection.driver_connection)
+        check(statement, _database_of(connection.connection.driver_connection, connection.engine.url.database))
     if (workflow := inside_workflow.get()) is not None:
         workflow.note_orm_statement(statement)
 
@@ -76,7 +76,12 @@ def _on_django_statement(
     execute: Callable[..., Any], sql: str, params: Any, many: bool, context: dict[str, Any]
 ) -> Any:
     if (check := check_orm_write.get()) is not None:
-        check(str(sql), context["connection"].connection)
+        check(str(sql), _database_of(context["connection"].connection, None))
     if (workflow := inside_workflow.get()) is not None:
         workflow.note_orm_statement(sql, context["connection"])
     return execute(sql, params, many, context)
+
+
+def _database_of(driver: Any, default: str | None) -> str | None:
+    """Return the name of the database, as psycopg 2 and 3 report it."""
+    return getattr(getattr(driver, "info", None), "dbname", default)

@@ -132,7 +132,9 @@ def _interrupt_others(runs: Sequence[Run], *, has_returned: bool) -> None:
     if has_returned and not reasons:
         return
     # A flag that was read before its item's turn, as in `any(job.cancelled for ...)`, says nothing about the item.
-    stopped_at = min((run.reached_at for run in runs if run.has_seen_stop and run.reached_at), default=math.inf)
+    stopped = (run for run in runs if run.has_seen_stop and run.reached_at)
+    first_stopped = min(stopped, key=lambda run: (run.stop_reason == "cancel", run.reached_at), default=None)
+    stopped_at = math.inf if first_stopped is None else first_stopped.reached_at
     for run in runs:
         if run.outcome is None and not (has_returned and run.reached_at < stopped_at):
             run.stop_reason = run.stop_reason or ("timeout" if "timeout" in reasons else "batch")
