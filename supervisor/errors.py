@@ -594,8 +594,7 @@ class JobCancelled(SupervisorError):
       stopped waiting, for example at its deadline.
     * `rejected`: the handler raised `Reject`.
     * `expired`: the job did not start within `start_within`.
-    * `replaced`: the job got a successor through `on_conflict="replace"` while it ran, and would then have had to
-      wait, for example for a retry.
+    * `replaced`: the job got a successor through `on_conflict="replace"` while it ran, and then began to sleep or wait.
     * `deleted`: someone deleted the job.
 
     Attributes:

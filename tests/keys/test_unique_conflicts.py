@@ -144,7 +144,8 @@ def test_the_newest_payload_runs_after_the_running_job(db, worker, call, end):
 
     if end == "failed":
         worker.settle(first, "failed", delay_s=0.0)
-    elif end == "dead":
+        first = next_run(worker)
+    if end == "dead":
         worker.settle(first, "dead")
     else:
         worker.ack(first)
@@ -230,32 +231,17 @@ def test_a_cancelled_successor_leaves_the_key_to_the_running_job(db, worker):
 
 
 @pytest.mark.parametrize("is_awaited", [False, True])
-@pytest.mark.parametrize("event", ["snoozed", "failed", "crashed", "unavailable"])
-def test_a_requeued_job_makes_way_for_its_successor_unless_others_wait_for_it(db, worker, event, is_awaited):
+def test_a_job_that_snoozes_makes_way_for_its_successor_unless_others_wait_for_it(db, worker, is_awaited):
     db.execute("""select supervisor.declare_follow_ups('{"a": {"parameter": "ended", "job": {"kind": "undo"}}}')""")
     first = start(worker)
     successor = replace(worker.conn, 1)
     if is_awaited:
         enqueue(worker.conn, "next", after=[first.id])
 
-    worker.settle(first, event, error="no answer", reason="shop", delay_s=3600.0)
+    worker.settle(first, "snoozed", delay_s=3600.0)
 
     assert [run.id for run in runs_of_key(worker)] == ([] if is_awaited else [successor.id])
     assert stored(db, first.id)["reason"] == (None if is_awaited else "replaced")
-    if not is_awaited:
-        assert (
-            db.rows("select job_id from supervisor.need_job union all select job_id from supervisor.failed_job") == []
-        )
-
-
-def test_a_workflow_with_a_step_is_retried_before_its_successor(db, worker):
-    first = start(worker)
-    replace(worker.conn, 1)
-    record_step(db, first.id, "step")
-
-    worker.settle(first, "failed", delay_s=0.0)
-
-    assert next_run(worker).id == first.id
 
 
 def say(conn):

@@ -290,8 +290,7 @@ if v_waiting is not null then
 end if;
 if exists (select from {schema}.job_after l where l.parent = any (p_ids) and l.failed = 'run') then
     perform {schema}.note_delayed_cleanups(p_ids);
-    perform {schema}.drop_replaced(array(select m.id from unnest(p_ids, p_events) as m (id, event)
-                                          where m.event in ('snoozed', 'waiting', 'failed', 'crashed', 'unavailable')));
+    perform {schema}.drop_replaced(array(select m.id from unnest(p_ids, p_events) as m (id, event) where m.event in ('snoozed', 'waiting')));
 end if;
 
 

@@ -57,8 +57,8 @@ begin
 end
 $fn$;
 
--- drop_replaced: cancel those jobs that have just begun to sleep, to wait or to back off, and that have a successor.
--- Internal; called by move_jobs, which has locked them.
+-- drop_replaced: cancel those jobs that have just begun to sleep or wait, and that have a successor. Internal; called by
+-- move_jobs, which has locked them.
 --
 -- A replacement would have overwritten such a job a moment later, and one that snoozes in a loop would block its
 -- successor forever. A job stays if it has started steps, has unread messages, or other jobs wait for it.
