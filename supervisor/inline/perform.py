@@ -37,7 +37,6 @@ from supervisor.model.outcome import Outcome
 from supervisor.model.progress_timeout import progress_timeout_of
 from supervisor.model.transitions import JobEvent
 from supervisor.worker.hooks.running_hooks import RunningHooks, SyncCaller, call_on_loop, in_one_context
-from supervisor.worker.running.ignored_steps import leave_unless_replayable
 from supervisor.worker.running.invoke import failure_of, job_of, outcome_of_error, reject_generator
 from supervisor.worker.services.job_services import WorkerRunServices
 from supervisor.worker.state.run import Run
@@ -212,7 +211,7 @@ class InlineRun:
 
     def _call_sync_handler(self, handler: Handler[...]) -> Any:
         """Call a plain handler, and return what it returns."""
-        leave_unless_replayable(self.run)
+        self.run.leave_unless_replayable()
         arguments = handler.bind(self.run.job.payload, self.run.context, self._shared.hooks.start_values)
         if self._cancel:
             self.run.stop("cancel")
@@ -279,7 +278,7 @@ class InlineRun:
         run = self.run
 
         async def call() -> Any:
-            leave_unless_replayable(run)
+            run.leave_unless_replayable()
             arguments = handler.bind(run.job.payload, run.context, self._shared.hooks.start_values)
             return _single_result(handler, await run.call(handler, arguments))
 

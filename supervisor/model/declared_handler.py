@@ -30,7 +30,7 @@ from supervisor.model.batch import check_batch_by, signature_of
 from supervisor.model.bound_handler import BoundHandler
 from supervisor.model.cron import Cron, CronEntry, check_missed
 from supervisor.model.ended import Ended
-from supervisor.model.hooks import StartHook
+from supervisor.model.hooks import StartHook, hooks
 from supervisor.model.isolation import check_isolation, check_min_processes
 from supervisor.model.job import Job
 from supervisor.model.job_options import check_int, check_seconds
@@ -54,6 +54,8 @@ from supervisor.model.payload import JsonText, check_key, check_name, check_text
 from supervisor.model.retry_on import RetryOn, check_retry_on
 from supervisor.model.return_values import DEFAULT_MAX_BYTES, MAX_RESULT_BYTES, MAX_RESULT_RETENTION_S, ResultEncoder
 from supervisor.model.signature import Signature
+from supervisor.model.sources import may_call_steps
+from supervisor.model.steps import COMPENSATION_SUFFIX, HANDLER_MARK, WORKFLOW_MARK
 from supervisor.model.task_rules import TaskRules
 from supervisor.runtime.advice import warn
 
@@ -380,6 +382,20 @@ class Handler(BoundHandler[P]):
         PayloadInvalid, whose message never quotes a value.
         """
         return self.signature.bind(payload_text, job, made)
+
+    def _can_continue(self, origin: str) -> bool:
+        """Return whether it may run a job whose first step has this *origin*, which is empty for release 0.2.0.
+
+        A handler without steps would repeat all effects of a workflow, as after a rollback of the application.
+        """
+        if self.is_workflow or self.steps or self.kind.endswith(COMPENSATION_SUFFIX):
+            return True
+        code = origin.split(" ")[2] if origin else ""
+        if code.startswith("s") and WORKFLOW_MARK in code:
+            return False
+        if code.startswith("s") and HANDLER_MARK not in code:  # a workflow or a strict handler, before 0.11
+            return self.expects_steps and may_call_steps(self.written, self.signature.job_parameter)
+        return self.expects_steps or bool(hooks().around)  # middleware has a Job too
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
         """Call the function directly, without enqueuing a job.

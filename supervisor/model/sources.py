@@ -10,6 +10,7 @@ from tokenize import TokenError
 from types import FunctionType, MemberDescriptorType, ModuleType
 from typing import Any, Final, cast
 
+from supervisor.model.steps import RECORDING_METHODS
 from supervisor.runtime.libraries import is_library
 from supervisor.runtime.syntax_trees import parse
 
@@ -51,6 +52,26 @@ def fixed_step_names(workflow: Callable[..., Any]) -> frozenset[str]:
         for name in name_arguments(call)
     )
     return frozenset(name for name in names if isinstance(name, str))
+
+
+@cache
+def may_call_steps(handler: Callable[..., Any], job_parameter: str | None) -> bool:
+    """Whether *handler* or its helpers record a step on a `Job`, or pass one to code whose source is unknown."""
+    nodes = [(function, node) for function, tree in sources_of(handler) for node in ast.walk(tree)]
+    jobs = {"job", job_parameter}
+    jobs |= {node.arg for _, node in nodes if isinstance(node, ast.arg) and name_of(node.annotation) in JOB_TYPES}
+    for function, node in nodes:
+        if isinstance(node, ast.Attribute) and node.attr in RECORDING_METHODS and name_of(node.value) in jobs:
+            return True
+        if isinstance(node, ast.Call) and any(name_of(value) in jobs for value in _arguments(node)):
+            callee = resolve_global(node.func, function)
+            if type(callee) is not FunctionType or name_of(node.func) == "run_agent":
+                return True
+    return not nodes
+
+
+def _arguments(call: ast.Call) -> list[ast.expr]:
+    return [*call.args, *(keyword.value for keyword in call.keywords)]
 
 
 def name_arguments(call: ast.Call) -> list[ast.expr]:

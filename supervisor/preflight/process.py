@@ -33,7 +33,6 @@ from supervisor.errors import CannotDecrypt, HandlersFailed, PayloadInvalid, Sup
 from supervisor.inline.mistakes import mistakes_in, warnings_in
 from supervisor.model.finders import find_handler, settings_checks
 from supervisor.model.handler import registry
-from supervisor.model.recorded_steps import can_continue
 from supervisor.model.return_values import Unstorable
 from supervisor.preflight.disconnecting import disconnect, kill_subprocesses
 from supervisor.preflight.findings import Findings, Incompatibility
@@ -193,7 +192,7 @@ def _check_jobs(page: Sequence[StoredJob], runner: asyncio.Runner | None) -> Fin
         handler = registry().get(job.kind)
         if misfit is None and handler and (shared := step_name_conflict_of(handler)):
             findings.add("jobs", job.kind, shared, [job.id])
-        if misfit is None and steps and handler and not can_continue(handler, _first_origin(steps)):
+        if misfit is None and steps and handler and not handler._can_continue(_first_origin(steps)):
             misfit = Incompatibility("without_steps", "")
         if misfit is None and steps:
             try:

@@ -159,7 +159,7 @@ def test_a_job_that_its_transaction_ends_is_done_as_by_any_acknowledgement(db: D
     listener.execute("select supervisor.await_results('caller', array[%s::bigint], 60)", [jobs[0].id])
 
     for job in jobs:
-        last = ack_statement(worker.session, [(Ack(job.id, job.token, 0.001, job.tid), None, 0.0)], keep)
+        last = ack_statement(worker.session, [(Ack(job.id, job.token, 0.001, job.tid), None, None)], keep)
         assert send_last_sync(worker.conn, db.schema, last)
 
     assert tables(worker.conn) == effects

@@ -71,7 +71,9 @@ class Project:
     def run(self, *more: str, **env: str) -> str:
         """Run the service until it has nothing to do."""
         words = ("--processes=1", "--health-port=off", f"--run-dir={self._place}", "--until-idle=0.5s")
-        return self.manage("supervisor", "run", *words, *more, **env)
+        given = {word.partition("=")[0] for word in more}
+        defaults = (word for word in words if word.partition("=")[0] not in given)
+        return self.manage("supervisor", "run", *defaults, *more, **env)
 
 
 @pytest.fixture

@@ -206,15 +206,24 @@ def test_parallel_steps_do_not_escape_from_the_transaction_of_a_test(play):
     assert count_groups() == 2
 
 
-def test_one_enqueue_outside_a_step_gets_one_warning(play):
-    def eager(job: SyncJob) -> None:
+def test_a_task_is_refused_outside_a_step_and_a_query_gets_a_warning(site, play):
+    def direct(job: SyncJob) -> None:
         double.enqueue(1)
-        count_groups()
 
-    with transaction.atomic(), pytest.warns(WorkflowWarning) as caught:
-        play(eager)
-    queue, query = (str(one.message) for one in caught)
-    assert ("enqueues a job" in queue, "auth_group" in query) == (True, True)
+    def send() -> None:
+        double.enqueue(1)
+
+    def eager(job: SyncJob) -> None:
+        count_groups()
+        send()
+
+    with transaction.atomic():
+        with pytest.warns(WorkflowWarning, match="auth_group") as caught:
+            ran = play(eager)
+        assert ("called outside a step" in ran.error, len(caught)) == (True, 1)
+        assert_enqueued(site, double, count=0)
+        with pytest.raises(InvalidHandler, match=r"each replay would call double\.enqueue again"):
+            play(direct)
 
 
 def test_job_atomic_inside_atomic_fails_in_a_test_as_on_a_worker(play):

@@ -26,7 +26,6 @@ from supervisor.model.steps import Waiting
 from supervisor.runtime.log import bind
 from supervisor.worker.hooks.running_hooks import HandlerThread, MiddlewareStack
 from supervisor.worker.hooks.tracing import RunSpan
-from supervisor.worker.running.ignored_steps import leave_unless_replayable
 from supervisor.worker.running.invoke import Invoker
 from supervisor.worker.state.run import Run
 
@@ -49,7 +48,7 @@ class _Member:
         """Parse the payload and enter the middleware. Return False if either has failed the job."""
         try:
             if self._run.job.first_origin is not None:
-                leave_unless_replayable(self._run)
+                self._run.leave_unless_replayable()
             self.item = signature.item(self._run.job.payload)
         except (Exception, Waiting) as refusal:
             await self.end(refusal)

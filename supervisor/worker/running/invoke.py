@@ -48,7 +48,6 @@ from supervisor.worker.hooks.tracing import NO_SPAN, RunSpan
 from supervisor.worker.isolation.fitness import ProcessReuseCheck
 from supervisor.worker.leftovers import forks, subprocesses
 from supervisor.worker.leftovers.frameworks import AsyncConnections, close_stale_connections
-from supervisor.worker.running.ignored_steps import leave_unless_replayable
 from supervisor.worker.services import workflow_engine
 from supervisor.worker.services.features import reclassify
 from supervisor.worker.services.shared_services import SharedServices
@@ -138,7 +137,7 @@ class Invoker:
                 parent_headers.set(run.job.headers)
             span = self._traces.begin(run)
             if run.job.first_origin is not None:
-                leave_unless_replayable(run)
+                run.leave_unless_replayable()
             if self.hooks.lazy.pending:
                 await self.load_hooks(run, handler, in_thread=False)
             arguments = handler.signature.bind(run.job.payload, run.context, self.hooks.start_values)
@@ -169,7 +168,7 @@ class Invoker:
                 parent_headers.set(run.job.headers)
             span = self._traces.begin(run)
             if run.job.first_origin is not None:
-                leave_unless_replayable(run)
+                run.leave_unless_replayable()
             if self.hooks.lazy.pending:
                 run_without_loop(self.load_hooks(run, handler, in_thread=True))
             arguments = handler.signature.bind(run.job.payload, run.context, self.hooks.start_values)

@@ -46,7 +46,7 @@ from supervisor.model.return_values import (
     returns_nothing,
     without_nul,
 )
-from supervisor.model.steps import CHILD_RESULT_RETENTION_S, EXACT_RESULT_SEPARATOR, PARENT_HEADER
+from supervisor.model.steps import CHILD_RESULT_RETENTION_S, EXACT_RESULT_SEPARATOR, PARENT_HEADER, Waiting
 from supervisor.model.task_rules import TaskRules
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.encryption import seal
@@ -482,6 +482,15 @@ class Run:
     def set_awaited_task(self, task: asyncio.Task[Any] | None) -> None:
         """Record the task that a synchronous handler's thread is waiting for. Called on the event loop."""
         self.awaited_task = task
+
+    def leave_unless_replayable(self) -> None:
+        """Raise Waiting, and leave the job in the queue, if its handler would ignore its recorded steps."""
+        origin, handler = self.job.first_origin, self.handler
+        if origin is not None and handler is not None and not handler._can_continue(origin):
+            reason = "the job has recorded steps, and its handler has none"
+            log.warning("job.has_steps", reason=reason, did="leaves it to a worker that has the workflow")
+            self.suspend_outcome = Outcome(JobEvent.SNOOZED, f"{reason}. It waits for the workflow's code", 30.0)
+            raise Waiting
 
     def call(self, handler: Handler[...], arguments: dict[str, Any]) -> Any:
         """Call *handler* and return its value, which is an awaitable for an async handler."""
