@@ -43,7 +43,7 @@ _WHOLE: Final = {
     "options": "--rounds 1 --no-trips",
     "workflows": "--rounds 1 --orders 1000 --flow order",
     "features": "--rounds 1 --rows django",
-    "inserts": "--rounds 1 --scale 0.5",
+    "inserts": "--rounds 1 --scale 0.1",
     "isolated": "--rounds 1 --jobs 200 --alone",
     "pinned": "",
     "crash": "--kills 10",
