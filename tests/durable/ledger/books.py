@@ -21,7 +21,7 @@ _PERMITS = {
     "renew": {"new_key", "writes_again", "compensated_and_repeated", "handler_pending", "resumed"},
     "enqueue again": {"new_children", "compensated_and_repeated"},
     "receive again": {"message_again", "handler_pending"},
-    "enqueue others": {"new_children", "children_kept", "handler_pending"},
+    "enqueue others": {"new_children", "children_kept", "handler_pending", "compensated_and_repeated"},
     "wake": {"woken"},
 }
 _CERTAIN_REPEATS = ("new_key", "same_key", "writes_again", "compensated_and_repeated", "resumed")
@@ -183,9 +183,12 @@ class Books:
                     self.totals["reverse in a successful child"] += 1
             elif one.what != "reverse" or not self._is_excused(one, events):
                 raise Violation(f"not named: {one.what} of {one.step} in job {one.job}")
+        for one in (one for one in events if one.what == "receive again"):
+            self._named[one.job].discard((one.step, "message_again"))
         busy = {row.id for row in self.jobs.values() if row.status == "queued"}
         for job in [one for one in self._named if busy.isdisjoint(self._line(one))]:
-            self._named[job] = {one for one in self._named[job] if one[1] == "woken"}  # the sleep stays short
+            # The sleep stays short, and the message stays in the mailbox until a run gets that far.
+            self._named[job] = {one for one in self._named[job] if one[1] in ("woken", "message_again")}
         self._failed = {one for one in self._failed if self.jobs[one].parent in busy}
         self._excused, self._losers = set(), set()
         return events

@@ -143,6 +143,9 @@ class Comparison:
         if key:
             enqueue(conn, "nested.workflow", {"plan": plan}, **key)
         else:
+            if "saga" in str(self._plan):  # the retry of a child job waits only for its own compensation
+                provider.down.clear()
+                drain(conn, ahead=_BACKOFF_S)
             # A gather that nothing has compensated keeps its failed child saga, which resumes with the workflow.
             retry_jobs(conn, status=["dead", "cancelled"], dependent="keep")
         drain(conn)
