@@ -46,7 +46,8 @@ RunDir = Annotated[
 
 def check_ids(given: Any) -> Any:
     """The callback of a parameter that takes an id or a list of ids. It refuses what no bigint can hold."""
-    if any(abs(one or 0) >= 2**63 for one in (given if isinstance(given, list | tuple) else [given])):
+    ids = given if isinstance(given, list | tuple) else [given]
+    if any(abs(job_id or 0) >= 2**63 for job_id in ids):
         raise typer.BadParameter(f"an id is at most {2**63 - 1}")
     return given
 

@@ -118,7 +118,7 @@ def is_too_deep(value: object) -> bool:
         containers = {id(item): item for item in level if isinstance(item, dict | list | tuple)}.values()
         if not containers:
             return False
-        level = [item for one in containers for item in (one.values() if isinstance(one, dict) else one)]
+        level = [item for parent in containers for item in (parent.values() if isinstance(parent, dict) else parent)]
     return True
 
 

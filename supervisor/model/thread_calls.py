@@ -63,7 +63,7 @@ def has_calls(maker: object) -> bool:
 
 def _calls_of(maker: object) -> list[_Call]:
     calls = unfinished.copy().items()
-    return [call for work, call in calls if any(one is maker for one in call.makers) and not work.done()]
+    return [call for work, call in calls if any(other is maker for other in call.makers) and not work.done()]
 
 
 async def wait(maker: object, seconds: float | None = None) -> bool:
