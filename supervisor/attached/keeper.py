@@ -59,7 +59,7 @@ class ServiceKeeper:
             raise self._startup_error
 
     def stop(self) -> None:
-        """End the service. Running jobs may finish until the drain deadline.
+        """End the service. Running jobs may finish, as in any drain.
 
         A fork of the owner inherits its blocks and exit functions, but not its service. There this does nothing.
         """

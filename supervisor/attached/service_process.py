@@ -3,6 +3,7 @@
     owner    sends a ServiceSpec; the socket stays open     --> service: it begins
              <-- None when every worker takes jobs, or the error that keeps it from running
              closes the socket, or dies --> service: it drains and exits
+             <-- None, each second, while that drain waits for a job that cannot be repeated
 
 Always true: settings and addresses are on no command line and in no environment. Other processes that the owner forks
 do not hold the socket, so they cannot hide its end.
@@ -155,10 +156,14 @@ class AttachedProcess:
         return True
 
     def stop(self) -> int:
-        """Let running jobs finish until the drain deadline, then return the exit code."""
+        """Let the service drain, then return the exit code."""
+        self.begin_drain()
+        return self.wait()
+
+    def begin_drain(self) -> None:
+        """Ask the service to stop, without waiting for that."""
         if self._process.poll() is None:
             self._request_stop(hurry=False)
-        return self.wait()
 
     def cut_drain_short(self) -> None:
         """End the wait for running jobs, after `stop` was called."""
@@ -174,11 +179,23 @@ class AttachedProcess:
     def wait(self) -> int:
         """Return the exit code of a service that stops. It is killed if that takes too long."""
         try:
-            return self._process.wait(stop_budget.needed_s(self._spec.settings.drain_timeout_s))
-        except subprocess.TimeoutExpired:  # stopped or starved: its workers notice that it is gone, and leave
-            self._process.kill()
+            while True:
+                with contextlib.suppress(subprocess.TimeoutExpired):
+                    return self._process.wait(stop_budget.needed_s(self._spec.settings.drain_timeout_s))
+                if not self._has_reported():
+                    break
+            self._process.kill()  # stopped or starved: its workers notice that it is gone, and leave
             return self._process.wait()
         finally:
             if not self._pipe.closed:
                 forget_fd(self._pipe.fileno())
                 self._pipe.close()
+
+    def _has_reported(self) -> bool:
+        """Whether the service has sent anything since the last call."""
+        has_reported = False
+        with contextlib.suppress(EOFError, OSError):  # it has just exited
+            while self._pipe.poll():
+                self._pipe.recv()
+                has_reported = True
+        return has_reported

@@ -44,11 +44,6 @@ from supervisor.settings import Settings
 
 _MAX_NAMES: Final = 5
 _PLAIN_SERIALIZERS: Final = (None, "json", "msgpack", "yaml", "pickle")
-_SHUTDOWN_TEXT: Final = (
-    "shutdown: Running tasks are interrupted {seconds:g} seconds after SIGTERM, whereas Celery waits for them. "
-    "An interrupted task without `acks_late` fails, and does not run again. "
-    "If a task can take longer, raise `SUPERVISOR_DRAIN_TIMEOUT_S`."
-)
 _FIRST_SIGNALS: Final = ("celeryd_init", "worker_init", "celeryd_after_setup")
 _REPEATED_SIGNALS_TEXT: Final = (
     "Each new worker imports the application itself and calls these receivers, even while other workers run tasks. "
@@ -70,8 +65,6 @@ def check_application(
         is_guessed: Whether the user has not named the application.
     """
     settings = settings or Settings.load()
-    if "drain_timeout_s" not in settings.model_fields_set:
-        yield NOTE, _SHUTDOWN_TEXT.format(seconds=settings.drain_timeout_s)
     uses = (
         *_check_settings(app),
         *_check_environment(app),

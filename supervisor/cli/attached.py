@@ -14,7 +14,7 @@ import os
 import sys
 from collections.abc import Iterator
 from multiprocessing.connection import Connection
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from supervisor.cli.common import exit_now, prepare_parent_process, run_parent, set_up_log
 from supervisor.cli.error_report import exit_code, report_unexpected_error
@@ -26,6 +26,8 @@ from supervisor.runtime.systemd import Systemd
 if TYPE_CHECKING:
     from supervisor.attached.service_process import ServiceSpec
     from supervisor.parent.service import Parent
+
+_REPORT_EVERY_S: Final = 1.0
 
 
 class _Owner:
@@ -56,6 +58,13 @@ class _Owner:
             parent.request_shutdown(
                 "the application that started this supervisor has exited or asked it to stop", hurry=hurry
             )
+            report_extended_drain()
+
+        def report_extended_drain() -> None:
+            if parent.is_drain_extended and self._reported:
+                with contextlib.suppress(ConnectionError):
+                    self._link.send(None)
+            loop.call_later(_REPORT_EVERY_S, report_extended_drain)
 
         loop.add_reader(self._link.fileno(), on_stop_request)
         parent.on_ready.add(lambda: self.report_startup(None))

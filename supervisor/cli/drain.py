@@ -66,7 +66,7 @@ def drain(
         if state == "draining":
             raise CommandFailed(
                 f"the supervisor (pid {pid}) has not drained within {timeout_s:g} s and is still draining: "
-                "set --timeout above SUPERVISOR_DRAIN_TIMEOUT_S"
+                "set --timeout above SUPERVISOR_DRAIN_TIMEOUT_S, and above the longest job that cannot be repeated"
             )
     elapsed_s = time.monotonic() - started_at
     if as_json:

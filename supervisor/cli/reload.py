@@ -106,8 +106,16 @@ class _Service:
                 case _Event.STOP:
                     return self._stop_process(process)
                 case _Event.CHANGE:
-                    process.stop()
-                    return None
+                    return self._stop_for_change(process)
+
+    def _stop_for_change(self, process: AttachedProcess) -> int | None:
+        """Stop *process*, which may wait long for a job that cannot be repeated. Returns as `_serve` does."""
+        process.begin_drain()
+        while not process.wait_until_exited():
+            if self._events.recv_bytes() == _STOP:
+                return self._stop_process(process)
+        process.wait()
+        return None
 
     def _next_event(self) -> _Event:
         """Wait for the next event."""

@@ -96,6 +96,11 @@ class Parent:
             for kind in self._minimums.pending()
         )
 
+    @property
+    def is_drain_extended(self) -> bool:
+        """Whether the drain continues beyond its timeout, for a job that cannot be repeated."""
+        return self._shutdown.deadlines.is_extended
+
     def request_shutdown(self, reason: str, *, hurry: bool = False) -> None:
         """Drain, then exit, as after SIGTERM. With *hurry*, act as after a second SIGINT."""
         self._shutdown.drain_and_exit(reason)
@@ -204,8 +209,8 @@ class Parent:
     async def _drain(self) -> None:
         self._reporting.publish_state(ServiceState.DRAINING)
         started_at = time.monotonic()
-        await self._workers.drain(lambda: self._shutdown.deadline)
-        self._cleanup.begin(min(time.monotonic(), self._shutdown.deadline))
+        await self._workers.drain(self._shutdown.deadlines)
+        self._cleanup.begin(min(time.monotonic(), self._shutdown.deadlines.last()))
         await self._workers.fleet.wait_for_recoveries(self._cleanup.left_s)
         self._reporting.publish_drained()
         log.info(

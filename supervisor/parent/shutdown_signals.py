@@ -1,6 +1,6 @@
 """Handles signals and other requests to drain or exit.
 
-    SIGTERM, SIGINT    drain, then exit; a second SIGINT moves the drain deadline to now
+    SIGTERM, SIGINT    drain, then exit; a second SIGINT moves the drain deadline to now, for all jobs
     SIGUSR1            drain and stay, so that a preStop hook can wait for the drain
     SIGHUP             exit if a terminal was closed; otherwise ignored
     drain_and_exit     as SIGTERM: the supervisor has nothing left to do, or the process that owns it is gone
@@ -16,6 +16,7 @@ import os
 import signal
 import time
 
+from supervisor.parent.workers.processes.drain_deadlines import DrainDeadlines
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.stop_signals import StopSignals
@@ -36,8 +37,7 @@ class ShutdownSignals:
         self._log_throttle = LogThrottle()
         self.drain = asyncio.Event()
         self.exit = asyncio.Event()
-        self.deadline = float("inf")
-        """When running jobs must have ended, in monotonic seconds."""
+        self.deadlines = DrainDeadlines()
         self.failure_exit_code: int | None = None
         """The exit code if no worker can run here; else None."""
         self.on_drain: Callbacks[[]] = Callbacks()
@@ -61,7 +61,7 @@ class ShutdownSignals:
     def hurry(self, **cause: str) -> None:
         """Stop waiting for running jobs. The drain must have begun."""
         log.warning("supervisor.hurried", **cause, did="moved the drain deadline to now")
-        self.deadline = time.monotonic()
+        self.deadlines.hurry()
 
     def fail(self, code: int) -> None:
         """Exit with *code*, because no worker can run here."""
@@ -100,6 +100,6 @@ class ShutdownSignals:
 
     def _begin_drain(self) -> None:
         if not self.drain.is_set():
-            self.deadline = time.monotonic() + self._drain_timeout_s
+            self.deadlines.common = time.monotonic() + self._drain_timeout_s
             self.drain.set()
             self.on_drain()

@@ -19,9 +19,6 @@ _JOB_SPECIFIC_TEXT: Final = re.compile(r"(?<=\S:)[^\s']+(?=')|[\w.@-]*\d[\w.@-]*
 _ABOUT_AGENT: Final = re.compile(r"^the agent calls |: this call of the agent |If you changed the agent")
 _KEEP_AGENT: Final = "branch on job.version so that older jobs follow the old code, with the old agent and its tools"
 _REPLAY_RULES: Final = ("step", "order", "error", "unknown", "skipped")
-_SET_DRAIN_TIMEOUT: Final = (
-    "set it above the duration of your longest task, and your platform's grace period above that"
-)
 _KEEP_CLIENT: Final = "follow the advice above, unless the application only sends tasks to another service"
 _ABOUT_RESULT_TYPE: Final = "Change the type back"
 _KEEP_RESULT_TYPE: Final = "make the return annotation accept the recorded results until these jobs are done"
@@ -199,11 +196,6 @@ class Group:
         return RULES[self.rule].level
 
     @property
-    def is_drain_timeout(self) -> bool:
-        """Whether it is the note on Celery's shutdown, which is the likeliest way to lose a task."""
-        return self.rule == "differs" and self.detail.startswith("shutdown:")
-
-    @property
     def is_unmoved_application(self) -> bool:
         """Whether it is the warning about a second Celery application, which is not a setting."""
         return self.rule == "ignored" and self.detail.startswith("the application ")
@@ -232,7 +224,7 @@ class Group:
             return _KEEP_RESULT_TYPE
         if self.is_unmoved_application:
             return _KEEP_CLIENT
-        return _SET_DRAIN_TIMEOUT if self.is_drain_timeout else RULES[self.rule].remedy
+        return RULES[self.rule].remedy
 
     def document(self) -> dict[str, Any]:
         """The group as data for programs."""
@@ -268,16 +260,10 @@ class Findings:
 
     @property
     def groups(self) -> list[Group]:
-        """The drain timeout first. Then the worst, and among these the largest."""
+        """The worst first, and among these the largest."""
         return sorted(
             self._groups.values(),
-            key=lambda group: (
-                not group.is_drain_timeout,
-                LEVELS.index(group.level),
-                -group.count,
-                group.kind,
-                group.detail,
-            ),
+            key=lambda group: (LEVELS.index(group.level), -group.count, group.kind, group.detail),
         )
 
     def document(self) -> dict[str, Any]:

@@ -10,7 +10,8 @@
 The preStop hook and SIGTERM share one drain. It begins with the first of them and is counted once. Each number is a
 limit, not an expectation: if no job runs, a stop takes a fraction of a second.
 
-Always true: the supervisor enforces these limits itself, so `needed_s` is a true maximum and not an estimate.
+Always true: the supervisor enforces these limits itself, so `needed_s` is a true maximum and not an estimate. The one
+exception is a job that cannot be repeated. The drain waits for it without a limit, and for AFTER_UNREPEATABLE_S more.
 
 Elsewhere: the stop itself (parent/service.py, parent/shutdown_cleanup.py, parent/workers/processes/fleet.py,
 cli/common.py); the grace periods in compose.yaml and deploy/kubernetes, which tests/deploy compares with this.
@@ -20,6 +21,8 @@ from typing import Final
 
 HOOK_START_S: Final = 5.0
 """From the start of the hook's command to its signal; Python starts slowly on a throttled processor."""
+AFTER_UNREPEATABLE_S: Final = 5.0
+"""For a worker to store its results and call its stop hooks, after a job that has outlasted the drain deadline."""
 KILL_AFTER_DRAIN_S: Final = 1.5
 """From the drain deadline, when running handlers are cancelled, to the kill of the remaining workers."""
 SETTLE_S: Final = 5.0

@@ -291,8 +291,8 @@ class Fields(BaseSettings):
 
     # Processes
     drain_timeout_s: SecondsOrZero = _setting(
-        "Time that running jobs have to finish during a graceful shutdown (drain) after SIGTERM. Your platform's grace "
-        "period must be longer than this.",
+        "Time that running jobs have to finish during a graceful shutdown (drain) after SIGTERM. It does not apply to "
+        "jobs that cannot be repeated. Your platform's grace period must be longer than this.",
         25.0,
     )
     application_service: bool = _setting(

@@ -140,6 +140,7 @@ class Drain:
     """Stop claiming, release jobs that have not started, finish running jobs until *deadline*, and send Drained.
 
     Unless the *reason* is a shutdown, the deadline does not apply while a protected job runs (worker/state/run.py).
+    It never applies to an unrepeatable job, which only Stop interrupts.
     """
 
     deadline: float

@@ -69,6 +69,7 @@ from supervisor.wire.scoreboard_layout import (
     STEP_COMPLETED,
     TICK,
     TRACEBACK_BYTES,
+    UNREPEATABLE,
     WAITING_SINCE,
     WITHDRAWAL_OFFSET,
     Phase,
@@ -198,9 +199,10 @@ class Scoreboard:
             words[word] = sequences[index] = sequence
         return indexes
 
-    def protect(self, index: int, *, at_most_once: bool) -> None:
+    def protect(self, index: int, *, at_most_once: bool, unrepeatable: bool) -> None:
         """Note that the run is protected (`Run.protected`). Call this before `start`."""
-        self._bytes[HEADER_BYTES + index * ENTRY_BYTES + FLAGS_OFFSET] |= PROTECTED | AT_MOST_ONCE * at_most_once
+        flags = PROTECTED | AT_MOST_ONCE * at_most_once | UNREPEATABLE * unrepeatable
+        self._bytes[HEADER_BYTES + index * ENTRY_BYTES + FLAGS_OFFSET] |= flags
 
     def note_single_attempt(self, index: int) -> None:
         """Note that the job has `max_attempts=1`. Call this before `start`."""

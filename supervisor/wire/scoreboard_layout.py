@@ -19,7 +19,7 @@ Layout, little endian, offsets in bytes:
       40  <QQ   started, deadline (monotonic ns; deadline 0: none)
       56  <dBB  delay (seconds; NaN: none), event (index in EVENTS), length of error
       66  <BBH  flags (1: suspect, 2: has stored the end of a step, 4: protected, 8: runs at most once, 16: has
-                  a single attempt, 32: has frozen the worker), length of
+                  a single attempt, 32: has frozen the worker, 64: cannot be repeated), length of
                   kind, queue (its number among the known ones, from 1; 0: another)
       72  48 bytes   kind, UTF-8
      120  128 bytes  error, UTF-8
@@ -73,6 +73,7 @@ PROTECTED: Final = 4
 AT_MOST_ONCE: Final = 8
 SINGLE_ATTEMPT: Final = 16
 FROZE_WORKER: Final = 32
+UNREPEATABLE: Final = 64
 FLAGS_OFFSET: Final = 66
 MAX_LOGGED_IDS: Final = 20  # the most job ids in one log line
 
@@ -148,6 +149,7 @@ class ScoreboardEntry:
     at_most_once: bool = False  # from its TaskRules (model/task_rules.py)
     single_attempt: bool = False  # max_attempts is 1; noted only for runs with a memory limit
     froze_worker: bool = False  # its timeout has passed while it blocked the worker itself
+    unrepeatable: bool = False  # see `Run.unrepeatable`
 
 
 @dataclass(frozen=True, slots=True)
@@ -241,5 +243,6 @@ def decode(index: int, copy: bytes, *, torn: bool, killed: Mapping[tuple[int, in
         at_most_once=bool(flags & AT_MOST_ONCE),
         single_attempt=bool(flags & SINGLE_ATTEMPT),
         froze_worker=bool(flags & FROZE_WORKER),
+        unrepeatable=bool(flags & UNREPEATABLE),
         cancelled=killed.get((job_id, token), False),
     )

@@ -48,19 +48,9 @@ def findings(monkeypatch, request):
         if prepare:
             prepare(app)
         found = check_application(app, Settings.load(**dict(supervisor)))
-        return [one for one in found if not one[1].startswith(("remote control:", "priorities:", "beat:", "shutdown:"))]
+        return [one for one in found if not one[1].startswith(("remote control:", "priorities:", "beat:"))]
 
     return find
-
-
-def test_the_drain_timeout_is_named_until_it_is_chosen():
-    with Celery("checked", set_as_current=False, fixups=[]) as app:
-        app.config_from_object(SETTINGS)
-        for chosen, count in (({}, 1), ({"drain_timeout_s": 600}, 0)):
-            found = [
-                text for _, text in check_application(app, Settings.load(**chosen)) if text.startswith("shutdown:")
-            ]
-            assert sum("25 seconds" in text for text in found) == len(found) == count
 
 
 def only(found):

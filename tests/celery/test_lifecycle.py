@@ -67,7 +67,6 @@ def test_the_check_and_the_log_say_whether_each_worker_repeats_the_first_signals
     said = command(db, "check", "--import-network", "--json", "--celery", options["celery"], **env)
     assert said.returncode == 0, said
     found = json.loads(said.stdout)["findings"]
-    assert found[0]["detail"].startswith("shutdown:")
     wait_until(lambda: len(running.events("celery.setting")) == len(found), PATIENCE_S)
     for findings in (found, running.events("celery.setting")):
         assert [one["check"] for one in findings].count("repeated") == repeats

@@ -1,4 +1,4 @@
-"""A running task ends early only if the user asks for that: by a time limit, a revoke or a shutdown."""
+"""A running task ends early only if the user asks for that: by a time limit, a revoke or a second SIGINT."""
 
 import json
 import os
@@ -10,6 +10,8 @@ import pytest
 from celery.exceptions import TaskRevokedError, TimeLimitExceeded
 
 from supervisor import cancel_jobs, enqueue
+from supervisor.runtime import exit_codes
+from supervisor.runtime.stop_budget import KILL_AFTER_DRAIN_S
 from tests.celery import long_tasks as tasks
 from tests.celery import shop
 from tests.celery.helpers import PATIENCE_S, job_of, noted
@@ -93,14 +95,33 @@ def test_a_subprocess_that_a_task_has_left_outlives_recycling(start, tmp_path):
     wait_until((tmp_path / "gate.ended").exists, PATIENCE_S)
 
 
-def test_a_shutdown_ends_a_task_that_recycling_waits_for(db, start):
+def test_a_second_sigint_ends_a_task_that_recycling_waits_for(db, start):
     result = tasks.locked.delay("shutdown")
     running = start(max_age_s=2, drain_timeout_s=0.2)
     wait_until(lambda: noted(db, "locked shutdown"), PATIENCE_S)
     running.wait_event("worker.draining", PATIENCE_S, reason="recycle")
-    running.stop()
+    running.send(signal.SIGTERM)
+    running.wait_event("drain.waiting", PATIENCE_S)
+    running.hurry()
     assert noted(db, "released shutdown after SystemExit") == 1
     assert "interrupted" in job_of(db, result, "queued")[2]
+
+
+# ---- shutdowns
+
+
+@pytest.mark.parametrize("threads", [None, 5])
+def test_a_shutdown_waits_for_a_task_without_acks_late_and_requeues_the_others(db, start, tmp_path, threads):
+    running = start(drain_timeout_s=0, **({"celery_threads": threads} if threads else {"processes": 2}))
+    once, late = (Held(task, tmp_path / task.name) for task in (tasks.hold, tasks.hold_late))
+    running.send(signal.SIGTERM)
+    running.wait_event("drain.waiting", PATIENCE_S)
+    pass_time(db, KILL_AFTER_DRAIN_S + 1)
+    once.release()
+    assert running.wait_exit() == exit_codes.CUT
+    assert job_of(db, once.result, "done")[1:] == (1, None)
+    assert job_of(db, late.result, "queued")[1] == 0
+    assert running.events("worker.killed") == running.events("stop.jobs_left") == []
 
 
 # ---- other jobs in the same worker

@@ -48,7 +48,7 @@ def test_one_supervisor_fires_the_schedules_and_a_deploy_starts_no_task_twice(db
     wait_until(lambda: noted(db, "tick") > before + 2, PATIENCE_S)  # although the first one's worker is busy
     assert not second.events("celery.beat_started")
 
-    first.stop()
+    first.hurry()
     with pytest.raises(WorkerLostError, match="no acks_late"):
         result.get(timeout=PATIENCE_S)
     job_of(db, result, "dead")

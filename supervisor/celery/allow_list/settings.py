@@ -132,8 +132,9 @@ _WORKERS: Final = (
         NOTE, unless_set="prefetch",
     )),
     ("worker_soft_shutdown_timeout worker_enable_soft_shutdown_on_idle", unsupported(
-        "To say how long running tasks may continue after SIGTERM, set `SUPERVISOR_DRAIN_TIMEOUT_S`.",
-        unless_set="drain_timeout_s",
+        "There is no cold shutdown. To say how long tasks with `acks_late` may continue after SIGTERM, set "
+        "`SUPERVISOR_DRAIN_TIMEOUT_S`.",
+        NOTE, unless_set="drain_timeout_s",
     )),
     (_prefixed("worker", "log_format log_datefmt task_log_format task_log_datefmt"), different(
         "Celery's log formats apply only if the application connects a logging signal, such as `after_setup_logger`. "

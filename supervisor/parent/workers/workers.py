@@ -14,7 +14,6 @@ Elsewhere: which worker is woken to claim jobs, and when (parent/dispatch).
 """
 
 import asyncio
-from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
@@ -33,6 +32,7 @@ from supervisor.parent.workers.isolation.shared_quarantine import SharedQuaranti
 from supervisor.parent.workers.isolation.waiting_line import WaitingLine
 from supervisor.parent.workers.processes.celery_companion import CompanionProcess
 from supervisor.parent.workers.processes.concurrency import WorkerSlots
+from supervisor.parent.workers.processes.drain_deadlines import DrainDeadlines
 from supervisor.parent.workers.processes.fleet import Fleet
 from supervisor.parent.workers.processes.fork_server import ForkServer
 from supervisor.parent.workers.processes.head_start import can_fork
@@ -155,11 +155,11 @@ class Workers:
         for role in self.outbox_processes:
             role.start()
 
-    async def drain(self, deadline: Callable[[], float]) -> None:
-        """Let running jobs finish until *deadline* (monotonic; may shrink). Returns when all workers have exited."""
+    async def drain(self, deadlines: DrainDeadlines) -> None:
+        """Let running jobs finish within their *deadlines*. Returns when all workers have exited."""
         self._companion.notify_draining()
-        await asyncio.gather(self.fleet.drain(deadline, "drain"), *(role.stop() for role in self.outbox_processes))
-        await self._companion.finish_drain(deadline)
+        await asyncio.gather(self.fleet.drain(deadlines), *(role.stop() for role in self.outbox_processes))
+        await self._companion.finish_drain(deadlines.last)
 
     async def stop(self) -> None:
         """Stop the monitoring tasks. Recoveries of dead workers continue."""

@@ -7,6 +7,9 @@ Always true: jobs that are still running at the deadline stay on the scoreboard 
 after this process has exited. If the parent is dead, they stay leased until the lease expires. So a second run never
 overlaps the first. Except in a shutdown, the deadline waits for protected runs (run.py).
 
+A shutdown interrupts only the repeatable runs at the deadline, and waits for the others. That wait ends on Stop, and if
+the parent dies, because nothing could then enforce a timeout or end the wait.
+
 Elsewhere: what begins a drain (main.py); the exit of the process (starting/boot.py).
 """
 
@@ -20,10 +23,11 @@ from supervisor.db.connections.link import first_line
 from supervisor.errors import DatabaseUnavailable
 from supervisor.runtime.clock import remaining
 from supervisor.runtime.log import get_logger
+from supervisor.runtime.stop_budget import AFTER_UNREPEATABLE_S
 from supervisor.wire.messages import Drained
 from supervisor.worker.claiming.claim_loop import ClaimLoop
 from supervisor.worker.running.executor import Executor
-from supervisor.worker.state.run import Run
+from supervisor.worker.state.run import Run, RunKey
 from supervisor.worker.state.session import Session
 
 _PROTECTED_POLL_S: Final = 0.05
@@ -51,6 +55,7 @@ class WorkerDrain:
         self.fenced = False
         """Whether the jobs must stop because their lease could not be renewed."""
         self._orphaned = False
+        self._waits_for_unrepeatable = True
         self.begun = asyncio.Event()
 
     @property
@@ -68,6 +73,7 @@ class WorkerDrain:
         deadline = time.monotonic() + self._timeout_s if deadline is None else deadline
         self.is_shutdown |= reason in _SHUTDOWN_REASONS
         self._orphaned |= reason == "parent_lost"
+        self._waits_for_unrepeatable &= reason not in ("stop", "parent_lost")
         if self._deadline is None or deadline < self._deadline:
             self._deadline = deadline
             self._deadline_moved.set()
@@ -81,9 +87,10 @@ class WorkerDrain:
             self._deadline = time.monotonic() + self._timeout_s
             await asyncio.sleep(_PROTECTED_POLL_S)
         await self._wait_while(lambda: bool(executor.active_runs()))
+        interrupted = await self._wait_for_unrepeatable(executor) if self._must_outlast_deadline(executor) else set()
         finished = claim_loop.jobs_done - finished_before
-        interrupted = set(executor.running)
-        if interrupted:
+        interrupted.update(executor.running)
+        if executor.running:
             executor.interrupt(recycled=not self.is_shutdown)
             # The parent kills at its own, later deadline; give cancelled handlers a moment to clean up.
             self._deadline = time.monotonic() + _CUT_GRACE_S
@@ -104,6 +111,20 @@ class WorkerDrain:
             )
             interrupted |= claim_loop.unstored_runs()
         return Drained(finished, claim_loop.released, len(interrupted), closed=not session.id)
+
+    def _must_outlast_deadline(self, executor: Executor) -> bool:
+        return self._waits_for_unrepeatable and any(run.unrepeatable for run in executor.active_runs())
+
+    async def _wait_for_unrepeatable(self, executor: Executor) -> set[RunKey]:
+        """Interrupt the repeatable runs, and wait for the others. Return the interrupted ones."""
+        repeatable = {key: run for key, run in executor.running.items() if not run.unrepeatable}
+        for run in repeatable.values():
+            run.stop("drain")
+        while self._must_outlast_deadline(executor):  # noqa: ASYNC110 - as in `_wait_while`
+            await asyncio.sleep(_PROTECTED_POLL_S)
+        if self._waits_for_unrepeatable:
+            self._deadline = time.monotonic() + AFTER_UNREPEATABLE_S
+        return set(repeatable)
 
     def log_interrupted(self, executor: Executor) -> None:
         """Log the jobs that still run as the process exits.
@@ -126,7 +147,7 @@ class WorkerDrain:
     def _fate(self, run: Run) -> str:
         if run.finished:
             return "they do not run again, because their transactions have committed"
-        if run.at_most_once or (run.handler is not None and run.handler.max_crashes == 0 and run.job.max_attempts == 1):
+        if run.unrepeatable:
             return "they do not run again, because they allow no retry"
         return "they are requeued " + ("when their lease expires" if self._orphaned else "without using an attempt")
 

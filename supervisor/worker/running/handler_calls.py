@@ -111,7 +111,7 @@ class HandlerCalls:
         run.mark = self._free_marks.pop()
         kill_after = self._kill_after_s if handler.own_kill_after is None else handler.own_kill_after
         if (handler.task_rules is not None or not handler.max_crashes) and run.protected:  # the first test saves a call
-            self._board.protect(run.entry, at_most_once=run.at_most_once)
+            self._board.protect(run.entry, at_most_once=run.at_most_once, unrepeatable=run.unrepeatable)
         if handler.max_memory_mb is not None and run.job.max_attempts == 1:
             self._board.note_single_attempt(run.entry)
         if not self._board.start(run.entry, to_ns(run.deadline + kill_after) if has_deadline else 0, first.mark):

@@ -267,14 +267,17 @@ class Run:
 
         That is true of a Celery task, and of a job that is better lost than repeated.
         """
+        return self.task_rules is not None or self.unrepeatable
+
+    @property
+    def unrepeatable(self) -> bool:
+        """Whether an interruption would make its job dead. A shutdown waits for it beyond the drain deadline."""
         handler = self.handler
-        if handler is None:
-            return False
-        return handler.task_rules is not None or (handler.max_crashes == 0 and self.job.max_attempts == 1)
+        return self.at_most_once or (handler is not None and handler.max_crashes == 0 and self.job.max_attempts == 1)
 
     @property
     def at_most_once(self) -> bool:
-        """Whether the run has started, and its job would never run again after an interruption."""
+        """Whether it is a Celery task without `acks_late` that has started. It even continues without its lease."""
         return (rules := self.task_rules) is not None and rules.at_most_once and bool(self.started)
 
     def ack(self) -> Ack:

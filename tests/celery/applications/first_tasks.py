@@ -32,8 +32,7 @@ def move(app, settings=MOVE + RESULTS):
 
 def check_and_run(app, path, task):
     """Check the application, and run a supervisor until it has done the waiting *task*."""
-    print(findings := app.run("supervisor", "check", "--fail-on", "problem", "--celery", path))
-    assert "shutdown:" in findings.splitlines()[0]
+    print(app.run("supervisor", "check", "--fail-on", "problem", "--celery", path))
     app.start("supervisor", "supervisor", "run", "--celery", path)
     app.wait_log("supervisor", "supervisor.ready")
     ended = "from supervisor.jobs where kind like %s and status in ('done', 'dead')"

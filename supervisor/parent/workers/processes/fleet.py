@@ -33,6 +33,7 @@ from supervisor.db.connections.shared_links import AnyLink
 from supervisor.errors import HandlersFailed
 from supervisor.metrics import clear_gauges, metrics, register_labels
 from supervisor.model.batch import MAX_BATCH
+from supervisor.parent.workers.processes.drain_deadlines import DrainDeadlines
 from supervisor.parent.workers.processes.failed_starts import FailedStarts
 from supervisor.parent.workers.processes.fleet_events import FleetEvents
 from supervisor.parent.workers.processes.restart_backoff import RestartBudget
@@ -46,9 +47,7 @@ from supervisor.parent.workers.watchdogs.recycling import Recycling
 from supervisor.parent.workers.watchdogs.recycling_warnings import limit_warnings, usable_memory_bytes
 from supervisor.parent.workers.watchdogs.stuck_workers import StuckWorkers
 from supervisor.runtime import exit_codes
-from supervisor.runtime.clock import remaining
 from supervisor.runtime.log import LogThrottle, get_logger
-from supervisor.runtime.stop_budget import KILL_AFTER_DRAIN_S
 from supervisor.settings import Settings
 from supervisor.wire import program_marks
 from supervisor.wire.hand_over_messages import CallEnded, HandOver, Retiring, Takes, TookOver
@@ -480,32 +479,29 @@ class Fleet(FleetEvents):
 
     # ---- stopping and replacing
 
-    async def drain(self, deadline: Callable[[], float], reason: str) -> None:
-        """Ask all workers to exit by *deadline*, which may be moved earlier. Returns when all have exited."""
+    async def drain(self, deadlines: DrainDeadlines) -> None:
+        """Ask all workers to exit, and kill those that miss their *deadlines*. Returns when all have exited."""
         self.stopping = True
         for worker in self.live_workers():
-            worker.drain(deadline(), reason)
-        sent_deadline = deadline()
+            worker.drain(deadlines.common, "drain")
+        has_hurried = False
         while self._spawning or self.live_workers():
             self._workers_changed.clear()
             if not self.live_workers():
                 self._spawner.end()  # any worker that it still forks is not needed
-            if deadline() < sent_deadline:
-                sent_deadline = deadline()
+            if deadlines.is_hurried and not has_hurried:
+                has_hurried = True
                 for worker in self.live_workers():
-                    worker.drain(sent_deadline, reason)
-            if remaining(sent_deadline + KILL_AFTER_DRAIN_S) <= 0:
-                for worker in self.live_workers():
-                    if worker.state is ProcessState.KILLED:
-                        continue
-                    log.error(
-                        "worker.killed",
-                        slot=worker.number,
-                        pid=worker.pid,
-                        reason="it was still running at the drain deadline",
-                    )
-                    self.interrupted_worker_count += 1
-                    worker.kill(reason)
+                    worker.stop_now("drain")
+            for worker in deadlines.overdue(self.live_workers()):
+                log.error(
+                    "worker.killed",
+                    slot=worker.number,
+                    pid=worker.pid,
+                    reason="it was still running at the drain deadline",
+                )
+                self.interrupted_worker_count += 1
+                worker.kill("drain")
             try:
                 async with asyncio.timeout(0.05):
                     await self._workers_changed.wait()

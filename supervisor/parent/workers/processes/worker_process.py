@@ -168,6 +168,10 @@ class WorkerProcess:
         """Whether it runs a task that cannot run again."""
         return any(entry.at_most_once for entry in self.board.started())
 
+    def unrepeatable_jobs(self) -> list[int]:
+        """Return the ids of its running jobs that a shutdown waits for."""
+        return [entry.job_id for entry in self.board.started() if entry.unrepeatable]
+
     def may_kill_for(self, entries: Iterable[ScoreboardEntry], reason: str) -> bool:
         """Whether the worker may be killed now because these runs do not stop.
 
