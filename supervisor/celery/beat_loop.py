@@ -27,7 +27,7 @@ from supervisor.celery.beat_lease import LEASE_S, RENEW_INTERVAL_S, BeatLease
 from supervisor.celery.beat_sending import BeatSendDeduplicator
 from supervisor.errors import DatabaseUnavailable
 from supervisor.runtime.log import LogThrottle, get_logger
-from supervisor.worker.leftovers.frameworks import close_stale_connections
+from supervisor.worker.frameworks.connections import close_stale_connections
 
 _BLOCKED_S: Final = LEASE_S
 """A call that takes longer is reported."""

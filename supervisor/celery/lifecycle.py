@@ -28,7 +28,7 @@ from supervisor.model.hooks import on_worker_start
 from supervisor.runtime import this_worker
 from supervisor.runtime.log import get_logger
 from supervisor.settings import Settings
-from supervisor.worker.leftovers.frameworks import close_all_connections
+from supervisor.worker.frameworks.connections import close_all_connections
 from supervisor.worker.lifecycle.celery_companion import Companion, wait_until_announced
 from supervisor.worker.starting.sharing import has_only_celery_tasks
 from supervisor.worker.state.claim_size import prefetch_of

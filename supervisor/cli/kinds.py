@@ -90,7 +90,7 @@ def _django_databases() -> list[DjangoDatabase]:
     from supervisor.errors import SettingsInvalid
     from supervisor.model.handler import registry
     from supervisor.settings import Settings
-    from supervisor.worker.lifecycle.django_demand import django_databases
+    from supervisor.worker.frameworks.django_demand import django_databases
 
     try:
         return django_databases(Settings.load(), registry().values())

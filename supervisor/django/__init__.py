@@ -14,7 +14,7 @@ Always true: importing this package imports nothing of Django, so that it can be
 loaded when they are first used.
 
 Elsewhere: enqueueing on Django's connection (adapters/django.py); its connections in workers
-(worker/leftovers/frameworks.py); the page for users (docs/django.md).
+(worker/frameworks/); the page for users (docs/django.md).
 """
 
 from __future__ import annotations

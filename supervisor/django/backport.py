@@ -29,6 +29,12 @@ def send(name: str, sender: type, result: interface.TaskResult[..., Any]) -> Non
         signal.send(sender, task_result=result)
 
 
+async def asend(name: str, sender: type, result: interface.TaskResult[..., Any]) -> None:
+    """Do what `send` does, in async code."""
+    for signal in signals(name):
+        await signal.asend(sender, task_result=result)
+
+
 def error(django_class: type[Exception], *args: object) -> Exception:
     """An exception of the class *django_class*, which is also one of the same class of the package."""
     name = _BACKPORT_NAMES.get(django_class.__name__, django_class.__name__)

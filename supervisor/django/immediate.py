@@ -30,7 +30,7 @@ class ImmediateServices:
     will_roll_back = False
 
     def __init__(self, kind: str) -> None:
-        from supervisor.worker.leftovers.frameworks import atomic_blocks  # web processes need no code of workers
+        from supervisor.worker.frameworks.connections import atomic_blocks  # web processes need no code of workers
 
         self._kind = kind
         self.result: object = None

@@ -20,7 +20,7 @@ from typing import Any, Final
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.utils import timezone
 
-from supervisor.django import backport, interface, task_signals
+from supervisor.django import backport, interface
 from supervisor.django.context import TaskContext
 from supervisor.django.database import queue_alias, worker_database
 from supervisor.django.interface import Task, TaskError, TaskResult, TaskResultStatus
@@ -33,6 +33,7 @@ from supervisor.model.retry_on import apply_retry_rules
 from supervisor.model.transitions import JobEvent
 from supervisor.patches import django_internals
 from supervisor.runtime.secrets import mask_error
+from supervisor.worker.frameworks import frameworks
 from supervisor.worker.state.run import Run
 
 _NO_HOOK_VALUES: Final[dict[str, Any]] = {}
@@ -74,21 +75,18 @@ def _async_function(task: Task[..., Any]) -> Callable[..., Any]:
     async def run(job: Job, args: list[Any], kwargs: dict[str, Any], provided: dict[str, Any] = _NO_HOOK_VALUES) -> Any:
         result = _running_result(task, job, args, kwargs)
         sender = _sender(task)
-        if (worker_run := _run_of(job)) is not None:
-            worker_run.is_before_function = True
-        await task_signals.asend("task_started", sender, result)
-        if worker_run is not None:
-            worker_run.is_before_function = False
+        await backport.asend("task_started", sender, result)
         context = (TaskContext(task_result=result, job=job),) if task.takes_context else ()
         try:
             value = _checked_result(job, await task.func(*context, *args, **kwargs, **provided))
         except BaseException as error:
             if (failure := _final_failure(job, error)) is not None:
+                frameworks.before_error_hooks()
                 with quiet_if_rejected(failure):
-                    await task_signals.asend("task_finished", sender, _mark_failed(result, failure))
+                    await backport.asend("task_finished", sender, _mark_failed(result, failure))
             raise
         try:
-            await task_signals.asend("task_finished", sender, _mark_successful(result, value))
+            await backport.asend("task_finished", sender, _mark_successful(result, value))
         except Exception as error:
             _note_success(error)
             raise

@@ -194,6 +194,10 @@ class Host(Protocol):
         """Return the seconds that the code of *run* gets to stop."""
         ...
 
+    def on_thread_start(self, run: HostedRun) -> None:
+        """Report that the calling thread is new, and runs a branch of *run*."""
+        ...
+
     def on_thread_exit(self) -> None:
         """Report that the calling thread, which has run a branch or a tool, is about to exit."""
         ...

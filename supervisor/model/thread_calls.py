@@ -1,4 +1,4 @@
-"""The calls of `asyncio.to_thread` that have not ended, each with the run and the step that made it.
+"""The unfinished calls of `asyncio.to_thread` and `sync_to_async`, each with the run and the step that made it.
 
 Cancelling a task cannot stop such a call. So an attempt that has failed or was stopped lasts until its calls have
 ended, and its retry cannot run beside them.
@@ -59,6 +59,11 @@ def track(work: Future[T], function: object) -> Future[T]:
 def has_calls(maker: object) -> bool:
     """Whether any call of *maker*, which is a run or a step, has not ended."""
     return bool(_calls_of(maker))
+
+
+def runs_stuck_by(moment: float) -> list[object]:
+    """The runs with a call for which `wait` gives up by *moment* (monotonic)."""
+    return [call.makers[0] for call in unfinished.copy().values() if call.due <= moment]
 
 
 def _calls_of(maker: object) -> list[_Call]:

@@ -3,22 +3,19 @@
 Changes: Searches the heap for the database connections of other threads. Even when the patch is off, sets
 `_from_testcase` on pg-supervisor's own `atomic` block and `_return_value` on its own task results, as Django does, and
 reads `_from_testcase` on other blocks. While a job runs in a caller's transaction, replaces that connection's `close`
-method. Lists the receivers of the signals `task_started` and `task_finished`. Sets `run_in_executor` on
-the worker's own event loop, to see the calls of `sync_to_async`.
+method.
 
-For: Task results, async tasks, `drain` in tests, and runs that are rolled back (`supervisor try` and dry runs).
+For: Task results, `drain` in tests, and runs that are rolled back (`supervisor try` and dry runs).
 
-Why: Django lists only the connections of the calling thread, and has no public way to set either attribute
-or to list receivers. asgiref does not tell whose call occupies its thread.
+Why: Django lists only the connections of the calling thread, and has no public way to set either attribute.
 
 Without it: In a run that is rolled back, a thread that was already connected can still commit its writes. A handler
-that closes its connection ends the test's transaction. Every async task waits for Django's thread for async code,
-and that thread is neither supervised nor reset.
+that closes its connection ends the test's transaction.
 """
 
 import gc
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
@@ -68,23 +65,9 @@ def set_return_value(result: object, value: object) -> None:
     object.__setattr__(result, "_return_value", value)
 
 
-def receivers_of(signal: Any, sender: type) -> tuple[list[Any], list[Any]] | None:
-    """The synchronous and the async receivers that *signal* would call for *sender*. None if the patch is off."""
-    return signal._live_receivers(sender) if patch.on else None
-
-
-def route_executor_calls(loop: object, run_in_executor: Callable[..., Any]) -> None:
-    """Give the worker's *loop* this method, unless it has one of its own. Libraries test for the loop's class."""
-    if patch.on:
-        vars(loop).setdefault("run_in_executor", run_in_executor)
-
-
 @patch.probe
 def _knows_the_attributes() -> bool:
     from django.db.transaction import atomic
-    from django.dispatch import Signal
 
-    if receivers_of(Signal(), object) not in (None, ([], [])):
-        return False
     tasks = filter(None, map(sys.modules.get, ("django.tasks.base", "django_tasks.base")))
     return hasattr(atomic(), "_from_testcase") and all(hasattr(module.TaskResult, "_return_value") for module in tasks)

@@ -6,11 +6,12 @@ Then the queue moves by itself, and more threads would only open more database c
 Always true: a job has at most one thread of its own. A call either starts or is withdrawn, never both.
 
 Elsewhere: the threads of steps and hooks (worker/services/shared_threads.py), and of tools
-(pydantic_ai/tool_threads.py); their limit if connections are short (worker/lifecycle/django_demand.py).
+(pydantic_ai/tool_threads.py); their limit if connections are short (worker/frameworks/django_demand.py).
 """
 
 import contextvars
 import math
+import os
 import threading
 import time
 from collections.abc import Callable
@@ -18,6 +19,8 @@ from typing import Any, Final
 
 from supervisor.runtime import log
 
+SHARED_THREADS: Final = min(32, (getattr(os, "process_cpu_count", os.cpu_count)() or 1) + 4)
+"""The default size of a ThreadPoolExecutor."""
 CHECK_EVERY_S: Final = 0.25
 _MAX_WAIT_S: Final = 1.0
 _SHORT_CALL_S: Final = 0.3

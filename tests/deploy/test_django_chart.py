@@ -143,4 +143,4 @@ def test_only_the_migration_gets_its_own_variables_and_they_override_those_of_th
 
 def test_a_default_that_is_set_to_null_leaves_the_setting_to_the_project() -> None:
     rendered = yaml.dump(chart(**VALUES, settings={"SUPERVISOR_PROCESSES": None}))
-    assert ("SUPERVISOR_PROCESSES" in rendered, "SUPERVISOR_CONCURRENCY" in rendered) == (False, True)
+    assert ("SUPERVISOR_PROCESSES" in rendered, "SUPERVISOR_LOG_FORMAT" in rendered) == (False, True)

@@ -71,12 +71,6 @@ async def in_step(job: AsyncJob, how: str | None = None) -> None:
     await job.step("act", act, job.id, how)
 
 
-@handler("a.long", max_attempts=1)
-async def long(job: Job, until: str) -> None:
-    await sync_to_async(write)(job.id, "long")
-    await wait(until)
-
-
 @handler("a.tidy", max_attempts=1)
 async def tidy(job: Job, started: str, until: str) -> None:
     await sync_to_async(spoil)("off")
@@ -99,20 +93,9 @@ async def in_thread(function: Any) -> None:
     await sync_to_async(function)()
 
 
-async def in_one_executor_thread(function: Any) -> None:
-    """The executor reuses a thread only once that is idle again."""
-    await asyncio.to_thread(function)
-    await asyncio.sleep(0.1)
-
-
 @handler("a.hold", max_attempts=1)
 async def hold_in_djangos_thread(job: Job, how: str, gate: str) -> None:
     await hold(in_thread, job.id, how, gate)
-
-
-@handler("a.hold_to_thread", max_attempts=1)
-async def hold_in_executor(job: Job, how: str, gate: str) -> None:
-    await hold(in_one_executor_thread, job.id, how, gate)
 
 
 @handler("a.hold_in_own_loop", max_attempts=1)
@@ -122,15 +105,9 @@ def hold_in_own_loop(job: Job, how: str, gate: str) -> None:
 
 @handler("a.background", max_attempts=1)
 async def hold_in_background(job: Job, how: str, gate: str) -> None:
-    background.append(asyncio.create_task(hold(in_thread, job.id, how, gate)))
-    await wait(f"{gate}.in")
-
-
-@handler("a.spoil_later", max_attempts=1)
-async def spoil_in_background(gate: str) -> None:
     async def later() -> None:
-        await wait(gate)
-        await sync_to_async(spoil)("off")
+        await wait(f"{gate}.begin")
+        await hold(in_thread, job.id, how, gate)
 
     background.append(asyncio.create_task(later()))
 

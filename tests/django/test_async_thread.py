@@ -1,12 +1,12 @@
-"""A job that occupies Django's one thread for async code is supervised, and delays only the jobs that need it."""
+"""Each async job has its own thread for `sync_to_async`, so a slow call delays no other job."""
 
 import pytest
 
 from tests.support.jobs import enqueue, job, wait_done
 
 DOUBLE = "tests.django.thread_handlers.double"
+HANG = "tests.django.thread_handlers.hang_as_task"
 STATUS = "select status from supervisor.jobs where id = {}"
-INTERRUPTED = 'select errors @> \'[{{"event": "interrupted"}}]\' from supervisor.jobs where id = {}'
 
 
 @pytest.fixture
@@ -29,75 +29,72 @@ def occupy(db, kind="d.hang", **options):
     return job_id
 
 
-@pytest.mark.parametrize("kind", ["d.hang", "d.hang_batch", "d.hang_wrapped"])
-def test_a_timed_out_job_that_keeps_the_thread_is_killed_and_its_neighbour_is_not_charged(db, start, release, kind):
+@pytest.mark.parametrize("kind", ["d.hang", "d.hang_batch", "d.hang_wrapped", HANG])
+def test_a_call_that_outlasts_kill_after_gets_the_worker_recycled_instead_of_killed(db, start, release, kind):
     running = start(kill_after_s=1)
-    hung = occupy(db, kind, timeout=1)
-    [healthy] = enqueue(db, "d.query")
+    hung = occupy(db, kind, timeout=1, max_attempts=1)
 
-    running.wait_event("job.killed", job_id=hung)
-    wait_done(db, 1)
+    running.wait_event("job.thread_stuck")
+    db.wait_for(STATUS.format(hung), "dead")
 
-    assert job(db, hung)["last_error"].startswith("timeout: did not stop in time")
-    assert job(db, healthy)["attempts"] == 1
+    assert job(db, hung)["last_error"].startswith("timeout:")
+    assert not running.events("job.killed")
 
 
 def test_a_call_that_returns_before_the_kill_keeps_its_job_running_and_costs_no_worker(db, start, release):
     running = start(kill_after_s=600)
     slow = occupy(db, timeout=0.5)
-    [waiting] = enqueue(db, "d.query", timeout=1)
-    db.wait_for(STATUS.format(waiting), "dead")  # its function had begun
+    [later] = enqueue(db, "d.sleep", timeout=1)
+    db.wait_for(STATUS.format(later), "dead")
     assert job(db, slow)["status"] == "running"
 
     release()
     db.wait_for(STATUS.format(slow), "dead")
 
-    assert all(job(db, job_id)["last_error"].startswith("timeout:") for job_id in (slow, waiting))
+    assert job(db, slow)["last_error"].startswith("timeout:")
     assert not running.events("job.killed") + running.events("worker.spent")
 
 
 @pytest.mark.parametrize(("extra", "kind"), [("receiver", DOUBLE), ("middleware", "d.query")])
-def test_a_job_that_times_out_before_its_function_has_begun_is_not_charged(db, start, release, extra, kind):
-    running = start(extra)
+def test_receivers_and_middleware_do_not_wait_for_the_call_of_another_job(db, start, release, extra, kind):
+    start(extra)
     occupy(db)
-    [waiting] = enqueue(db, kind, timeout=1, max_attempts=1)
-    db.wait_for(INTERRUPTED.format(waiting), True)
 
-    release()
-    wait_done(db, 2)
-
-    assert job(db, waiting)["attempts"] == 1
-    assert db.effects(extra)
-    assert not running.events("job.killed")
-
-
-def test_a_job_that_must_not_be_repeated_does_not_put_off_the_kill_before_it_has_begun(db, start, release):
-    running = start("receiver", kill_after_s=1)
-    hung = occupy(db, timeout=2)
-    [once] = enqueue(db, "tests.django.thread_handlers.at_most_once", max_attempts=1, max_crashes=0)
-
-    running.wait_event("job.killed", job_id=hung)
-
-    db.wait_for(STATUS.format(once), "done")
-
-
-def test_a_timeout_behind_an_abandoned_call_names_its_job_and_interrupts_no_other(db, start, release):
-    running = start()
-    abandoning = occupy(db, "d.abandon")
+    enqueue(db, kind, max_attempts=1)
     wait_done(db, 1)
-    for waiting in enqueue(db, "d.query", timeout=0.5) + enqueue(db, "d.query", timeout=1):
-        db.wait_for(STATUS.format(waiting), "dead")
 
-    release()
-    enqueue(db, "d.query")
-    wait_done(db, 2)
-    running.stop()
-
-    assert [event["job_id"] for event in running.events("job.left_call")] == [abandoning]
-    assert not running.events("worker.spent")
+    assert db.effects(extra)
 
 
-def test_an_async_task_that_needs_no_thread_does_not_wait_for_it(db, start, release):
+def test_no_job_gets_the_thread_of_an_abandoned_call(db, start, release):
+    start()
+    occupy(db, "d.abandon")
+    wait_done(db, 1)
+
+    enqueue(db, "d.query", count=3)
+
+    wait_done(db, 4)
+
+
+def test_threads_are_reused(db, start):
+    enqueue(db, "d.thread", count=20)
+
+    start(concurrency=2)
+    wait_done(db, 20)
+
+    assert db.value("select count(distinct note) from effects") <= 2
+
+
+def test_an_event_loop_inside_a_call_gets_an_error_instead_of_a_deadlock(db, start):
+    [nested] = enqueue(db, "d.nested", max_attempts=1)
+
+    start()
+    db.wait_for(STATUS.format(nested), "dead")
+
+    assert "use async_to_sync" in job(db, nested)["last_error"]
+
+
+def test_the_signals_of_an_async_task_do_not_wait_for_another_job(db, start, release):
     running = start()
     occupy(db)
 

@@ -34,29 +34,18 @@ def test_the_next_job_commits_its_writes_and_a_warning_names_the_cause(db, start
 
     assert db.rows("select note, count(*) from effects group by 1") == [("written", len(WAYS))]
     assert [warning["job_id"] for warning in running.events("job.left_autocommit")] == ids[::2]
-    assert not running.events("job.writes_in_doubt")
 
 
-def test_the_shared_connection_is_reset_when_the_jobs_that_were_active_have_ended(db, start, tmp_path):
-    [earlier] = enqueue(db, "a.long", {"until": str(tmp_path / "earlier")})
+def test_a_job_that_runs_beside_one_that_leaves_a_transaction_keeps_its_writes(db, start, tmp_path):
     running = start()
-    db.wait_for("select count(*) from effects", 1)
-    session = f"select count(*) from pg_stat_activity where pid = {db.value('select pid from effects')}"
+    holder = begin_to_hold(db, "a.hold", "atomic", tmp_path / "gate")
 
-    [cause] = enqueue(db, "a.async", {"how": "off"})
+    [cause] = enqueue(db, "a.async", {"how": "atomic"})
     running.wait_event("job.left_autocommit", job_id=cause)
-    [later] = enqueue(db, "a.long", {"until": str(tmp_path / "never")})
-    running.wait_event("job.writes_in_doubt", job_id=later, changed_by=cause)
-    assert db.value(session) == 1, "the earlier job may have a cursor or a lock there"
+    (tmp_path / "gate").touch()
+    wait_done(db, 2)
 
-    (tmp_path / "earlier").touch()
-    db.wait_for(session, 0)
-    [healthy] = enqueue(db, "a.async")
-    wait_done(db, 3)
-    (tmp_path / "never").touch()
-
-    assert db.effects("written") == {healthy: 1}
-    assert [warning["job_id"] for warning in running.events("job.writes_in_doubt")] == [earlier, later]
+    assert db.rows("select job_id, note from effects") == [(holder, "held")]
 
 
 def test_an_async_job_that_restores_the_mode_itself_is_left_alone(db, start, tmp_path):
@@ -71,7 +60,7 @@ def test_an_async_job_that_restores_the_mode_itself_is_left_alone(db, start, tmp
     running.stop()
 
     assert db.rows("select note from effects order by 1") == [("uncommitted",), ("written",)]
-    assert not running.events("job.left_autocommit") + running.events("job.writes_in_doubt")
+    assert not running.events("job.left_autocommit")
 
 
 def begin_to_hold(db, kind, how, gate):
@@ -81,22 +70,19 @@ def begin_to_hold(db, kind, how, gate):
 
 
 @pytest.mark.parametrize("how", ["atomic", "off"])
-@pytest.mark.parametrize("kind", ["a.hold", "a.hold_to_thread"])
+@pytest.mark.parametrize("kind", ["a.hold", "a.hold_in_own_loop"])
 def test_jobs_whose_transactions_overlap_and_end_properly_keep_their_writes(db, start, tmp_path, kind, how):
     running = start()
-    # Django refuses to turn autocommit off again inside a transaction, so the second job always uses a block.
     first = begin_to_hold(db, kind, how, tmp_path / "first")
-    db.wait_for("select count(*) from pg_stat_activity where state = 'idle in transaction' "
-                "and datname = current_database() and now() - state_change > '0.2 s'", 1)  # fmt: skip
-    second = begin_to_hold(db, kind, "atomic", tmp_path / "second")
+    second = begin_to_hold(db, kind, how, tmp_path / "second")
 
-    for done, gate in enumerate(("first", "second") if how == "atomic" else ("second", "first"), 1):
+    for done, gate in enumerate(("first", "second"), 1):
         (tmp_path / gate).touch()
         wait_done(db, done)
     running.stop()
 
     assert db.effects("held") == {first: 1, second: 1}
-    assert not running.events("job.left_autocommit") + running.events("job.writes_in_doubt")
+    assert not running.events("job.left_autocommit")
 
 
 def test_a_transaction_from_a_handlers_own_event_loop_is_not_charged_to_another_job(db, start, tmp_path):
@@ -114,10 +100,12 @@ def test_a_transaction_from_a_handlers_own_event_loop_is_not_charged_to_another_
     assert not running.events("job.left_autocommit")
 
 
-def test_a_background_task_may_commit_after_its_job_has_ended(db, start, tmp_path):
+def test_a_background_task_may_use_the_orm_after_its_job_has_ended(db, start, tmp_path):
+    [holder] = enqueue(db, "a.background", {"how": "atomic", "gate": str(tmp_path / "gate")})
     running = start()
-    holder = begin_to_hold(db, "a.background", "atomic", tmp_path / "gate")
     wait_done(db, 1)
+    (tmp_path / "gate.begin").touch()
+    wait_until((tmp_path / "gate.in").exists)
     enqueue(db, "a.async")
     wait_done(db, 2)
 
@@ -126,27 +114,7 @@ def test_a_background_task_may_commit_after_its_job_has_ended(db, start, tmp_pat
     running.stop()
 
     assert db.effects("held") == {holder: 1}
-    assert not running.events("job.left_autocommit") + running.events("job.writes_in_doubt")
-
-
-def test_what_a_background_task_leaves_is_reset_in_a_worker_that_is_never_idle(db, start, tmp_path):
-    [cause] = enqueue(db, "a.spoil_later", {"gate": str(tmp_path / "gate")})
-    running = start()
-    wait_done(db, 1)
-    enqueue(db, "a.long", {"until": str(tmp_path / "earlier")})
-    db.wait_for("select count(*) from effects", 1)
-    (tmp_path / "gate").touch()
-    running.wait_event("job.left_autocommit", job_id=cause)
-    [later] = enqueue(db, "a.long", {"until": str(tmp_path / "later")})
-    running.wait_event("job.writes_in_doubt", job_id=later)
-
-    (tmp_path / "earlier").touch()
-    wait_done(db, 2)
-    [healthy] = enqueue(db, "a.async")
-    wait_done(db, 3)
-    (tmp_path / "later").touch()
-
-    assert db.effects("written") == {healthy: 1}
+    assert not running.events("job.left_autocommit")
 
 
 def test_a_connection_that_the_project_opens_without_autocommit_is_left_alone(db, start):

@@ -8,8 +8,9 @@ import pytest
 
 from tests.django.test_projects import Project
 from tests.doctor.conftest import setting, sound
-from tests.support.jobs import enqueue, wait_done
+from tests.support.jobs import enqueue, enqueue_all, job, wait_done
 from tests.support.threads import SHARED
+from tests.support.waiting import wait_until
 
 __all__ = ["setting", "sound"]
 
@@ -22,7 +23,9 @@ SYNC_TASK = "from supervisor.django import task\n@task\ndef mail(): ..."
 def start(service, tmp_path):
     env = {"DJANGO_SETTINGS_MODULE": "tests.support.project.settings", "RELEASE": str(tmp_path / "release")}
     worker = partial(service, handlers="tests.django.connection_handlers", processes=1)
-    return lambda pool="", more_env=(), **settings: worker(env=dict(more_env, **env, ORM_POOL=pool), **settings)
+    return lambda pool="", more_env=(), max_age="0", **settings: worker(
+        env=dict(more_env, **env, ORM_POOL=pool, ORM_MAX_AGE=max_age), **settings
+    )
 
 
 def limit_connections(db, limit):
@@ -41,7 +44,7 @@ def limit_connections(db, limit):
             "117 connections",
             marks=pytest.mark.slow,
         ),
-        pytest.param("", SYNC_TASK.replace("def", "async def"), "ok", "19 connections", marks=pytest.mark.slow),
+        pytest.param("", SYNC_TASK.replace("def", "async def"), "warning", "139 connections", marks=pytest.mark.slow),
         pytest.param(
             'DATABASES["copy"] = DATABASES["default"].copy()',
             SYNC_TASK,
@@ -79,30 +82,131 @@ def test_a_supervisor_warns_once_if_they_exceed_a_limit(db, start):
     assert running.events("connections.short") == [warning]
 
 
-def test_async_jobs_keep_a_working_connection_and_replace_a_closed_one(db, start):
-    enqueue(db, "c.long")  # the worker is never idle
-    running = start()
-    db.wait_for("select count(*) from effects", 1)
-    for count, kind in enumerate(("c.wrong", "c.async", "c.step"), 1):
-        enqueue(db, kind)
-        db.wait_for(FINISHED, count)
-    assert db.value("select count(distinct pid) from effects where note in ('long', 'async')") == 1
+@pytest.mark.parametrize(("max_age", "connections"), [("0", 6), ("600", 1)])
+@pytest.mark.parametrize("kind", ["c.async", "c.sync"])
+def test_conn_max_age_decides_whether_the_next_job_gets_the_connection(db, start, kind, max_age, connections):
+    enqueue(db, kind, count=6)
+
+    start(max_age=max_age, concurrency=1)
+    wait_done(db, 6)
+
+    assert db.value("select count(distinct pid) from effects") == connections
+
+
+@pytest.mark.parametrize("keeps", [{"max_age": "600"}, {"pool": "12"}], ids=["CONN_MAX_AGE", "pool"])
+def test_connections_that_the_server_has_closed_are_replaced_before_a_job_uses_them(db, start, keeps):
+    running = start(**keeps)
+    for kind in ("c.wrong", "c.async", "c.sync", "c.step"):
+        enqueue(db, kind, count=5)
+    db.wait_for(FINISHED, 20)
 
     db.terminate_sessions("orm")
     db.wait_for(OPEN, 0)
-    enqueue(db, "c.async", count=8)
-    enqueue(db, "c.step", count=8)
-    db.wait_for(FINISHED, 19)
+    for kind in ("c.async", "c.sync", "c.step"):
+        enqueue(db, kind, count=8)
+    db.wait_for(FINISHED, 44)
 
-    assert db.rows("select kind from supervisor.jobs where status = 'dead'") == [("c.wrong",)]
+    assert db.rows("select distinct kind from supervisor.jobs where status = 'dead'") == [("c.wrong",)]
     assert not running.events("connections.short")
+
+
+def test_a_pooled_connection_that_breaks_before_the_first_query_of_a_running_job_is_replaced(db, start, tmp_path):
+    enqueue(db, "c.sync")
+    start(pool="2")
+    wait_done(db, 1)
+    enqueue(db, "c.late")
+    wait_until((tmp_path / "release.waiting").exists)
+
+    db.terminate_sessions("orm")
+    db.wait_for(OPEN, 0)
+    (tmp_path / "release").touch()
+    db.wait_for(FINISHED, 2)
+
+    assert db.statuses() == {"done": 2}
+
+
+def test_200_tasks_see_no_state_of_another_and_get_no_worker_killed(db, start):
+    ways = ("return", "raise", "return", "raise", "return", "raise", "return", "raise", "transaction", "time out")
+    enqueue_all(
+        db,
+        [
+            {
+                "kind": f"tests.django.connection_handlers.{name}",
+                "payload": {"args": [way], "kwargs": {}},
+                "max_attempts": 1,
+                "timeout": 1 if way == "time out" else 60,
+            }
+            for _ in range(10)
+            for way in ways
+            for name in ("spoil", "spoil_async")
+        ],
+    )
+
+    running = start(kill_after_s=2)
+    db.wait_for(FINISHED, 200, 120)
+
+    assert db.rows("select note, count(*), count(distinct pid) from effects group by 1") == [("clean", 200, 200)]
+    assert db.statuses() == {"done": 100, "dead": 100}
+    assert db.value("select count(*) from supervisor.jobs where last_error like 'timeout:%%'") == 20
+    db.wait_for(OPEN, 0)  # so no query is still running, and no lock is held
+    assert not running.events("job.killed") + running.events("job.thread_stuck")
+    assert len(running.events("worker.ready")) == 1
+
+
+@pytest.mark.parametrize("kind", ["c.slow_step", "c.slow_branch", "c.slow_async_step", "c.slow_call", "c.slow_batch"])
+def test_every_kind_of_timeout_ends_its_query_before_the_worker_is_replaced(db, start, kind):
+    [slow] = enqueue(db, kind, max_attempts=1)
+
+    running = start(kill_after_s=3)
+    db.wait_for(FINISHED, 1)
+
+    assert job(db, slow)["status"] == "dead"
+    db.wait_for(OPEN, 0)
+    assert not running.events("job.killed") + running.events("job.thread_stuck") + running.events("worker.spent")
+
+
+@pytest.mark.parametrize("kind", ["c.cache", "c.cache_async"])
+def test_cache_backends_are_reused_but_never_shared(db, start, kind):
+    enqueue(db, kind, count=30)
+
+    start(concurrency=3)
+    db.wait_for(FINISHED, 30)
+
+    assert db.statuses() == {"done": 30}
+    assert db.value("select count(distinct note) from effects") <= 3
+
+
+@pytest.mark.parametrize(("pool", "allowed"), [("4", 90), ("", 24)], ids=["pool", "server"])
+def test_the_default_number_of_slots_fits_the_connections(db, start, tmp_path, pool, allowed):
+    limit_connections(db, allowed)
+    enqueue(db, "c.sync", {"waits": True}, 30)
+    running = start(pool=pool, processes=1 if pool else 3)
+    slots = running.wait_event("slots.limited")["slots"]
+    db.wait_for(f"select count(*) >= {slots} from effects", True)
+    time.sleep(4)  # longer than the pool's timeout, and than the pause between two counts
+    begun = db.value("select count(*) from effects")
+
+    (tmp_path / "release").touch()
+    db.wait_for(FINISHED, 30)
+
+    assert begun == 3 if pool else begun < allowed - 5
+    assert db.statuses() == {"done": 30}
+    assert not running.events("connections.short")
+
+
+def test_a_number_of_slots_that_the_user_has_set_is_kept(db, start):
+    enqueue(db, "c.late", count=10)
+
+    start(pool="2", concurrency=10)
+
+    db.wait_for("select count(*) from supervisor.jobs where status = 'running'", 10)
 
 
 def test_120_slots_of_short_steps_use_only_the_connections_of_the_shared_threads(db, start):
     limit_connections(db, 100)
     enqueue(db, "c.step", count=240)
 
-    start(concurrency=120)
+    start(concurrency=120, max_age="600")
     wait_done(db, 240)
 
     assert db.value("select count(distinct pid) from effects") <= SHARED
@@ -110,7 +214,7 @@ def test_120_slots_of_short_steps_use_only_the_connections_of_the_shared_threads
 
 def test_the_own_thread_of_a_step_closes_its_connection(db, start, tmp_path):
     enqueue(db, "c.step", {"waits": True}, SHARED + 5)
-    start(concurrency=50)
+    start(concurrency=50, max_age="600")
     db.wait_for(OPEN, SHARED + 5)
 
     (tmp_path / "release").touch()

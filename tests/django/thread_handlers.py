@@ -1,4 +1,4 @@
-"""Jobs that occupy Django's thread for async code until the file RELEASE exists, and jobs that need it or do not."""
+"""Jobs that occupy their thread for `sync_to_async` until the file RELEASE exists, and jobs that run beside them."""
 
 import asyncio
 import io
@@ -48,17 +48,33 @@ async def query(job: Job) -> None:
     await sync_to_async(write)(job.id, "query")
 
 
+@handler("d.sleep", max_attempts=1)
+async def sleep() -> None:
+    await asyncio.Event().wait()
+
+
+@handler("d.thread", max_attempts=1)
+async def name_thread(job: Job) -> None:
+    await sync_to_async(lambda: write(job.id, str(threading.get_native_id())))()
+
+
+@handler("d.nested", max_attempts=1)
+async def nested(job: Job) -> None:
+    await sync_to_async(lambda: asyncio.run(sync_to_async(write)(job.id, "nested")))()
+
+
 @task
 async def double(number: int = 1) -> float:
     return 2 / number
 
 
-@task(max_crashes=0)
-async def at_most_once() -> None: ...
+@task
+async def hang_as_task() -> None:
+    await sync_to_async(write_and_wait)(0)
 
 
 declare(double)
-declare(at_most_once)
+declare(hang_as_task)
 
 
 def note_thread(**_: Any) -> None:

@@ -12,7 +12,7 @@ from structlog.testing import capture_logs
 from supervisor import AsyncJob, Job, Reject, SyncJob, handler, workflow
 from supervisor.errors import WorkflowWarning
 from supervisor.testing import drain
-from supervisor.worker.hooks import orm_statements
+from supervisor.worker.frameworks import orm_statements
 from supervisor.worker.services.shared_services import SharedServices
 from tests.durable.stage import stage  # noqa: F401
 from tests.support.libraries import url

@@ -14,7 +14,6 @@ from supervisor.model.outcome import Outcome, is_failure
 from supervisor.model.retry_on import apply_retry_rules
 from supervisor.runtime.causes import cause_in_attribute, leaf_errors, with_causes
 from supervisor.testing import run
-from supervisor.worker.leftovers.frameworks import AsyncConnections
 
 IN_ORDER = [
     (InDoubt(), "dead", "in_doubt"),
@@ -96,7 +95,6 @@ def circles():
 @pytest.mark.parametrize("place", range(6))
 def test_every_walk_through_causes_ends(place):
     error = circles()[place]
-    AsyncConnections().note_error(error)
     assert (indicates_outage(error), sqlstate(error), is_failure(error)) == (False, None, True)
     assert end_of(error, {KeyError: None}) == ("failed", "error")
     assert len(leaf_errors(error)) == 1

@@ -25,7 +25,6 @@ databases: []
 settings:
   SUPERVISOR_LOG_FORMAT: json
   SUPERVISOR_PROCESSES: 1
-  SUPERVISOR_CONCURRENCY: 10
   SUPERVISOR_DRAIN_TIMEOUT_S: 25
 # null: SUPERVISOR_DRAIN_TIMEOUT_S + 20. The chart rejects a period that is too short for the drain.
 terminationGracePeriodSeconds: null

@@ -46,6 +46,14 @@ def shut_down_socket(conn: AsyncConnection | Connection) -> None:
         sock.shutdown(socket.SHUT_RDWR)
 
 
+def cancel_statement(conn: Connection) -> None:
+    """From another thread: cancel the statement that *conn* is running. If the server does not answer, hang up."""
+    try:
+        conn.cancel_safe(timeout=0.5)
+    except psycopg.Error:
+        shut_down_socket(conn)
+
+
 async def wait_or_close(
     conn: AsyncConnection, gen: Generator[Any, Any, T], interval: float = _WAKE_INTERVAL_S, timeout: float | None = None
 ) -> T:

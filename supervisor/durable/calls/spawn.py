@@ -143,6 +143,7 @@ class SpawnedBranch:
         key = threading.get_ident()
         running[key] = self.branch
         try:
+            steps.host.on_thread_start(steps.run)
             with self._scope:
                 self.value = self._work()
             if inspect.iscoroutine(self.value):

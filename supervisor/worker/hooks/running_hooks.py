@@ -27,8 +27,8 @@ from supervisor.model.hooks import Hook, Hooks, StartHook
 from supervisor.model.job import Job
 from supervisor.runtime.blocking_calls import BlockingCall
 from supervisor.runtime.log import LogThrottle, get_logger
+from supervisor.worker.frameworks import flask_middleware
 from supervisor.worker.hooks.lazy_hooks import LazyHooks, in_new_thread
-from supervisor.worker.leftovers.frameworks import flask_middleware
 
 T = TypeVar("T")
 

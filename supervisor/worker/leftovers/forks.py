@@ -26,7 +26,7 @@ from supervisor.db.connections.server_choice import open_sockets
 from supervisor.runtime import log
 from supervisor.runtime.platform import this_process
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.leftovers.frameworks import forget_connections
+from supervisor.worker.frameworks.connections import forget_connections
 
 # Looked up by name, because Windows lacks some of them and imports this module for `supervisor.testing`.
 _SIGNALS: Final = [

@@ -66,6 +66,7 @@ from supervisor.worker.claiming.claim_loop import ClaimLoop
 from supervisor.worker.claiming.claim_order import LaneMarks
 from supervisor.worker.claiming.claim_reports import ClaimReports
 from supervisor.worker.claiming.crash_suspects import isolate
+from supervisor.worker.frameworks.connections import django_connections
 from supervisor.worker.hooks import tracing
 from supervisor.worker.hooks.running_hooks import RunningHooks, in_one_context
 from supervisor.worker.isolation.fitness import ProcessReuseCheck
@@ -73,7 +74,6 @@ from supervisor.worker.isolation.freezes import FreezeWatch
 from supervisor.worker.isolation.run_leftovers import RunLeftovers
 from supervisor.worker.isolation.taken_calls import QuarantineCapacityReporter, TakenCalls
 from supervisor.worker.leftovers import subprocesses
-from supervisor.worker.leftovers.frameworks import django_connections
 from supervisor.worker.lifecycle import celery_companion, gevent_check
 from supervisor.worker.lifecycle.drain import WorkerDrain, close_quietly
 from supervisor.worker.lifecycle.patch_probes import probe_patches
@@ -243,15 +243,17 @@ class Worker:
         claim_loop.add_done_callback(self._claim_loop_ended)
         try:
             if await self._open_session():
+                if django_connections() is not None:
+                    from supervisor.worker.frameworks.django_demand import ConnectionGuard
+
+                    limit_slots = None if self._is_extra else self._executor.limit_default_slots
+                    guard = ConnectionGuard(link, settings, self._handlers.values(), limit_slots)
+                    await guard.fit_slots()
+                    guarding = guard.run(Path(config.metrics_dir), has_one_job=config.role is Role.ISOLATED)
+                    background.append(loop.create_task(guarding))
                 self._board.set_header(state=WorkerState.READY)
                 self._channel.send(self._ready())
                 self._claim_loop.wake()
-                if django_connections() is not None:
-                    from supervisor.worker.lifecycle.django_demand import guard_connections
-
-                    shared, has_one_job = Path(config.metrics_dir), config.role is Role.ISOLATED
-                    guard = guard_connections(link, settings, self._handlers.values(), shared, has_one_job=has_one_job)
-                    background.append(loop.create_task(guard))
                 await self._until_draining()
             exit_code = await self._shut_down(claim_loop, link, pools)
             return exit_codes.SOFTWARE if drain_reason == "start_hook" else exit_code

@@ -15,6 +15,7 @@ import asyncio
 import contextvars
 import inspect
 import math
+import sys
 from collections.abc import Sequence
 from typing import Any, cast
 
@@ -24,6 +25,7 @@ from supervisor.model.handler import Handler
 from supervisor.model.inherited import shared_batch_headers
 from supervisor.model.steps import Waiting
 from supervisor.runtime.log import bind
+from supervisor.worker.frameworks import ORM_MODULE, frameworks
 from supervisor.worker.hooks.running_hooks import HandlerThread, MiddlewareStack
 from supervisor.worker.hooks.tracing import RunSpan
 from supervisor.worker.running.invoke import Invoker
@@ -87,6 +89,8 @@ async def call_batch(
             await invoker.load_hooks(runs[0], handler, in_thread=thread is not None)
         except BaseException as error:
             hook_error = error
+    if ORM_MODULE in sys.modules:
+        frameworks.before(runs[0], in_thread=thread is not None)
     for run in runs:
         # The span of the first job is the current one in the handler.
         span = invoker.begin_span(run) if run is runs[0] else contextvars.copy_context().run(invoker.begin_span, run)
@@ -102,7 +106,6 @@ async def call_batch(
         arguments = signature.call_with(
             Batch([member.item for member in members], [member.job for member in members]), invoker.hooks.start_values
         )
-        await invoker.check_connections(thread)
         value = (
             handler.fn(**arguments) if thread is None else invoker.call_in_current_thread(runs[0], handler, arguments)
         )

@@ -171,7 +171,7 @@ class CallEnds:
             "job.thread_stuck",
             **run.log_fields(),
             error=run.outcome and run.outcome.error,
-            reason="the attempt has ended, but one of its asyncio.to_thread calls was still running after kill_after",
+            reason="the attempt has ended, but one of its calls in a thread was still running after kill_after",
             did="stopped this worker from claiming; it ends when its other jobs have finished, and so does the attempt",
             remedy="give the blocking call its own timeout, because cancelling cannot stop it",
         )

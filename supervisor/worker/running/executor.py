@@ -42,6 +42,7 @@ from supervisor.model.outcome import Outcome
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.wire.scoreboard import Scoreboard
+from supervisor.worker.frameworks import ORM_MODULE, frameworks
 from supervisor.worker.isolation.lending import SlotLending
 from supervisor.worker.pacing.pacer import Pacer
 from supervisor.worker.results.run_metrics import RunMetrics
@@ -150,6 +151,7 @@ class Executor:
         self._loop = asyncio.get_running_loop()
         self._log_throttle = LogThrottle(5.0)
         self._hand_overs = hand_overs or HandOvers()
+        self._asked_slots = self._default_slots = self._default_slots_allowed = slots
         self.jobs = jobs = WorkerJobs(slots, self._hand_overs, main_thread_mode=main_thread is not None)
         self.running = jobs.running
         if self._recorded_kinds:  # they are prefetched only once they are known to be short
@@ -183,8 +185,14 @@ class Executor:
 
     def set_slots(self, slots: int) -> None:
         """Change the number of slots. Running jobs are not affected."""
-        self.jobs.concurrency = slots
+        self._asked_slots = slots
+        self.jobs.concurrency = self._default_slots_allowed if slots == self._default_slots else slots
         self._room_made()
+
+    def limit_default_slots(self, slots: int) -> None:
+        """Use only *slots* of those in the settings. A number that an operator sets is not limited."""
+        self._default_slots_allowed = slots
+        self.set_slots(self._asked_slots)
 
     def tick(self) -> None:
         """Do periodic housekeeping. Called four times a second."""
@@ -193,7 +201,8 @@ class Executor:
         if self.jobs.backlog and self.jobs.slots_used >= self.jobs.slots:
             self._release_stuck()
         self._capacity.tick()
-        self.calls.invoker.tick(len(self.running))
+        if ORM_MODULE in sys.modules:
+            frameworks.tick(len(self.running), self.calls.timeouts.with_overdue_steps())
         self._check_again()
 
     def _room_made(self) -> None:

@@ -21,11 +21,12 @@ from supervisor.patches.stacks import MarkedCopies
 from supervisor.runtime.clock import to_ns
 from supervisor.runtime.log import enabled, get_logger
 from supervisor.wire.scoreboard import Scoreboard
+from supervisor.worker.frameworks import HANG_UP_BEFORE_KILL_S, ORM_MODULE, frameworks
+from supervisor.worker.frameworks.connections import IDLE_S, release_connections
 from supervisor.worker.hooks.running_hooks import HandlerThread, run_without_loop
 from supervisor.worker.isolation.freezes import FreezeWatch
 from supervisor.worker.leftovers import context
 from supervisor.worker.leftovers.directory import WorkingDirectoryRestorer
-from supervisor.worker.leftovers.frameworks import IDLE_S, release_connections
 from supervisor.worker.pacing.meter import this_thread
 from supervisor.worker.results.run_metrics import RunMetrics
 from supervisor.worker.running.batch_call import call_batch
@@ -36,8 +37,6 @@ from supervisor.worker.running.threads import Threads
 from supervisor.worker.services.shared_services import SharedServices
 from supervisor.worker.state.run import Run
 from supervisor.worker.state.worker_jobs import WorkerJobs
-
-_HANG_UP_BEFORE_KILL_S = 1.5
 
 log = get_logger("worker")
 
@@ -74,13 +73,13 @@ class HandlerCalls:
         self.freezes: FreezeWatch | None = None
         """Knows whether another job may have made a run miss its deadline."""
         self._hooks = shared.hooks
-        self._timeouts = shared.time_limits
+        self.timeouts = shared.time_limits
         self._loop = asyncio.get_running_loop()
         self._logs_starts = enabled("debug")
         self.directory = WorkingDirectoryRestorer()
-        self.invoker = Invoker(board, shared, jobs.running)
+        self.invoker = Invoker(board, shared)
         self.ends = CallEnds(
-            board, self.invoker, jobs.running, finish=finish, kill_after_s=self._timeouts.kill_after_s, starved=starved
+            board, self.invoker, jobs.running, finish=finish, kill_after_s=self.timeouts.kill_after_s, starved=starved
         )
         self.threads = Threads(self._loop, release_connections, IDLE_S)
         self._main_thread = main_thread or self.threads
@@ -131,13 +130,9 @@ class HandlerCalls:
         """
         if self.freezes is not None and self.freezes.may_have_delayed(run):
             run.stop("frozen")
-        elif (thread := self.invoker.django_thread) is not None and thread.note_timeout(run) and run.is_before_function:
-            run.stop("no_thread")
         else:
             run.stop("timeout")
-        run.timer = self._loop.call_later(
-            kill_after - min(_HANG_UP_BEFORE_KILL_S, kill_after / 2), run.close_connection
-        )
+        run.timer = self._loop.call_later(kill_after - min(HANG_UP_BEFORE_KILL_S, kill_after / 2), run.close_connection)
 
     def call(self, run: Run, handler: Handler[...]) -> None:
         """Schedule the handler. Nothing may fail after that, or the job would be recorded as finished while it runs."""
@@ -158,6 +153,8 @@ class HandlerCalls:
             await self.invoker.call_async(run, handler)
         else:
             await call_batch(self.invoker, run.batch_runs, handler)
+            if ORM_MODULE in sys.modules:
+                await frameworks.after_async()
         if self.directory.dependent_runs:  # restore it before the next task of this turn runs
             self.directory.runs_ended(
                 [run], [running for running in self._jobs.running.values() if running.outcome is None]
@@ -177,10 +174,8 @@ class HandlerCalls:
         run_without_loop(
             call_batch(self.invoker, run.batch_runs or [run], handler, HandlerThread(self._loop, run.set_awaited_task))
         )
-        if "django.db" in sys.modules:
-            from supervisor.worker.leftovers.autocommit import reset_after
-
-            reset_after(run)
+        if ORM_MODULE in sys.modules:
+            frameworks.after_sync(run)
 
     def leave_slot(self, run: Run) -> None:
         """Undo `begin`, as far as it got."""
@@ -188,7 +183,7 @@ class HandlerCalls:
             run.timer.cancel()
             run.timer = None
             if run.progress_extension is not None:
-                self._timeouts.end_progress_extension(run)
+                self.timeouts.end_progress_extension(run)
         if self._jobs.running.pop(run.key, None) is not None:
             self._free_marks.append(run.mark)
             self._jobs.calls -= run.batch_runs is None or run.batch_runs[0] is run

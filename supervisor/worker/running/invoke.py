@@ -12,7 +12,7 @@ directly, so that the job is not charged if the worker dies while the event loop
 its own context variables, so bound log fields apply only to that job.
 
 Elsewhere: when and where a job starts (executor.py); the methods of `Job` (job_services.py); spans (tracing.py);
-per-thread state of frameworks (frameworks.py).
+what Django needs around a run (worker/frameworks/).
 """
 
 import asyncio
@@ -21,13 +21,13 @@ import json
 import math
 import sys
 import time
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from supervisor.client.inheriting import parent_headers
 from supervisor.db.connections.pool_limits import PoolExhausted
@@ -36,28 +36,24 @@ from supervisor.model.claims import ClaimedJob
 from supervisor.model.handler import Handler, Job
 from supervisor.model.hooks import hooks
 from supervisor.model.job_timeout import effective_timeout
-from supervisor.model.outcome import COMMITTED, NOT_BEGUN_PREFIX, RECYCLED, REJECTED, WORKER_FROZEN_ERROR, Outcome
+from supervisor.model.outcome import COMMITTED, RECYCLED, REJECTED, WORKER_FROZEN_ERROR, Outcome
 from supervisor.model.retry_on import apply_retry_rules
 from supervisor.model.run_services import RunServices
 from supervisor.model.steps import FOLLOW_UP_SOURCE_JOB_HEADER, INHERITED_HEADER, is_wait
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import bind
 from supervisor.wire.scoreboard import Scoreboard
+from supervisor.worker.frameworks import ORM_MODULE, frameworks
 from supervisor.worker.hooks.running_hooks import HandlerThread, run_without_loop
 from supervisor.worker.hooks.tracing import NO_SPAN, RunSpan
 from supervisor.worker.isolation.fitness import ProcessReuseCheck
 from supervisor.worker.leftovers import forks, subprocesses
-from supervisor.worker.leftovers.frameworks import AsyncConnections, close_stale_connections
 from supervisor.worker.services import workflow_engine
 from supervisor.worker.services.features import reclassify
 from supervisor.worker.services.shared_services import SharedServices
-from supervisor.worker.state.run import Run, RunKey
-
-if TYPE_CHECKING:
-    from supervisor.worker.running.django_thread import DjangoThread
+from supervisor.worker.state.run import Run
 
 _ENQUEUE_HOOKS: Final = hooks().enqueues
-_NO_THREAD_ERROR: Final = f"{NOT_BEGUN_PREFIX}, because another job occupied Django's thread for async code"
 
 
 def job_of(job: ClaimedJob, deadline: float | None, services: RunServices) -> Job:
@@ -80,23 +76,14 @@ def job_of(job: ClaimedJob, deadline: float | None, services: RunServices) -> Jo
 
 
 class Invoker:
-    """Calls the handlers of one worker. *running* has the worker's runs.
+    """Calls the handlers of one worker."""
 
-    Attributes:
-        django_thread: None until Django has been imported.
-    """
-
-    def __init__(self, board: Scoreboard, shared: SharedServices, running: Mapping[RunKey, Run]) -> None:
+    def __init__(self, board: Scoreboard, shared: SharedServices) -> None:
         self._board = board
-        self._running = running
-        self.django_thread: DjangoThread | None = None
-        if "django.db" in sys.modules:
-            self._supervise_django().attach()
         self._shared = shared
         self._traces = shared.traces
         self.hooks = shared.hooks
         self._loop = asyncio.get_running_loop()
-        self._django = AsyncConnections()
         self.reuse_check: ProcessReuseCheck | None = None
         """Set in an isolated process."""
 
@@ -107,21 +94,6 @@ class Invoker:
     @cached_property
     def _run_services(self) -> Callable[[Run, SharedServices], RunServices]:
         return workflow_engine.run_services()
-
-    def tick(self, running: int) -> None:
-        """Do periodic housekeeping. *running* is the number of running jobs."""
-        if "django.db" in sys.modules:
-            thread = self.django_thread or self._supervise_django()
-            thread.attach()
-            if thread.connections.changes:  # a background task may have ended
-                thread.review_soon()
-        self._django.tick(running)
-
-    def _supervise_django(self) -> "DjangoThread":
-        from supervisor.worker.running.django_thread import DjangoThread  # other workers need none of that code
-
-        self.django_thread = DjangoThread(self._running)
-        return self.django_thread
 
     def job_of(self, run: Run) -> Job:
         """Return the `Job` object of *run*, creating one if the handler did not need it."""
@@ -140,12 +112,10 @@ class Invoker:
                 run.leave_unless_replayable()
             if self.hooks.lazy.pending:
                 await self.load_hooks(run, handler, in_thread=False)
+            if ORM_MODULE in sys.modules:
+                frameworks.before(run, in_thread=False)
             arguments = handler.signature.bind(run.job.payload, run.context, self.hooks.start_values)
-            if "django.db" in sys.modules:
-                (self.django_thread or self._supervise_django()).attach()
-                self._django.check()
             if self.hooks.middleware and run.context is not None:
-                run.is_before_function = True
                 value = await self.hooks.call_with_middleware(run.context, partial(run.call, handler, arguments))
             else:
                 value = await (handler.fn(**arguments) if run.root is None else run.call(handler, arguments))
@@ -158,6 +128,8 @@ class Invoker:
         # `root` is the workflow engine's state for this run. `let_go` breaks its reference cycles.
         if run.root is not None and run.root.let_go():
             run.context = run.root = None
+        if ORM_MODULE in sys.modules:
+            await frameworks.after_async()
 
     def call_sync(self, run: Run, handler: Handler[...]) -> None:
         """Call a synchronous handler, and set `run.outcome`."""
@@ -171,8 +143,9 @@ class Invoker:
                 run.leave_unless_replayable()
             if self.hooks.lazy.pending:
                 run_without_loop(self.load_hooks(run, handler, in_thread=True))
+            if ORM_MODULE in sys.modules:
+                frameworks.before(run, in_thread=True)
             arguments = handler.signature.bind(run.job.payload, run.context, self.hooks.start_values)
-            close_stale_connections()
             if self.hooks.middleware and run.context is not None:
                 thread = HandlerThread(self._loop, run.set_awaited_task)
                 value = run_without_loop(
@@ -190,10 +163,8 @@ class Invoker:
             span.end(outcome)
         if run.root is not None and run.root.let_go():
             run.context = run.root = None
-        if "django.db" in sys.modules:
-            from supervisor.worker.leftovers.autocommit import reset_after
-
-            reset_after(run)
+        if ORM_MODULE in sys.modules:
+            frameworks.after_sync(run)
 
     async def _call_as_coroutine(self, run: Run, handler: Handler[...], arguments: dict[str, Any]) -> Any:
         return self.call_in_current_thread(run, handler, arguments)
@@ -211,12 +182,7 @@ class Invoker:
         result: Future[Any] = Future()
 
         async def await_value() -> Any:
-            try:
-                return await value
-            except BaseException:
-                if self.django_thread is not None:
-                    await self.django_thread.wait_if_timed_out(run)
-                raise
+            return await value
 
         def begin() -> None:
             run.awaited_task = task = self._loop.create_task(await_value())
@@ -261,13 +227,6 @@ class Invoker:
         """Begin the span of *run*, and make it the current one."""
         return self._traces.begin(run)
 
-    async def check_connections(self, thread: HandlerThread | None) -> None:
-        """Close broken connections of frameworks before a handler is called."""
-        if thread is not None:
-            close_stale_connections()
-        elif "django.db" in sys.modules:
-            self._django.check()
-
     async def failed(
         self, run: Run, error: BaseException, span: RunSpan, thread: HandlerThread | None = None
     ) -> Outcome:
@@ -276,15 +235,13 @@ class Invoker:
             forks.exit_fork(error)
         if self.reuse_check is not None:
             self.reuse_check.note_error(error)
-        if thread is None:
-            self._django.note_error(error)
-            if run.stop_reason is not None and self.django_thread is not None:
-                await self.django_thread.wait_if_timed_out(run)
         outcome = outcome_of_error(run, error)
         if outcome.event in (JobEvent.FAILED, JobEvent.DEAD) and await _lost_program(run, error, thread):
             outcome = outcome_of_error(run, error)
         span.raised(error)
         if self.hooks.error_hooks and (failure := failure_of(run, outcome, error)) is not None:
+            if ORM_MODULE in sys.modules:
+                frameworks.before_error_hooks()
             if thread is None and (wait_s := self.hooks.max_thread_wait_s):
                 self._shared.time_limits.postpone_kill(run, wait_s)
             await self.hooks.call_error_hooks(self.job_of(run), failure, thread)
@@ -302,8 +259,6 @@ class Invoker:
         if run.finished and outcome.event != JobEvent.DONE and run.revoked_success is not None:
             reason = COMMITTED
         self._board.note_returned(run.entry, outcome.event, outcome.error, outcome.delay, reason)
-        if (thread := self.django_thread) is not None and (thread.connections.changes or thread.changed_in_executor):
-            thread.note_run_ended()
 
 
 async def _lost_program(run: Run, error: BaseException, thread: HandlerThread | None) -> bool:
@@ -350,8 +305,6 @@ def outcome_of_error(run: Run, error: BaseException) -> Outcome:
         return Outcome.failed(error).with_stack(run.stack)
     if run.stop_reason == "frozen":
         return Outcome(JobEvent.SUSPECT, WORKER_FROZEN_ERROR, reason="killed")
-    if run.stop_reason == "no_thread":
-        return Outcome(JobEvent.INTERRUPTED, _NO_THREAD_ERROR, reason="interrupted")
     if run.stop_reason == "recycle":
         return Outcome(JobEvent.INTERRUPTED, RECYCLED, reason="interrupted")
     if run.stop_reason == "drain":

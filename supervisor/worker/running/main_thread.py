@@ -16,8 +16,8 @@ from typing import Any, NoReturn
 
 from supervisor.model.handler import Handler
 from supervisor.settings import Settings
+from supervisor.worker.frameworks.connections import IDLE_S, release_connections
 from supervisor.worker.leftovers import subprocesses
-from supervisor.worker.leftovers.frameworks import IDLE_S, release_connections
 from supervisor.worker.running.threads import Threads
 
 

@@ -24,7 +24,7 @@ from supervisor.model.outcome import Outcome
 from supervisor.runtime import log
 from supervisor.wire.messages import Message, NeedStates
 from supervisor.wire.worker_config import WorkerConfig
-from supervisor.worker.hooks import orm_statements
+from supervisor.worker.frameworks import orm_statements
 
 if TYPE_CHECKING:
     from supervisor.worker.state.run import Run, RunKey

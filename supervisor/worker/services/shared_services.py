@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
@@ -18,10 +19,10 @@ from supervisor.model.handler import Handler
 from supervisor.model.hooks import Hooks, StartHook
 from supervisor.model.run_services import LibraryTransactionFactory
 from supervisor.patches import sync_to_async
-from supervisor.worker.hooks import orm_statements
+from supervisor.worker.frameworks import ORM_MODULE, frameworks, orm_statements
+from supervisor.worker.frameworks.connections import atomic_blocks, close_all_connections
 from supervisor.worker.hooks.running_hooks import RunningHooks
 from supervisor.worker.hooks.tracing import Traces
-from supervisor.worker.leftovers.frameworks import atomic_blocks, close_all_connections
 from supervisor.worker.services.timeouts import RunTimeouts
 from supervisor.worker.services.transactions import StepCommit, Transactions
 from supervisor.worker.state.run import Run
@@ -132,6 +133,11 @@ class SharedServices:
         """The handler's `kill_after`."""
         assert isinstance(run, Run)
         return self.time_limits.kill_after_s(run)
+
+    def on_thread_start(self, run: HostedRun) -> None:
+        """Let a timeout of *run* end this thread's Django queries."""
+        if ORM_MODULE in sys.modules and not self.steps.in_test:
+            frameworks.in_new_thread(run)
 
     def on_thread_exit(self) -> None:
         """Close this thread's Django connections."""

@@ -12,27 +12,20 @@ Elsewhere: when a call has waited too long (runtime/blocking_calls.py); calls th
 
 import asyncio
 import contextvars
-import os
 import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import Any, Final, NamedTuple, ParamSpec, TypeVar
+from typing import Any, NamedTuple, ParamSpec, TypeVar
 
 from supervisor.model import thread_calls
 from supervisor.runtime.blocking_calls import CHECK_EVERY_S, BlockingCall, ThreadWait, runs_with_own_thread
 from supervisor.runtime.log import LogThrottle, get_logger
-from supervisor.worker.leftovers.frameworks import (
-    close_all_connections,
-    close_stale_connections,
-    release_pooled_connections,
-)
+from supervisor.worker.frameworks import ORM_MODULE, frameworks
+from supervisor.worker.frameworks.connections import close_all_connections
 
 P = ParamSpec("P")
 T = TypeVar("T")
-
-SHARED_THREADS: Final = min(32, (getattr(os, "process_cpu_count", os.cpu_count)() or 1) + 4)
-"""The default size of a ThreadPoolExecutor."""
 
 log = get_logger("worker")
 
@@ -41,13 +34,6 @@ class _Queued(NamedTuple):
     result: Future[Any]
     wait: ThreadWait
     call: Callable[[], Any]
-
-
-def _tracked(function: Callable[..., T], /, *args: Any, **kwargs: Any) -> Callable[[], T]:
-    """The call of *function* by the current run, in a process that has imported Django."""
-    from supervisor.worker.leftovers.shared_connections import ExecutorCall  # other workers need none of that code
-
-    return ExecutorCall.of(function, *args, **kwargs)
 
 
 class SharedThreads(ThreadPoolExecutor):
@@ -63,12 +49,12 @@ class SharedThreads(ThreadPoolExecutor):
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         """Queue a call. Submit a `BlockingCall` only on the event loop."""
         if not isinstance(fn, BlockingCall):
-            if "django.db" in sys.modules:
-                return thread_calls.track(super().submit(_tracked(fn, *args, **kwargs)), fn)
+            if ORM_MODULE in sys.modules:
+                return thread_calls.track(super().submit(frameworks.around_call(fn, *args, **kwargs)), fn)
             return thread_calls.track(super().submit(fn, *args, **kwargs), fn)
         result: Future[T] = Future()
         self._queued[fn] = _Queued(
-            result, ThreadWait(self._finished), _tracked(fn) if "django.db" in sys.modules else fn
+            result, ThreadWait(self._finished), frameworks.around_call(fn) if ORM_MODULE in sys.modules else fn
         )
         try:
             in_pool = super().submit(self._run_in_shared_thread, fn)
@@ -103,25 +89,22 @@ class SharedThreads(ThreadPoolExecutor):
             self._log_throttle.emit(log.warning, "thread.refused", reason=repr(error), did="the call keeps waiting")
 
     def _run_in_shared_thread(self, call: BlockingCall) -> None:
-        if self._run(call, release_pooled_connections):
+        if self._run(call):
             self._finished += 1
 
     def _run_in_own_thread(self, call: BlockingCall, run: object) -> None:
         try:
-            self._run(call, close_all_connections)
+            self._run(call)
         finally:
+            close_all_connections()
             runs_with_own_thread.discard(run)
 
-    def _run(self, call: BlockingCall, release_connections: Callable[[], None]) -> bool:
+    def _run(self, call: BlockingCall) -> bool:
         """Run *call*. Return False if it was cancelled, or another thread has taken it."""
         if (queued := self._queued.pop(call, None)) is None or not queued.result.set_running_or_notify_cancel():
             return False
         try:
-            close_stale_connections()
-            try:
-                value = queued.call()
-            finally:
-                release_connections()
+            value = queued.call()
         except BaseException as error:
             queued.result.set_exception(error)
             del queued  # the traceback holds this frame, and a cycle would keep the call's variables in memory

@@ -21,6 +21,7 @@ from typing import Final
 
 from supervisor.runtime.clock import to_ns
 from supervisor.wire.scoreboard import Scoreboard
+from supervisor.worker.frameworks import HANG_UP_BEFORE_KILL_S
 from supervisor.worker.state.run import Run
 
 _LONGEST_PAUSE_S: Final = 60.0
@@ -78,6 +79,17 @@ class RunTimeouts:
                 self._publish_deadline(run)
                 if not self._step_deadlines[run]:
                     del self._step_deadlines[run]
+
+    def with_overdue_steps(self) -> list[Run]:
+        """The runs with a step that is about to get the worker killed."""
+        now = time.monotonic()
+        with self._lock:
+            overdue_s = {run: now - min(deadlines) for run, deadlines in self._step_deadlines.items()}
+        return [
+            run
+            for run, seconds in overdue_s.items()
+            if seconds >= max(self.kill_after_s(run) - HANG_UP_BEFORE_KILL_S, self.kill_after_s(run) / 2)
+        ]
 
     def renew(self, run: Run) -> None:
         """Extend the deadline of *run*, and of the other runs in its batch, after a progress report."""

@@ -22,7 +22,7 @@ from supervisor.model.handler import registry
 from supervisor.patches import exit_functions
 from supervisor.runtime import exit_codes
 from supervisor.runtime.stop_budget import PROCESS_EXIT_S
-from supervisor.worker.leftovers.frameworks import close_all_connections, close_pools
+from supervisor.worker.frameworks.connections import close_all_connections, close_pools
 from supervisor.worker.starting.fork_hazards import (
     CLOSE_GRACE_S,
     TCP_CONNECTION,

@@ -22,6 +22,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import sys
 import time
 from collections.abc import Callable
 from dataclasses import replace
@@ -51,6 +52,7 @@ from supervisor.model.task_rules import TaskRules
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.encryption import seal
 from supervisor.runtime.log import get_logger
+from supervisor.worker.frameworks import ORM_MODULE, frameworks
 from supervisor.worker.leftovers.subprocesses import RunSubprocesses, hit_by_sigterm
 
 if TYPE_CHECKING:
@@ -103,7 +105,6 @@ class Run:
         "has_step_timed_out",
         "interpreter_time_s",
         "is_admitted_by_pacing",
-        "is_before_function",
         "is_result_in_doubt",
         "is_result_too_late",
         "is_timeout_paused",
@@ -202,12 +203,10 @@ class Run:
         The code that runs steps creates it at the first step, and sets `replayed` if the job has recorded steps. It
         records each call of a step's function, of its `find`, and of a transaction block.
         """
-        self.is_before_function = False
-        """Whether an async run is still in its middleware or in the receivers of `task_started`."""
         self.stop_reason: str | None = None
         """Why it was asked to stop: timeout, drain, recycle, cancel or lease; None if it was not.
 
-        A timeout that is not its fault is `frozen` (isolation/freezes.py) or `no_thread` (running/django_thread.py).
+        A timeout that is not its fault is `frozen` (isolation/freezes.py).
         `batch` means that its handler stopped because of another job (running/batch_call.py).
         """
         self.reached_at = math.inf
@@ -497,7 +496,6 @@ class Run:
 
     def call(self, handler: Handler[...], arguments: dict[str, Any]) -> Any:
         """Call *handler* and return its value, which is an awaitable for an async handler."""
-        self.is_before_function = False
         if self.root is None or self.batch_runs is not None:
             return handler.fn(**arguments)
         if handler.is_async:
@@ -505,9 +503,11 @@ class Run:
         return self.root.call_handler(partial(handler.fn, **arguments))
 
     def close_connection(self) -> None:
-        """Close the connection of its transaction: the handler gets an error, and the transaction is rolled back."""
+        """Close its connections: the handler gets an error, and its transactions are rolled back."""
         if (conn := self.conn) is not None:
             shut_down_socket(conn)
+        if ORM_MODULE in sys.modules:
+            frameworks.at_timeout(self)
 
     def use_connection(self, conn: Any) -> None:
         """Note the connection of its handler's transaction; None when the transaction is over."""

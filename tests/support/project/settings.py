@@ -15,6 +15,7 @@ DATABASES = {
         "USER": _at.get("user", ""),
         "PASSWORD": _at.get("password", ""),
         "NAME": _at.get("dbname", ""),
+        "CONN_MAX_AGE": int(os.environ.get("ORM_MAX_AGE", "0")),
         "OPTIONS": {
             "application_name": "orm",
             **(

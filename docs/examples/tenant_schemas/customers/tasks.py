@@ -16,6 +16,6 @@ def of_tenant() -> dict[str, str]:
 def in_tenant(job: Job) -> Iterator[None]:
     with suppress(RuntimeError):  # raised in a synchronous task, which has no event loop
         asyncio.get_running_loop()
-        raise Cancel("async tasks share one connection and its schema, so use a synchronous task")
+        raise Cancel("an async task queries in another thread, without this schema: use a synchronous task")
     with schema_context(job.headers.get("schema", "public")):
         yield

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from supervisor.model.steps import check_orm_write, inside_workflow
 from supervisor.runtime.log import get_logger
-from supervisor.worker.leftovers.frameworks import django_connections
+from supervisor.worker.frameworks.connections import django_connections
 
 _JOB_SESSION_DRIVER: Final = "postgresql+supervisor_job"  # sqlalchemy/dialect.py
 
