@@ -134,5 +134,7 @@ def may_be_closed(connection: Any) -> bool:
         poll = select.poll()
         poll.register(connection.fileno(), select.POLLIN)
         return bool(poll.poll(0))
-    except (AttributeError, OSError, ValueError):  # a database without a socket
+    except AttributeError:  # a database without a socket
         return False
+    except Exception:  # the driver has just found that it is lost
+        return True
