@@ -16,17 +16,15 @@ import sys
 from collections.abc import Callable, Iterable, Iterator
 from functools import cached_property
 from types import ModuleType
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeVar
 
 from supervisor.model.hooks import Hook
+from supervisor.worker.frameworks.connections import Run
 
 T = TypeVar("T")
-Run: TypeAlias = Any  # this package may not import state/run.py
 
 ORM_MODULE: Final = "django.db"
 """Until this module is imported, `Frameworks` has nothing to do. Testing for it saves each job two calls."""
-HANG_UP_BEFORE_KILL_S: Final = 1.5
-"""So long before `kill_after` has passed, a job's queries are ended."""
 
 
 class Frameworks:
@@ -56,7 +54,7 @@ class Frameworks:
 
     def around_call(self, call: Callable[..., T], /, *args: Any, **kwargs: Any) -> Callable[[], T]:
         """Return *call* with the same setup and cleanup, for a thread that all runs share."""
-        shared_call: Callable[[], T] = self._django.SharedCall.of(call, *args, **kwargs)
+        shared_call: Callable[[], T] = self._django.SharedThreadCall.of(call, *args, **kwargs)
         return shared_call
 
     def in_new_thread(self, run: Run) -> None:

@@ -8,10 +8,14 @@ Elsewhere: when a run's connections are closed (django_threads.py).
 import select
 import sys
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from supervisor.runtime.log import LogThrottle, get_logger
 
+Run: TypeAlias = Any  # this package may not import state/run.py
+
+#: So long before `kill_after` has passed, a job's queries are ended.
+HANG_UP_BEFORE_KILL_S: Final = 1.5
 #: After so long without a run, a thread releases the connections that hooks have opened in it.
 IDLE_S: Final = 1.0
 

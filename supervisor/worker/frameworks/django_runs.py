@@ -20,17 +20,19 @@ import time
 from collections.abc import Callable, Iterable
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from contextlib import suppress
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from asgiref.sync import SyncToAsync, ThreadSensitiveContext
 
 from supervisor.model import thread_calls
 from supervisor.runtime.log import get_logger, owner
-from supervisor.worker.frameworks import HANG_UP_BEFORE_KILL_S, Run, django_threads
+from supervisor.worker.frameworks import django_threads
 from supervisor.worker.frameworks.connections import (
+    HANG_UP_BEFORE_KILL_S,
     IDLE_S,
+    Run,
     close_all_connections,
     close_broken_connections,
     django_connections,
@@ -83,7 +85,6 @@ class _Scope:
 _scope: Final[ContextVar[_Scope | None]] = ContextVar("django_scope", default=None)
 _lock: Final = threading.Lock()  # a synchronous handler may run event loops in several threads
 _idle_threads: Final[list[_Thread]] = []
-_idle_caches: Final[list[dict[str, Any]]] = []
 os.register_at_fork(after_in_child=_idle_threads.clear)
 
 
@@ -107,15 +108,26 @@ class _RunsExecutor(Executor):
         return thread_calls.track(call, fn)
 
 
-# `ThreadSensitiveContext(executor=...)` would need asgiref 3.13, and fail in a background task after the run's end.
-_context: Final = ThreadSensitiveContext()  # type: ignore[no-untyped-call, unused-ignore]
-_executors: Final[Any] = SyncToAsync.context_to_thread_executor
-_executors[_context] = _RunsExecutor()
+def _enter_for_good() -> None:
+    """Enter a context that is never left, because that would make the ORM fail in background tasks."""
+    entering = ThreadSensitiveContext(executor=_RunsExecutor()).__aenter__()  # type: ignore[no-untyped-call]
+    with suppress(StopIteration):  # it awaits nothing
+        entering.send(None)
+
+
+def _adopt(context: Context) -> None:
+    """Set the variables of *context*, in which asgiref keeps its state and that of Django."""
+    for variable, value in context.items():
+        variable.set(value)
+
+
+_with_executor: Final = Context()
+_with_executor.run(_enter_for_good)
 
 
 def begin(run: Run, *, in_thread: bool) -> None:
     """Prepare *run* in the current context, and the calling thread if it runs the handler."""
-    SyncToAsync.thread_sensitive_context.set(_context)
+    _adopt(_with_executor)
     _scope.set(_Scope(run))
     if in_thread:
         django_threads.begin(run)
@@ -162,13 +174,13 @@ async def end_async() -> None:
             await asyncio.shield(asyncio.wrap_future(cleanup))
 
 
-class SharedCall(partial[Any]):
+class SharedThreadCall(partial[Any]):
     """A call in a thread that serves another run next. It is a partial, because patches/stacks.py reads its context."""
 
     _run: Run | None
 
     @classmethod
-    def of(cls, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> "SharedCall":
+    def of(cls, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> "SharedThreadCall":
         """The call of *function* by the current run."""
         call = cls(function, *args, **kwargs)
         call._run = run if hasattr(run := owner(), "outcome") else None
@@ -196,32 +208,51 @@ def hang_up(run: Run) -> None:
 # ---- caches
 
 
-def _borrow_caches() -> dict[str, Any] | None:
-    if django_connections() is None:
+class _Caches(NamedTuple):
+    """A backend for each cache, and the *context* in which Django finds them. That works only in its own thread."""
+
+    context: Context
+    backends: list[Any]
+
+
+class _IdleCaches(threading.local):
+    def __init__(self) -> None:
+        self.sets: list[_Caches] = []
+
+
+_idle_caches: Final = _IdleCaches()
+
+
+def _borrow_caches() -> _Caches | None:
+    if idle := _idle_caches.sets:
+        caches = idle.pop()
+    elif django_connections() is None:
         return None
-    caches = sys.modules["django.core.cache"].caches
-    try:
-        backends = _idle_caches.pop()
-    except IndexError:
-        backends = {}
-        for alias in caches:
-            try:
-                backends[alias] = caches.create_connection(alias)
-            except Exception as error:  # a job that uses this cache gets the error itself
-                log.debug("cache.not_created", alias=alias, reason=repr(error))
-    for alias, backend in backends.items():
-        caches[alias] = backend
-    return backends
+    else:
+        caches = _Caches(context := Context(), context.run(_create_backends))
+    _adopt(caches.context)
+    return caches
 
 
-def _return_caches(backends: dict[str, Any]) -> None:
+def _create_backends() -> list[Any]:
+    from django.core.cache import caches
+
+    for alias in caches:
+        try:
+            caches[alias]
+        except Exception as error:  # a job that uses this cache gets the error itself
+            log.debug("cache.not_created", alias=alias, reason=repr(error))
+    return list(caches.all(initialized_only=True))
+
+
+def _return_caches(caches: _Caches) -> None:
     try:
-        for backend in backends.values():
+        for backend in caches.backends:
             backend.close()  # as after a request: each backend decides whether it keeps its connection
     except Exception as error:
         warn_not_closed(error)
     else:
-        _idle_caches.append(backends)
+        _idle_caches.sets.append(caches)
 
 
 # ---- periodic work

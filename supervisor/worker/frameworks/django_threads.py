@@ -18,8 +18,8 @@ from django.db.backends.signals import connection_created
 
 from supervisor.db.connections.service_connection import cancel_statement, shut_down_socket
 from supervisor.runtime.log import get_logger
-from supervisor.worker.frameworks import Run
 from supervisor.worker.frameworks.connections import (
+    Run,
     close_if_stale,
     for_each_open,
     may_be_closed,

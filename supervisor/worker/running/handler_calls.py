@@ -21,8 +21,8 @@ from supervisor.patches.stacks import MarkedCopies
 from supervisor.runtime.clock import to_ns
 from supervisor.runtime.log import enabled, get_logger
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.frameworks import HANG_UP_BEFORE_KILL_S, ORM_MODULE, frameworks
-from supervisor.worker.frameworks.connections import IDLE_S, release_connections
+from supervisor.worker.frameworks import ORM_MODULE, frameworks
+from supervisor.worker.frameworks.connections import HANG_UP_BEFORE_KILL_S, IDLE_S, release_connections
 from supervisor.worker.hooks.running_hooks import HandlerThread, run_without_loop
 from supervisor.worker.isolation.freezes import FreezeWatch
 from supervisor.worker.leftovers import context

@@ -21,7 +21,7 @@ from typing import Final
 
 from supervisor.runtime.clock import to_ns
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.frameworks import HANG_UP_BEFORE_KILL_S
+from supervisor.worker.frameworks.connections import HANG_UP_BEFORE_KILL_S
 from supervisor.worker.state.run import Run
 
 _LONGEST_PAUSE_S: Final = 60.0
