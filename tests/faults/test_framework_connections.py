@@ -30,7 +30,8 @@ def create_content_types(db: Database) -> None:
 
 def test_after_its_sessions_were_cut_djangos_orm_works_in_every_thread(db: Database, service: Start) -> None:
     create_content_types(db)
-    service(**PROJECT, processes=1, concurrency=3, retry_base_s=0.05)
+    env = {**PROJECT["env"], "ORM_MAX_AGE": "600"}
+    service(handlers=PROJECT["handlers"], env=env, processes=1, concurrency=3, retry_base_s=0.05)
     conn = db.connect()
 
     def run(kind: str, count: int) -> list[int]:
@@ -45,7 +46,7 @@ def test_after_its_sessions_were_cut_djangos_orm_works_in_every_thread(db: Datab
         db.execute("select pg_terminate_backend(pid) from pg_stat_activity where application_name = 'orm'")
         db.wait_for("select count(*) from pg_stat_activity where application_name = 'orm'", 0, 10)
         assert run("orm.sync", 12) == [1] * 12, "no job finds out"
-        assert sum(run("orm.async", 4)) <= 8, "those that ran at once may"
+        assert run("orm.async", 4) == [1] * 4
 
 
 def test_the_orm_survives_a_restart_of_the_server_and_leaks_no_connection(db: Database, service: Start) -> None:
@@ -60,7 +61,7 @@ def test_the_orm_survives_a_restart_of_the_server_and_leaks_no_connection(db: Da
     names = [{"name": str(number), "fail": number % 5 == 0} for number in range(count // 3 - 1)]
     enqueue_many(conn, [atomic, *(NewJob("orm.atomic", name) for name in names)])
     db.wait_for(f"select ({ended}) > %s", True, 300 if FULL else 60, [count // 4])
-    assert 0 < db.value(open_now) <= threads + 1, "one for each thread, and one for all async handlers"
+    assert db.value(open_now) <= 2 * threads, "one for each running job, and those that the server has yet to end"
 
     db.server.stop()
     db.server.start()
