@@ -15,7 +15,13 @@ from supervisor.cli.database_options import DatabaseOptions, with_database_optio
 from supervisor.cli.options import Decrypt, JobId, Json, check_ids
 from supervisor.cli.selection import selection_from_options, with_filter_options
 from supervisor.db.schema.job_columns import added_column_texts
-from supervisor.model.steps import COMPENSATED_STEPS_HEADER, DEPENDENT_WORK_HEADER, FOLLOW_UP_HEADER
+from supervisor.model.steps import (
+    COMPENSATED_STEPS_HEADER,
+    DEPENDENT_WORK_HEADER,
+    FAILURES_HEADER,
+    FOLLOW_UP_HEADER,
+    SEED_HEADER,
+)
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -115,8 +121,11 @@ def no_such_job(job_id: int, db: DatabaseOptions) -> CommandFailed:
 @with_database_options
 def show(db: DatabaseOptions, job_id: JobId, decrypt: Decrypt = False, as_json: Json = False) -> None:
     """Show a job's details, including its payload, timestamps, steps and errors."""
+    from dataclasses import asdict
+
     from supervisor.adapters.psycopg import PsycopgAdapter
     from supervisor.cli import output
+    from supervisor.cli.lineage import show_descendants
     from supervisor.control import lost_calls
     from supervisor.control.describe import describe
     from supervisor.control.handler_steps import step_error
@@ -147,6 +156,7 @@ def show(db: DatabaseOptions, job_id: JobId, decrypt: Decrypt = False, as_json: 
     if as_json:
         details: dict[str, Any] = {"gate": gate and gate._asdict(), "forecast": forecast and forecast._asdict()}
         details["set_aside"] = [item._asdict() for item in set_aside]
+        details["lineage"] = asdict(job.lineage)
         if children:
             details["child_jobs"] = {state: jobs for state, jobs, _ in children}
         if job.notices:
@@ -159,6 +169,7 @@ def show(db: DatabaseOptions, job_id: JobId, decrypt: Decrypt = False, as_json: 
         output.print_json({**row, **details, "steps": step_documents, **messages})
         return
     _show(output.console(), job, gate, children, forecast, set_aside, notices)
+    show_descendants(output.console(), job_id, job.lineage)
     if mailbox.total:
         output.console().print(_messages_table(mailbox))
 
@@ -253,7 +264,12 @@ def _json_lines(value: Any) -> list[str]:
     return json.dumps(value, ensure_ascii=False, indent=2).splitlines()
 
 
-_INTERNAL_HEADERS = (COMPENSATED_STEPS_HEADER, DEPENDENT_WORK_HEADER, FOLLOW_UP_HEADER)
+def _is_internal(header: str) -> bool:
+    """Whether other parts of the output say what the header does."""
+    return header in _INTERNAL_HEADERS or header.startswith(FAILURES_HEADER)
+
+
+_INTERNAL_HEADERS = (COMPENSATED_STEPS_HEADER, DEPENDENT_WORK_HEADER, FOLLOW_UP_HEADER, SEED_HEADER)
 _MAX_VALUE_CHARS = 120
 _NEVER_YEAR = 9999  # a run_at in this year means "never"
 _TIME_COLUMNS = (
@@ -302,6 +318,8 @@ def _show(
     ):
         if row[relation] is not None:
             grid.add_row(label, f"job {row[relation]}")
+    if job.lineage.cause is not None:
+        grid.add_row("caused by", output.cell(job.lineage.cause.text))
     grid.add_row("kind", output.cell(row["kind"], "bold"))
     grid.add_row("queue", Text(f"{output.clean(row['queue'])}, priority {row['priority']}"))
     grid.add_row("attempts", f"{row['attempts']} of {row['max_attempts']}")
@@ -365,10 +383,10 @@ def _show(
         grid.add_row("result", Text("\n".join(map(output.clean, lines)) + expiry))
     elif row["result_until"] is not None:
         grid.add_row("result", Text("not stored, or expired (result_for)", style="dim"))
-    if row["headers"]:  # the table of steps says what these do
+    if row["headers"]:
         row = {
             **row,
-            "headers": {name: value for name, value in row["headers"].items() if name not in _INTERNAL_HEADERS},
+            "headers": {name: value for name, value in row["headers"].items() if not _is_internal(name)},
         }
     for name in ("payload", "headers"):
         if row[name] is None:

@@ -45,6 +45,7 @@ def _show(out: Console, story: Story, status: str) -> None:
     from rich.text import Text
 
     from supervisor.cli import output
+    from supervisor.cli.lineage import show_descendants
     from supervisor.control.time_spent import totals_by_activity
     from supervisor.runtime.formatting import clean, format_duration
     from supervisor.runtime.tracebacks import shorten_traceback
@@ -64,5 +65,6 @@ def _show(out: Console, story: Story, status: str) -> None:
     out.print(table)
     if story.periods:
         out.print(Text(f"Where the time went: {'; '.join(totals_by_activity(story.periods).values())}."))
+    show_descendants(out, story.id, story.lineage)
     for sentence in story.unknown:
         out.print(Text(sentence, style="dim"))

@@ -7,10 +7,9 @@ Elsewhere: the rules (db/schema/functions/029_unique_keys.sql).
 
 from __future__ import annotations
 
-import sys
-from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
+from supervisor.client.inheriting import calling_jobs
 from supervisor.db.queries import enqueue as enqueue_sql
 from supervisor.errors import InvalidJob, UniqueConflict
 
@@ -23,22 +22,12 @@ REPLACE: Final = "try_replace"
 RAISE: Final = "keep"  # the database skips the job, and the client raises
 _MODES: Final = {None: DEFAULT, "skip": "skip", "replace": REPLACE, "raise": RAISE}
 
-drained_run: Final[ContextVar[Any]] = ContextVar("drained_run", default=None)
-"""The run that `drain` performs in this context. A worker's run is known as the owner of its log lines."""
-
 
 def conflict_mode(on_conflict: object) -> str:
     """The value that the database gets for the option *on_conflict*."""
     if not isinstance(on_conflict, str | None) or on_conflict not in _MODES:
         raise InvalidJob("on_conflict", "must be 'skip', 'replace' or 'raise'")
     return _MODES[on_conflict]
-
-
-def calling_jobs() -> list[int]:
-    """The ids of the job, or of the batch of jobs, whose handler is running in this context."""
-    log = sys.modules.get("supervisor.runtime.log")  # producers do not import it
-    run = drained_run.get() or (log and log.owner())
-    return [] if run is None else [member.job.id for member in run.batch_runs or (run,)]
 
 
 def rejection(schema: str, job: NewJob, holder: int, mode: str, more: int = 0) -> Operation[UniqueConflict]:

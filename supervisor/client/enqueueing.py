@@ -31,7 +31,7 @@ from typing import TYPE_CHECKING, Any, Final, Unpack, cast
 from supervisor import adapters
 from supervisor.adapters.operation import RunAtomically
 from supervisor.client import conflicts
-from supervisor.client.inheriting import with_inherited_headers
+from supervisor.client.inheriting import caller, calling_jobs, with_caller, with_inherited_headers
 from supervisor.client.tracing import EnqueueSpan, trace_enqueue
 from supervisor.db.queries import enqueue as enqueue_sql
 from supervisor.db.statements import queue_schema
@@ -143,8 +143,9 @@ def enqueue_many(
     **Large calls.** The jobs are sent in statements of up to 5,000 jobs or 512 KiB, so the server's memory does not
     grow with the call. If several statements are needed, they run in one savepoint, or in their own transaction if
     none is open. On a plain psycopg connection, more than 2,000 jobs without keys, prerequisite jobs or tags are sent
-    with `COPY`, provided that the role may insert into the table directly. If the jobs have both unique keys and fair
-    keys, one last statement orders all of them, and your `statement_timeout` must allow for it.
+    with `COPY`, provided that the role may insert into the table directly and the caller is not a job. If the jobs
+    have both unique keys and fair keys, one last statement orders all of them, and your `statement_timeout` must allow
+    for it.
 
     **Unique keys.** Keys are locked in a fixed order, so concurrent calls do not deadlock. They are locked one at a
     time if a job is replaced, if `unique_states` omits `queued` or `running`, or under REPEATABLE READ or SERIALIZABLE.
@@ -206,9 +207,12 @@ def enqueue_batch(
     conflict_mode = conflicts.conflict_mode(on_conflict)
     adapter = adapters.of(conn, effect="enqueue")
     *new_jobs, final_job = with_inherited_headers([*new_jobs, final_job])
+    cause = caller()
 
     def operation() -> Operation[EnqueuedBatch]:
-        answers = yield from _enqueue_bulk(adapter, schema_name, new_jobs, final_job, conflict_mode)
+        answers = yield from _enqueue_bulk(
+            adapter, schema_name, new_jobs, with_caller(final_job, cause), conflict_mode, cause
+        )
         return EnqueuedBatch(answers[:-1], answers[-1])
 
     return adapter.run(operation())
@@ -235,7 +239,7 @@ class _Client:
         """Send a job with the options of *like* and with *payload*."""
         schema_name = queue_schema(schema)
         conflict_mode = conflicts.conflict_mode(on_conflict)
-        [like] = with_inherited_headers([like])
+        like = with_caller(with_inherited_headers([like])[0], caller())
         return adapters.of(conn, effect="enqueue").run(_enqueue_one(schema_name, like, payload, conflict_mode))
 
     def many(
@@ -245,19 +249,23 @@ class _Client:
         schema_name = queue_schema(schema)
         conflict_mode = conflicts.conflict_mode(on_conflict)
         adapter = adapters.of(conn, effect="enqueue")
-        return adapter.run(_enqueue_bulk(adapter, schema_name, with_inherited_headers(jobs), None, conflict_mode))
+        return adapter.run(
+            _enqueue_bulk(adapter, schema_name, with_inherited_headers(jobs), None, conflict_mode, caller())
+        )
 
 
 def enqueue_operation(adapter: Adapter, schema: str, jobs: Sequence[NewJob]) -> Operation[list[Enqueued]]:
     """Like `enqueue_many`, as part of another operation. The jobs must already have their inherited headers."""
-    return _enqueue_bulk(adapter, schema, jobs, None, "skip")
+    return _enqueue_bulk(adapter, schema, jobs, None, "skip", None)
 
 
 def enqueue_part_operation(
     adapter: Adapter, schema: str, jobs: Sequence[NewJob], conflict_mode: str, reservation: Reservation | None
 ) -> Operation[list[Enqueued]]:
     """Send one part of a `bulk_parts.Plan`. The caller provides the transaction, and raises in the mode RAISE."""
-    return _enqueue_bulk(adapter, schema, with_inherited_headers(jobs), None, conflict_mode, reservation, is_part=True)
+    return _enqueue_bulk(
+        adapter, schema, with_inherited_headers(jobs), None, conflict_mode, caller(), reservation, is_part=True
+    )
 
 
 def _enqueue_one(schema: str, template: NewJob, payload: JsonText, conflict_mode: str) -> Operation[Enqueued]:
@@ -279,7 +287,7 @@ def _is_rejected(answer: EnqueueAnswer, conflict_mode: str) -> bool:
     return (
         cast("bool | None", created) is None
         or conflict_mode == conflicts.RAISE
-        or (conflict_mode == conflicts.DEFAULT and job_id in conflicts.calling_jobs())
+        or (conflict_mode == conflicts.DEFAULT and job_id in calling_jobs())
     )
 
 
@@ -289,6 +297,7 @@ def _enqueue_bulk(
     jobs: Sequence[NewJob],
     final_job: NewJob | None,
     conflict_mode: str,
+    cause: str | None,
     reservation: Reservation | None = None,
     *,
     is_part: bool = False,
@@ -309,6 +318,7 @@ def _enqueue_bulk(
         can_copy = (
             final_job is None
             and reservation is None
+            and cause is None
             and adapter.supports_copy
             and all(job.plain for job in representative_jobs(jobs))
         )
@@ -331,9 +341,11 @@ def _enqueue_bulk(
         def insert_jobs() -> Operation[list[Enqueued]]:
             if document is None:
                 relinks = has_prerequisites and conflict_mode == conflicts.REPLACE
-                answers = yield from _enqueue_in_parts(schema, jobs, conflict_mode, max_bytes, relinks=relinks)
+                answers = yield from _enqueue_in_parts(schema, jobs, conflict_mode, cause, max_bytes, relinks=relinks)
             else:
-                answers = (yield from _insert_many(schema, jobs, document, conflict_mode, reservation)) if jobs else []
+                answers = (
+                    (yield from _insert_many(schema, jobs, document, conflict_mode, cause, reservation)) if jobs else []
+                )
             if final_job is not None:
                 answer = yield from enqueue_sql.insert_final_job(schema, final_job, conflict_mode, answers)
                 if not (answer[1] or raises_for_all) and _is_rejected(answer, conflict_mode):
@@ -351,11 +363,16 @@ def _enqueue_bulk(
 
 
 def _insert_many(
-    schema: str, jobs: Sequence[NewJob], document: str, conflict_mode: str, reservation: Reservation | None
+    schema: str,
+    jobs: Sequence[NewJob],
+    document: str,
+    conflict_mode: str,
+    cause: str | None,
+    reservation: Reservation | None,
 ) -> Operation[list[EnqueueAnswer]]:
     """Send the *document* of *jobs* in one statement, which adds nothing if one of them is rejected."""
-    callers = conflicts.calling_jobs() if conflict_mode == conflicts.DEFAULT else ()
-    answers = yield from enqueue_sql.insert_many(schema, document, conflict_mode, reservation, callers)
+    callers = calling_jobs() if conflict_mode == conflicts.DEFAULT else ()
+    answers = yield from enqueue_sql.insert_many(schema, document, conflict_mode, reservation, callers, cause)
     if cast("bool | None", answers[0][1]) is None:
         index = next(index for index, (holder, _) in enumerate(answers) if holder)
         raise (yield from conflicts.rejection(schema, jobs[index], answers[index][0], conflict_mode))
@@ -363,7 +380,7 @@ def _insert_many(
 
 
 def _enqueue_in_parts(
-    schema: str, jobs: Sequence[NewJob], conflict_mode: str, max_bytes: int, *, relinks: bool
+    schema: str, jobs: Sequence[NewJob], conflict_mode: str, cause: str | None, max_bytes: int, *, relinks: bool
 ) -> Operation[list[EnqueueAnswer]]:
     """Send *jobs* in statements of about *max_bytes* bytes. The results are in the order of *jobs*."""
     from supervisor.client import bulk_parts
@@ -377,7 +394,7 @@ def _enqueue_in_parts(
     for positions, reservation in plan.parts(bulk_parts.sizes(jobs), max_bytes, replaces=replaces):
         part = bulk_parts.jobs_at(jobs, positions)
         document = _bulk_document(part, conflict_mode)
-        part_answers = yield from _insert_many(schema, part, document, conflict_mode, reservation)
+        part_answers = yield from _insert_many(schema, part, document, conflict_mode, cause, reservation)
         for position, answer in zip(positions, part_answers, strict=True):
             answers[position] = answer
     options = (*options_by_kind.values(), *(job.more for job in representative_jobs(jobs)))

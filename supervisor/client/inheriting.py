@@ -1,4 +1,4 @@
-"""Adds inherited headers to new jobs, from `on_enqueue` hooks and from the running job. The precedence is:
+"""What a new job gets from its caller: the running job as its cause, and headers. Their precedence is:
 
     the job's own headers  >  what the hooks return  >  the running job's, if it has inherited them or a hook names them
 
@@ -15,6 +15,7 @@ Elsewhere: declaring hooks (model/hooks.py); trace contexts, which are best effo
 from __future__ import annotations
 
 import json
+import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import Context, ContextVar, copy_context
@@ -25,10 +26,15 @@ from supervisor.errors import InvalidHook
 from supervisor.model.hooks import Hook, hooks
 from supervisor.model.inherited import application_header_names, inherited_names
 from supervisor.model.new_job import NewJob, SimilarJobs
-from supervisor.model.steps import INHERITED_HEADER
+from supervisor.model.steps import CALLER_HEADER, INHERITED_HEADER, inside_step
 
 parent_headers: Final[ContextVar[str | None]] = ContextVar("parent_headers", default=None)
 """The headers of the currently running job, as JSON. None if there is nothing to inherit."""
+
+drained_run: Final[ContextVar[tuple[Any, int] | None]] = ContextVar("drained_run", default=None)
+"""The run that `drain` performs in this context, and its session. A worker's run is the owner of its log lines."""
+worker_session = 0
+"""In a worker, the latest session. By it, a database recognizes the jobs of its own queue."""
 
 _HOOKS: Final = hooks().enqueues
 _test_context: Final[ContextVar[Context | None]] = ContextVar("of_test", default=None)
@@ -65,6 +71,30 @@ def with_inherited_headers(jobs: Sequence[NewJob], parent_json: str | None = Non
     if isinstance(jobs, SimilarJobs):
         return SimilarJobs(jobs.first.inheriting(headers or _own_header_names(jobs.first)), jobs.payloads, jobs.keys)
     return [job.inheriting(headers or _own_header_names(job)) for job in jobs]
+
+
+def _calling_run() -> tuple[Any, int]:
+    log = sys.modules.get("supervisor.runtime.log")  # producers do not import it
+    return drained_run.get() or (log and log.owner(), worker_session)
+
+
+def calling_jobs() -> list[int]:
+    """The ids of the job, or of the batch of jobs, whose handler is running in this context."""
+    run, _ = _calling_run()
+    return [] if run is None else [member.job.id for member in run.batch_runs or (run,)]
+
+
+def caller() -> str | None:
+    """The value of CALLER_HEADER. None outside a job, and in a batch, where any of its jobs may be the cause."""
+    run, session = _calling_run()
+    if run is None or len(run.batch_runs or ()) > 1:
+        return None
+    return f"{session} {run.job.id} {getattr(inside_step.get(), 'label', '')}"
+
+
+def with_caller(job: NewJob, value: str | None) -> NewJob:
+    """Return *job* with the *value* that `caller` has returned."""
+    return job if value is None else job.with_headers({CALLER_HEADER: value})
 
 
 def _own_header_names(job: NewJob) -> dict[str, Any]:

@@ -17,7 +17,7 @@ from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any
 
 from supervisor import adapters
-from supervisor.client.inheriting import with_inherited_headers
+from supervisor.client.inheriting import caller, with_caller, with_inherited_headers
 from supervisor.client.tracing import trace_enqueue
 from supervisor.db.queries import enqueue as enqueue_sql
 from supervisor.db.queries import messages as messages_sql
@@ -97,7 +97,7 @@ def send_or_start(
         raise InvalidJob("unique_key", "is how send_or_start finds the job: give one, or let the handler declare one")
     schema_name = queue_schema(schema)
     text = _encode_message(topic, value)
-    jobs = with_inherited_headers([job])
+    jobs = [with_caller(with_inherited_headers([job])[0], caller())]
 
     def operation() -> Operation[Enqueued]:
         [keyed_job] = yield from enqueue_sql.fill_keys_before_encryption(schema_name, jobs)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.control.family_notices import MAX_LISTED, FamilyNotice
+from supervisor.control.lineage import Lineage, read_lineage
 from supervisor.control.story import Story, follow_up_label, tell
 from supervisor.db.queries import messages as messages_sql
 from supervisor.db.queries import operator as operator_sql
@@ -30,6 +31,7 @@ class JobDescription(NamedTuple):
     mailbox: messages_sql.Mailbox
     follow_up_kind: str | None = None
     notices: tuple[FamilyNotice, ...] = ()
+    lineage: Lineage = Lineage()
 
     @property
     def row_with_steps(self) -> dict[str, Any]:
@@ -54,7 +56,7 @@ class JobDescription(NamedTuple):
 
     def story(self, now: datetime) -> Story:
         """The job's event history, as of *now*."""
-        extra_fields = {"messages": self.mailbox.first, "follow_up_kind": self.follow_up_kind}
+        extra_fields = {"messages": self.mailbox.first, "follow_up_kind": self.follow_up_kind, "lineage": self.lineage}
         return tell(self.row_with_steps | extra_fields, now)
 
 
@@ -86,4 +88,5 @@ def describe(
     if row["waits_for"] in ("parents", "order") or row["parent"] is not None or steps or row["follow_up"]:
         notice_rows = PsycopgAdapter(conn).run(follow_ups_sql.family_notices(schema, job_id, MAX_LISTED))
         notices = tuple(map(FamilyNotice._make, notice_rows))
-    return JobDescription(row, steps, messages_sql.read_mailbox(conn, schema, job_id, chars=max_chars), kind, notices)
+    mailbox = messages_sql.read_mailbox(conn, schema, job_id, chars=max_chars)
+    return JobDescription(row, steps, mailbox, kind, notices, read_lineage(conn, schema, job_id))

@@ -168,6 +168,10 @@ class JobFilter(TypedDict, total=False):
         str | None, Condition("Only jobs waiting for this dependency (supervisor needs list).", _check_search_text)
     ]
     parent: Annotated[int | None, Condition("Only child jobs of the job with this id.", _check_id, "ID", _read_id)]
+    descendants_of: Annotated[
+        int | None,
+        Condition("Only jobs that the job with this id has caused, directly or not.", _check_id, "ID", _read_id),
+    ]
     failure: Annotated[
         str | None, Condition("Only jobs with this failure (supervisor jobs failures).", check_failure_id, "ID")
     ]

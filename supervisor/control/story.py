@@ -18,12 +18,13 @@ went (time_spent.py); a job's log lines (docs/dashboard.md#logs).
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from datetime import datetime
 from typing import Any, Final
 
 from supervisor.control import time_spent
 from supervisor.control.handler_steps import HandlerStep, format_utc, steps_of
+from supervisor.control.lineage import Lineage
 from supervisor.control.time_spent import Period, RecordedRun
 from supervisor.model.steps import COMPENSATION_SUFFIX
 from supervisor.model.transitions import RUN_ENDS
@@ -122,6 +123,7 @@ class Story:
         steps: The events in chronological order.
         unknown: Sentences that describe what the database did not record.
         periods: How the job spent its time, from when it was enqueued until it finished, or until now.
+        lineage: What has caused the job, and the jobs that it has caused.
     """
 
     id: int
@@ -131,6 +133,7 @@ class Story:
     steps: tuple[Step, ...]
     unknown: tuple[str, ...]
     periods: tuple[Period, ...] = ()
+    lineage: Lineage = field(default_factory=Lineage)
 
     def document(self) -> dict[str, Any]:
         """Return the event history as JSON-like data in which times are datetimes."""
@@ -151,8 +154,8 @@ def follow_up_label(row: Mapping[str, Any]) -> str:
 def tell(row: Mapping[str, Any], now: datetime) -> Story:
     """Build the event history of a job from *row*, a row of the `jobs` view.
 
-    Events after *now* are marked as future events. If the row has the keys `steps` and `messages` (unreceived
-    messages), those are included too.
+    Events after *now* are marked as future events. If the row has the keys `steps`, `lineage` and `messages`
+    (unreceived messages), those are included too.
     """
     stored_entries = row["errors"]
     entries = [
@@ -197,7 +200,8 @@ def tell(row: Mapping[str, Any], now: datetime) -> Story:
     ordered = [replace(step, to_come=step.at is not None and step.at > now) for step in ordered]
     unknown = tuple(_describe_gaps(row, entries))
     periods = time_spent.divide_time(known_periods, row["created_at"], until)
-    return Story(row["id"], row["kind"], row["queue"], row["status"], tuple(_with_intervals(ordered)), unknown, periods)
+    events, lineage = tuple(_with_intervals(ordered)), row.get("lineage", Lineage())
+    return Story(row["id"], row["kind"], row["queue"], row["status"], events, unknown, periods, lineage)
 
 
 def _past_events(entries: list[Mapping[str, Any]]) -> Iterator[Step]:
@@ -246,7 +250,11 @@ def _enqueue_events(row: Mapping[str, Any], entries: list[Mapping[str, Any]]) ->
     queue = next((name for move in moves for name in move), row["queue"])
     created, due = row["created_at"], row["run_at"]
     is_immediate = (due - created).total_seconds() < _IMMEDIATE_S
-    yield Step(created, "enqueued", f"enqueued in queue {queue}" + (", due immediately" if is_immediate else ""))
+    cause = row.get("lineage", Lineage()).cause
+    because = "" if cause is None else f" because of {cause.text}"
+    yield Step(
+        created, "enqueued", f"enqueued in queue {queue}{because}" + (", due immediately" if is_immediate else "")
+    )
     if is_immediate or (row["finished_at"] is not None and due > row["finished_at"]):
         return  # due at once, or ended before it was due
     again = " again" if row["claims"] > (row["status"] in ("running", "done")) else ""

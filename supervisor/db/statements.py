@@ -39,6 +39,7 @@ DEFAULT_SCHEMA: Final = "supervisor"
 
 _STATEMENT_FOLDERS: Final = (
     *("db/queries", "durable/queries", "outbox/queries", "celery"),
+    "features/causes",
     *("features/cron", "features/forecast", "features/job_logs", "features/needs", "features/queue_limits"),
     *("features/follow_ups", "features/keys", "features/paused_kinds", "features/stacks"),
 )

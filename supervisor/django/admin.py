@@ -444,7 +444,7 @@ class JobAdmin(QueueAdminBase):
             }
             if "compensate" in applicable_commands and not _is_compensation_held(job):
                 del applicable_commands["compensate"]
-            context |= {"story": _event_history(job), "commands": applicable_commands, **_last_error(job)}
+            context |= {**_event_history(job), "commands": applicable_commands, **_last_error(job)}
         return super().change_view(request, object_id, form_url, context)
 
 
@@ -479,7 +479,7 @@ def _last_error(job: Any) -> dict[str, str]:
     return {"last_error": clean(summary), "traceback": traceback}
 
 
-def _event_history(job: Any) -> list[dict[str, Any]]:
+def _event_history(job: Any) -> dict[str, Any]:
     from supervisor.control.describe import describe
     from supervisor.control.story import tell
     from supervisor.db.queries import operator
@@ -490,13 +490,14 @@ def _event_history(job: Any) -> list[dict[str, Any]]:
         conn, schema, job.pk, max_bytes=_MAX_JSON_BYTES, max_steps=_MAX_STEPS, max_chars=_MAX_VALUE_LENGTH
     )
     if description is None:
-        return []
+        return {}
     # Messages are left out.
     row = {**description.row, "steps": description.steps, "follow_up_kind": description.follow_up_kind}
-    return [
+    events = [
         {"at": step.at, "text": clean(step.text), "error": shorten_traceback(step.error or "")}
-        for step in tell(row, operator.now(conn, schema)).steps
+        for step in tell(row | {"lineage": description.lineage}, operator.now(conn, schema)).steps
     ]
+    return {"story": events, "lineage": description.lineage}
 
 
 def _format_json(job: Job, column: str) -> str:

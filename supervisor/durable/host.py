@@ -100,7 +100,7 @@ class Store(Protocol):
         """Store what *run* has written to streams."""
         ...
 
-    async def gather(self, run: HostedRun, name: str, number: int, jobs: Sequence[NewJob]) -> None:
+    async def gather(self, run: HostedRun, step: StoredStep, jobs: Sequence[NewJob]) -> None:
         """Enqueue *jobs* as the children of a recorded step. This is idempotent: call it in every run that waits.
 
         Raises:

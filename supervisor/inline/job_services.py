@@ -147,10 +147,10 @@ class InMemoryStore(InlineStore):
         """Note that the job is due at once."""
         self.due_in_s = 0.0
 
-    async def gather(self, run: HostedRun, name: str, number: int, jobs: Sequence[NewJob]) -> None:
+    async def gather(self, run: HostedRun, step: StoredStep, jobs: Sequence[NewJob]) -> None:
         """Nothing runs *jobs*, so the wait is over only if there are none."""
         if not jobs:
-            self._empty_gathers.add((name, number))
+            self._empty_gathers.add((step.name, step.number))
 
     async def gathered(
         self, run: HostedRun, name: str, number: int, ids: Sequence[int] | None = None
@@ -212,9 +212,9 @@ class ConnectionStore(InlineStore):
         if not await self._run_and_keep(steps_sql.start_afresh(self.schema, self._session, *run.key, payload, headers)):
             raise LeaseLost(run.job.id)
 
-    async def gather(self, run: HostedRun, name: str, number: int, jobs: Sequence[NewJob]) -> None:
+    async def gather(self, run: HostedRun, step: StoredStep, jobs: Sequence[NewJob]) -> None:
         """Enqueue *jobs* for a stored step, unless that has happened. Raises InvalidStep, LeaseLost."""
-        operation = child_job_store.enqueue(self._adapter, self.schema, self._session, run, name, number, jobs)
+        operation = child_job_store.enqueue(self._adapter, self.schema, self._session, run, step, jobs)
         if not await self._run_and_keep(operation):
             raise LeaseLost(run.job.id)
 

@@ -19,8 +19,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final, cast
 from weakref import WeakSet
 
-from supervisor.client.conflicts import drained_run
-from supervisor.client.inheriting import hidden_from_hooks, parent_headers
+from supervisor.client.inheriting import drained_run, hidden_from_hooks, parent_headers
 from supervisor.errors import InvalidHandler, WorkflowWarning
 from supervisor.inline import own_loop
 from supervisor.inline.hooks import hooks_needed_for, start_value_overrides
@@ -153,7 +152,7 @@ class InlineRun:
     def _as_parent(self, handler: Handler[...]) -> Iterator[None]:
         """Let the jobs that are added in the block inherit from this one."""
         context_token = parent_headers.set(shared_batch_headers([self.run.job.headers], handler.batch_by))
-        run_token = drained_run.set(self.run if self._drained else None)
+        run_token = drained_run.set((self.run, self._shared.transactions.session()) if self._drained else None)
         try:
             with hidden_from_hooks() if self._drained else nullcontext():
                 yield

@@ -94,6 +94,7 @@ class ChildRecord(BaseModel):
     payload: dict[str, Any] | None = Field(None, alias="stored", repr=False)
     created_s: float | None = None
     restarts: int | None = None
+    seed: str | None = None
     failure: Literal["raised", "interrupted"] | None = None
     is_wanted: bool = False
     stopped_s: float | None = None

@@ -19,7 +19,7 @@ from typing import Any, Final, Literal, TypeAlias
 
 from pydantic import BaseModel, Field
 
-from supervisor.model.ended import EndedStep, decrypt_value
+from supervisor.model.ended import EndedStep, RecordedWork, decrypt_value
 from supervisor.model.handler import Handler, registry
 from supervisor.model.job import Job
 from supervisor.model.new_job import NewJob
@@ -122,7 +122,9 @@ class ChildSagas:
         if kind not in self._is_imported:  # recorded, because another worker may replay this job
             self._is_imported[kind] = yield self._job.step(f"find handler {kind}", _is_imported, kind)
         if not self._is_imported[kind]:
-            yield self._job.gather(saga.step_name("compensate"), [self._compensation_job(saga)])
+            name = saga.step_name("compensate")
+            self._job._steps().note_reversal(name, RecordedWork(saga.ended or {}).of_job())
+            yield self._job.gather(name, [self._compensation_job(saga)])
             yield from self._close([saga, *self._below(saga)], "reversed")
             return None
         if kind not in registry():

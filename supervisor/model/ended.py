@@ -15,12 +15,14 @@ Elsewhere: enqueueing that job (features/follow_ups/sql/when_dead.sql); compensa
 from __future__ import annotations
 
 import json
+from collections.abc import Mapping
+from itertools import chain
 from typing import Any, Literal
 
 from pydantic import BaseModel, ConfigDict, Field, field_validator, model_validator
 
 from supervisor.model.outcome import Cancel
-from supervisor.model.steps import MAX_FOLLOW_UP_PAYLOAD_BYTES
+from supervisor.model.steps import MAX_FOLLOW_UP_PAYLOAD_BYTES, child_seeds
 from supervisor.runtime import encryption
 
 
@@ -160,6 +162,42 @@ def _decode_stored(data: Any, field: str) -> Any:
         return data
     stored = data["stored"]
     return {**data, field: json.loads(stored) if isinstance(stored, str) else decrypt_value(stored)}
+
+
+class RecordedWork:
+    """Identifies the steps and child jobs of a failed job in a way that is the same after a restore.
+
+    Args:
+        data: The source of an `Ended`.
+    """
+
+    def __init__(self, data: Mapping[str, Any]) -> None:
+        self._steps: dict[tuple[str, int], str] = {}
+        self._children: dict[tuple[str, int], list[str]] = {}
+        self._members: dict[int, str] = {}
+        for step in chain.from_iterable(data.get(part) or () for part in ("steps", "unfinished", "gathers")):
+            identity, label = decrypt_value(step.get("identity")) or {}, (step["name"], step.get("number", 1))
+            turn, *_, branch = (step.get("origin") or f"{label[1]} - - ").split(" ", 3)
+            self._steps[label] = identity.get("key") or f"{step['name']} {turn} {branch}"
+            self._children[label] = child_seeds(identity)
+            self._members |= zip(step.get("members") or (), self._children[label], strict=False)
+
+    def of_job(self) -> str | None:
+        """The whole job. None if it has no steps."""
+        return min(self._steps.values(), default=None)
+
+    def of_step(self, step: EndedStep) -> str | None:
+        """One step. None if the job has no such step."""
+        return self._steps.get((step.name, step.number))
+
+    def of_member(self, job_id: int) -> str | None:
+        """The child job with this id, as `of_child`."""
+        return self._members.get(job_id)
+
+    def of_child(self, gather: EndedStep, index: int) -> str | None:
+        """One child job of a *gather*. None if an earlier release has recorded it."""
+        seeds = self._children.get((gather.name, gather.number), ())
+        return seeds[index] if index < len(seeds) else None
 
 
 def decrypt_value(value: Any) -> Any:

@@ -22,12 +22,14 @@ from typing import Any, Final
 
 from supervisor.errors import InvalidJob
 from supervisor.model.job_timeout import COPIED_TIMEOUT_HEADERS
-from supervisor.model.steps import INHERITED_HEADER, RESOLVED_HEADER, STARTED_HEADER
+from supervisor.model.steps import INHERITED_HEADER, RESOLVED_HEADER, SEED_HEADER, STARTED_HEADER
 
 _TRACE_AND_CRON_HEADERS: Final = frozenset({"traceparent", "tracestate", "baggage", "sentry-trace", "schedule", "tick"})
 UNFIT_CALL_HEADER: Final = "supervisor-unfit-call"
 """Marks a call that the producer's own version of the task would refuse, so that no deploy can be expected to help."""
-MARKS: Final = frozenset({*COPIED_TIMEOUT_HEADERS.values(), UNFIT_CALL_HEADER, STARTED_HEADER, RESOLVED_HEADER})
+MARKS: Final = frozenset(
+    {*COPIED_TIMEOUT_HEADERS.values(), UNFIT_CALL_HEADER, STARTED_HEADER, RESOLVED_HEADER, SEED_HEADER}
+)
 
 
 class _OwnMark(str):

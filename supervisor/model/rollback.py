@@ -23,7 +23,7 @@ from supervisor.model.annotations import inspect_signature
 from supervisor.model.child_job import ChildJob, ChildRecord
 from supervisor.model.child_sagas import Calls, ChildSaga, ChildSagas
 from supervisor.model.compensation import Compensation
-from supervisor.model.ended import Ended, EndedJob, EndedStep
+from supervisor.model.ended import Ended, EndedJob, EndedStep, RecordedWork
 from supervisor.model.handler import Handler, handler, registry
 from supervisor.model.job import Job
 from supervisor.model.keys import json_form
@@ -106,6 +106,7 @@ class _Rollback:
         self._hook_values = hook_values
         self._sagas = sagas
         self._saga = saga
+        self._work = RecordedWork(data)
         self._children = {child.id: child for child in ended.jobs}
         self._records = {int(key): ChildRecord.model_validate(child) for key, child in data.get("children", {}).items()}
         self._ends = {(step["name"], step.get("number", 1)): StepEnd.of(step) for step in data.get("unfinished", ())}
@@ -156,8 +157,14 @@ class _Rollback:
         for job_id in in_doubt:
             value = yield self._ask_operator(f"{gather.label} (child job {job_id})")
             call = (_nothing,) if value is False else self._call(gather, value, self._child(job_id))
-            yield self._job.step(f"{RESOLVE_CHILD_STEP}{job_id}", *call)
+            yield self._job.step(self._resolving_step(job_id), *call)
         yield self._undo(gather, _nothing)
+
+    def _resolving_step(self, job_id: int) -> str:
+        """Prepare the step that deals with a failed child job, and return its name."""
+        name = f"{RESOLVE_CHILD_STEP}{job_id}"
+        self._job._steps().note_reversal(name, self._work.of_member(job_id))
+        return name
 
     def _name(self, name: str) -> str:
         return name if self._saga is None else self._saga.step_name(name)
@@ -168,7 +175,9 @@ class _Rollback:
     def _undo_with(self, step: EndedStep, as_step: Callable[[str], Any]) -> Any:
         if self._saga is None:
             return self._job._steps().undo(step, as_step)
-        return as_step(self._name(f"undo {step.label}"))  # a child saga never runs again, so nothing is marked
+        name = self._name(f"undo {step.label}")
+        self._job._steps().note_reversal(name, self._work.of_step(step))
+        return as_step(name)  # a child saga never runs again, so nothing is marked
 
     def _compensate_unfinished(self, step: EndedStep) -> Any:
         call, (ended_s, is_rejected) = self._call(step, step.value), self._ends[step.name, step.number]
@@ -197,9 +206,8 @@ class _Rollback:
                 if compensation.accepts_missing_result:
                     lost = LostCall(f"child job {job_id} of step {gather.label!r}", last_end_s, self._wait_s)
                     call = self._call(gather, None, self._child(job_id))
-                    yield self._step_for_lost(
-                        f"{RESOLVE_CHILD_STEP}{job_id}", lost, call, is_rejected=record.is_rejected
-                    )
+                    name = self._resolving_step(job_id)
+                    yield self._step_for_lost(name, lost, call, is_rejected=record.is_rejected)
                 elif record.failure == "interrupted":
                     in_doubt.append(job_id)
         return in_doubt
@@ -219,9 +227,9 @@ class _Rollback:
                 child = self._child(
                     members[index] if index < len(members) else None, recorded[index][0] if recorded else None
                 )
-                yield self._job.step(
-                    self._name(_UNDO_CHILD), *self._call(gather, result, child), item=f"{gather.label}[{index}]"
-                )
+                name, item = self._name(_UNDO_CHILD), f"{gather.label}[{index}]"
+                self._job._steps().note_reversal(name, self._work.of_child(gather, index), item)
+                yield self._job.step(name, *self._call(gather, result, child), item=item)
 
     def _results_of(self, gather: EndedStep, job_id: int) -> Generator[Any, Any, list[object]]:
         """Return the child job's result in a list, which is empty unless the job has succeeded."""

@@ -6,7 +6,8 @@ Elsewhere: what a handler can call (job.py); how steps run (durable/).
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -35,6 +36,12 @@ COMPENSATE_AFTER_S: Final = 60.0
 """The default of `compensate_after`."""
 ROUND_HEADER: Final = "supervisor-round"
 """The header that counts a job's calls of `job.restart`."""
+SEED_HEADER: Final = "supervisor-seed"
+"""On a job that the queue has created: its id, and what its idempotency keys are derived from (features/causes/)."""
+CALLER_HEADER: Final = "supervisor-caller"
+"""Tells `enqueue` which job calls it. The database records that as a cause, and does not store the header."""
+FAILURES_HEADER: Final = "supervisor-failures:"
+"""With `when_dead` or `on_failure`, the header that counts a job's failure handlers of that sort."""
 INHERITED_HEADER: Final = "supervisor-inherited"
 """The header that lists the headers which the job's children inherit."""
 ON_FAILURE_JOB_HEADER: Final = "supervisor-alert"
@@ -153,6 +160,31 @@ def restart_count_of(headers: str) -> int:
     """Return how often the job with these *headers* (JSON text) has restarted."""
     restarts = json.loads(headers).get(ROUND_HEADER) if ROUND_HEADER in headers else 0
     return restarts if isinstance(restarts, int) else 0
+
+
+def seed_of(job_id: int, headers: str) -> str | None:
+    """Return the seed in the *headers* (JSON text) of a job, unless it was copied from another job."""
+    value = json.loads(headers).get(SEED_HEADER) if SEED_HEADER in headers else None
+    owner, _, seed = str(value).partition(" ")
+    return seed if owner == str(job_id) else None
+
+
+def child_seeds(identity: Mapping[str, Any] | None) -> list[str]:
+    """Return a unique text for each child job of the gather with this *identity*. Empty if release 0.10 recorded it.
+
+    It depends on the child's kind and arguments, and not on its position. A list that a restored workflow reads again
+    may have another order or more entries, and one child job must not get the keys of another.
+    """
+    if not identity or "key" not in identity:
+        return []
+    if "reverses" in identity:  # the only child is the compensation job of a child saga, with ids in its arguments
+        return [identity["key"]]
+    counts: Counter[str] = Counter()
+    seeds = []
+    for digest in identity.get("jobs", ()):
+        counts[digest] += 1
+        seeds.append(f"{identity['key']} {digest} {counts[digest]}")
+    return seeds
 
 
 def compensated_steps_of(headers: str) -> dict[str, Any]:

@@ -67,7 +67,7 @@ class _StoredSteps(InMemoryStore):
         """End the run."""
         raise Waiting
 
-    async def gather(self, run: HostedRun, name: str, number: int, jobs: Sequence[NewJob]) -> NoReturn:
+    async def gather(self, run: HostedRun, step: StoredStep, jobs: Sequence[NewJob]) -> NoReturn:
         """End the run."""
         raise Waiting
 

@@ -176,9 +176,9 @@ class _CrashingStore(ConnectionStore):
         self._process.check_alive()
         await super().write_streams(run, changes)
 
-    async def gather(self, run: HostedRun, name: str, number: int, jobs: Sequence[NewJob]) -> None:
+    async def gather(self, run: HostedRun, step: StoredStep, jobs: Sequence[NewJob]) -> None:
         self._process.check_alive()
-        await super().gather(run, name, number, jobs)
+        await super().gather(run, step, jobs)
 
     @asynccontextmanager
     async def connection(self) -> AsyncIterator[Any]:

@@ -175,6 +175,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
     linked_ids = [child_id for step in steps for child_id in step.jobs][-_MAX_LINKED_CHILDREN:]
     linked_ids += [parent_id for parent_id, *_ in (gate and gate.parents) or ()]
     linked_ids += [row[name] for name in ("parent", "follows", "follow_up") if row[name] is not None]
+    linked_ids += [job.lineage.cause.job] if job.lineage.cause and job.lineage.cause.job else []
     tree = await answers.read(partial(family.tree, job_id=job_id)) if steps else None
     descendants = [] if tree is None else list(tree.descendants())
     linked_ids += [member.id for member in descendants]
@@ -224,6 +225,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "stack": None if stack is None else asdict(stack),
             "gate": None if gate is None else gate._asdict(),
             "story": story.document(),
+            "lineage": asdict(job.lineage),
             "steps": [asdict(step) for step in steps],
             "signals": awaited_signals(row, step_rows, datetime.now(UTC)),
             "topics": list(dict.fromkeys(entry["name"] for entry in step_rows if entry["kind"] == "message"))

@@ -150,14 +150,16 @@ def check_prerequisites(schema: str, jobs: Sequence[NewJob], last: NewJob | None
 
 
 def insert_many(
-    schema: str, document: str, mode: str, reserved: Reservation | None, callers: Sequence[int] = ()
+    schema: str, document: str, mode: str, reserved: Reservation | None, callers: Sequence[int], caller: str | None
 ) -> Operation[list[EnqueueAnswer]]:
     """Insert the jobs of *document*, an argument of the function `enqueue_many`. Return (id, created) for each.
 
     Args:
         callers: Reject the jobs if one of them has the unique key of one of these running jobs.
+        caller: The cause of the jobs, as in CALLER_HEADER.
     """
-    head = f'{{"mode":"{mode}",' + (f'"callers":{json.dumps(callers)},' if callers else "") + '"jobs":'
+    head = f'{{"mode":"{mode}",' + (f'"callers":{json.dumps(callers)},' if callers else "")
+    head += '"jobs":' if caller is None else f'"caller":{json.dumps(caller)},"jobs":'
     if reserved is not None:
         document = f'{{"part":{document},"ids":{json.dumps(reserved.ids)},"at":"{reserved.at}"}}'
     return [(row[0], row[1]) for row in (yield from send(schema, ENQUEUE_MANY, head, document))]

@@ -24,6 +24,7 @@ from supervisor.model.progress_timeout import PROGRESS_HEADER
 from supervisor.model.steps import (
     BEGUN_BY_RELEASE_HEADER,
     CALL_WAIT_PREFIX,
+    CALLER_HEADER,
     CANCEL_HEADER,
     CHILD_SAGA_STEP,
     CHILD_SAGAS_HEADER,
@@ -31,6 +32,7 @@ from supervisor.model.steps import (
     DEPENDENT_WORK_ERROR,
     DEPENDENT_WORK_HEADER,
     EXACT_RESULT_SEPARATOR,
+    FAILURES_HEADER,
     FOLLOW_UP_HEADER,
     FOLLOW_UP_SOURCE_JOB_HEADER,
     HELD_PREFIX,
@@ -45,6 +47,7 @@ from supervisor.model.steps import (
     RESOLVE_CHILD_STEP,
     RESOLVED_HEADER,
     ROUND_HEADER,
+    SEED_HEADER,
     STARTED_HEADER,
 )
 from supervisor.model.streams import STREAM_RETENTION_HOURS
@@ -78,7 +81,7 @@ Add new ones at the end: `next_by_id` and the seam `filter_conditions` refer to 
 
 PRUNED: Final = (
     "dead", "done", "history_default", "results", "logs", "failures", "unique_keys", "rates", "signals", "messages",
-    "streams", "tally", "run_stats", "need_sites", "awaited", "sessions", "celery",
+    "streams", "tally", "run_stats", "need_sites", "awaited", "sessions", "celery", "causes",
 )  # fmt: skip
 """The chores of retention (functions/091_retention.sql)."""
 
@@ -234,6 +237,9 @@ PLACEHOLDERS: Final = {
     "parent_header": f"'{PARENT_HEADER}'",
     "dependent_header": f"'{DEPENDENT_WORK_HEADER}'",
     "dependent_question": "'" + DEPENDENT_WORK_ERROR.replace("'", "''") + "'",
+    "seed_header": f"'{SEED_HEADER}'",
+    "caller_header": f"'{CALLER_HEADER}'",
+    "failures_header": f"'{FAILURES_HEADER}'",
     "round_header": f"'{ROUND_HEADER}'",
     "inherited_header": f"'{INHERITED_HEADER}'",
     "alert_header": f"'{ON_FAILURE_JOB_HEADER}'",

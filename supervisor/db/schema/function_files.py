@@ -31,6 +31,7 @@ FEATURES: Final = {
     "needs": "features/needs/sql",
     "paused_kinds": "features/paused_kinds/sql",
     "follow_ups": "features/follow_ups/sql",
+    "causes": "features/causes/sql",
     "results": "features/results/sql",
     "cron": "features/cron/sql",
     "stacks": "features/stacks/sql",

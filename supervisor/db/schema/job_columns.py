@@ -45,9 +45,10 @@ _NOT_FOR_BURIAL: Final = {"run_at", "started_at", "priority", "attempts", "crash
 _AS_HISTORY: Final = {
     "priority": "{schema}.own_priority(j.priority)",
     "payload": "case when p_keep > 1 then j.payload end",
-    # A gathered job always keeps the link to its parent.
+    # A gathered job always keeps the link to its parent, and what a compensation needs to derive its keys.
     "headers": "case when p_keep > 1 then j.headers when j.headers ? {parent_header}"
-    " then jsonb_build_object({parent_header}, j.headers -> {parent_header}) end",
+    " then jsonb_strip_nulls(jsonb_build_object({parent_header}, j.headers -> {parent_header},"
+    " {seed_header}, j.headers -> {seed_header})) end",
     "errors": "nullif(j.errors, '[]')",
 }
 """Columns that history does not copy as they are. `p_keep` is a parameter of each function that ends jobs."""

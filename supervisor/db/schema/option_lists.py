@@ -54,6 +54,8 @@ def _item(option: Option, form: str, value: str) -> str | None:
             return f"'{name}'"
         case "signature":  # of enqueue; a further parameter would stop the migration of views that depend on it
             return None if name == "batch_window" else f"{name} {sql_type} default {option.default}"
+        case "arguments":  # for a call of enqueue
+            return None if name == "batch_window" else value
         case "columns":  # of a table, with the types of enqueue
             return f"{name} {sql_type}"
         case "lists":  # the texts of the array that the JSON object p_each has under the option's name

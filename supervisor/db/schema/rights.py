@@ -84,6 +84,7 @@ TABLES: Final[dict[str, Access]] = {
     "step": Access(worker="select, insert, update, delete", viewer="select"),
     "past_step": Access(worker="select, delete", viewer="select"),
     "past_release": Access(worker="select", viewer="select"),
+    "cause": Access(worker="select", viewer="select"),
     "key_hold": Access(worker="select, delete", viewer="select"),
     "signal": Access(worker="select", viewer="select"),
     "celery_state": Access(worker="select", viewer="select"),

@@ -36,7 +36,7 @@ from supervisor.durable.host import Store, finish_on
 from supervisor.durable.journal.adopted import is_adopted
 from supervisor.durable.journal.call import CANCELLED, Call, Hold, OrderedEvent, Timer, Unsure
 from supervisor.durable.journal.journal import Journal
-from supervisor.durable.journal.keys import Keys
+from supervisor.durable.journal.keys import Keys, Use
 from supervisor.durable.journal.notes import Notes
 from supervisor.durable.journal.versions import code_of_version, version_of
 from supervisor.durable.queries.steps import INFERRED, PAST
@@ -544,6 +544,8 @@ class Conductor:
                     "job.many_steps", steps=size, limit=MAX_STEPS, reason="every replay reads all steps", remedy=remedy
                 )
         identity = self.journal.begin(call)
+        if call.kind == "jobs":
+            identity |= self.keys.of_gather(Use(call.name, call.use_number, call.item, call.lineage.name, call.turn))
         if call.replaces is not None:
             log.warning(
                 "step.repeated", step=call.name, reason="its arguments or child jobs changed after a compensation"

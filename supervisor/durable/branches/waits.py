@@ -157,7 +157,7 @@ class Waits:
         while self._unlinked_gathers:
             call = self._unlinked_gathers.pop(0)
             if call in self.open:
-                await self._store.gather(self._run, call.stored.name, call.stored.number, call.jobs or ())
+                await self._store.gather(self._run, call.stored, call.jobs or ())
         calls = [call for call in calls if call.cancelled_at is None]
         for call in calls:
             call.has_row = True

@@ -16,7 +16,7 @@ import inspect
 import json
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from datetime import MAXYEAR, MINYEAR, UTC, datetime, timedelta
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from supervisor.client.inheriting import with_inherited_headers
@@ -56,7 +56,7 @@ from supervisor.runtime.encryption import unseal
 if TYPE_CHECKING:
     from supervisor.durable.calls.lost_calls import LostCalls
     from supervisor.model.child_job import ChildRecord
-    from supervisor.model.ended import EndedStep
+    from supervisor.model.ended import EndedStep, RecordedWork
 
 _POLL_S: Final = 0.002
 
@@ -123,6 +123,15 @@ class WorkerSteps(Branching, TimeAndRandom):
     def undo(self, finished: EndedStep, as_step: Callable[[str], Any]) -> Any:
         """Compensate a step of the job for which this failure handler runs."""
         return undo.undo(self, finished, as_step)
+
+    def note_reversal(self, name: str, work: str | None, item: str | None = None) -> None:
+        """Derive the key of the upcoming step *name* from the *work* of the failed job that it reverses."""
+        self._keys.note_reversal(name, item, work)
+
+    @cached_property
+    def recorded_work(self) -> RecordedWork:
+        """The work of the job for which this failure handler runs."""
+        return undo.recorded_work(self)
 
     def outcome_of_child(self, job_id: int) -> Any:
         """Read a child job of the workflow that is being compensated, as a step. Return the data of an `EndedJob`."""

@@ -21,13 +21,15 @@ from supervisor.durable.journal.keys import Keys, Use
 from supervisor.durable.values.forms import ANYTHING
 from supervisor.features.follow_ups.queries import step_undone
 from supervisor.model.child_job import ChildRecord
-from supervisor.model.ended import EndedStep
+from supervisor.model.ended import EndedStep, RecordedWork
 from supervisor.model.steps import (
     FOLLOW_UP_SOURCE_JOB_HEADER,
     MAX_SERIES_STEP_BYTES,
     MAX_STEP_NAME_BYTES,
     ON_FAILURE_SOURCE_JOB_HEADER,
     ROUND_HEADER,
+    SEED_HEADER,
+    seed_of,
 )
 from supervisor.runtime.encryption import unseal
 
@@ -47,6 +49,7 @@ def undo(steps: WorkerSteps, finished: EndedStep, as_step: Callable[[str], Any])
             "when_dead instead",
         )
     label = finished.label.encode()[: MAX_STEP_NAME_BYTES - len("undone ")].decode(errors="ignore").rstrip()
+    steps.note_reversal(f"undo {label}", steps.recorded_work.of_step(finished))
     answer = as_step(f"undo {label}")
     ended_id = headers.get(FOLLOW_UP_SOURCE_JOB_HEADER)
     if ended_id is None:  # a test or an operator enqueued this job directly
@@ -97,6 +100,14 @@ def ended_data(steps: WorkerSteps) -> dict[str, Any]:
     return data
 
 
+def recorded_work(steps: WorkerSteps) -> RecordedWork:
+    """Read the failed job's work from the payload of a failure handler. Only a job with a seed needs it."""
+    if seed_of(steps.run.job.id, steps.run.job.headers) is None:
+        return RecordedWork({})
+    arguments = json.loads(unseal(steps.run.job.payload)).values()
+    return RecordedWork(next((value for value in arguments if isinstance(value, dict) and "gathers" in value), {}))
+
+
 def key_of_child(
     steps: WorkerSteps, job_id: int, record: ChildRecord, name: str, item: int | str | None, number: int
 ) -> str:
@@ -108,6 +119,6 @@ def key_of_child(
     ]
     if 0 < number <= len(recorded) and recorded[number - 1]:
         return str(recorded[number - 1])
-    headers = json.dumps({ROUND_HEADER: record.restarts or 0})
+    headers = json.dumps({ROUND_HEADER: record.restarts or 0, SEED_HEADER: record.seed})
     child = replace(steps.run.job, id=job_id, created_at=record.created_s or 0.0, headers=headers)
     return Keys(child).upcoming_key(Use(name, number, item, "", number))

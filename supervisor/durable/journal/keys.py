@@ -1,8 +1,11 @@
 """The idempotency keys of steps (`Job.step_key`). A key is chosen when its step starts, and is recorded with it.
 
     the step repeats a past step that was not undone or renewed   that step's key
+    the step reverses another job's work                          derived from that work
     the step has an item                                          derived from name and item
     otherwise                                                     derived from name, branch and turn
+
+Every key is also derived from the job's seed (features/causes/), or else from its id and creation time.
 
 Always true: no two steps of a job share a key, unless one repeats the other. The choice depends only on stored data, so
 a call that was lost before its step was recorded gets the same key again.
@@ -19,9 +22,9 @@ from typing import Final, NamedTuple
 from uuid import UUID
 
 from supervisor.durable.journal.origin import FORGOTTEN, NO_DIGEST, Origin, is_blank
-from supervisor.durable.queries.steps import StoredStep
+from supervisor.durable.queries.steps import Identity, StoredStep
 from supervisor.model.claims import ClaimedJob
-from supervisor.model.steps import compensated_steps_of, compensating_job_of, restart_count_of
+from supervisor.model.steps import compensated_steps_of, compensating_job_of, restart_count_of, seed_of
 
 _UUID_NAMESPACE: Final = UUID("5f0d5a3e-6a55-4c0e-9a43-6d1d1f0a8b7e").bytes
 
@@ -61,12 +64,15 @@ class Keys:
 
     _steps: Sequence[StoredStep] = ()
     _past: Sequence[StoredStep] = ()
+    _reversals: dict[tuple[str, object], str] | None = None
 
     def __init__(self, job: ClaimedJob) -> None:
-        self._job_identity = f"{job.id} {job.created_at:.6f}"
-        self._round, self._undone = (
-            (0, {}) if job.headers == "{}" else (restart_count_of(job.headers), compensated_steps_of(job.headers))
+        self._seed, self._round, self._undone = (
+            (None, 0, {})
+            if (headers := job.headers) == "{}"
+            else (seed_of(job.id, headers), restart_count_of(headers), compensated_steps_of(headers))
         )
+        self._job_identity = self._seed or f"{job.id} {job.created_at:.6f}"
         self.former_names: dict[str, list[str]] = {}
         """The earlier names of renamed steps."""
         self.requested_before_step = False
@@ -91,11 +97,26 @@ class Keys:
         self, name: str, number: int, item: int | str | None, branch: str, turn: int, digest: str, place: int
     ) -> str:
         """Choose the key of a new step. The arguments are the fields of `Use`."""
-        is_by_turn = item is None and not (self._past or self._undone)
+        is_by_turn = item is None and not (self._past or self._undone or self._reversals)
         if not is_by_turn or (key := self._made(name, branch, turn)) in self._used:
             key = self._choose(Use(name, number, item, branch, turn, digest, place))
         self._used.add(key)
         return key
+
+    def note_reversal(self, name: str, item: str | None, work: str | None) -> None:
+        """Derive the key of the upcoming step with this *name* and *item* from the *work* that it reverses.
+
+        Its name and item contain ids and positions, which may belong to other work after a restore.
+        """
+        if self._seed and work:
+            self._reversals = self._reversals or {}
+            self._reversals[name, item] = work
+
+    def of_gather(self, use: Use) -> Identity:
+        """Return the part of a gather's identity from which `child_seeds` derives the seeds of its child jobs."""
+        if self._reversals and (work := self._reversals.get((use.name, use.item))):
+            return {"key": self.derive_key(f"reversal of {work}"), "reverses": True}
+        return {"key": self.derive_key(f"gather {(self.names_of(use.name)[0], *use.discriminator)}")}
 
     def upcoming_key(self, use: Use) -> str:
         """Return the key of an upcoming step: the recorded key, or the key that the step would get."""
@@ -117,7 +138,9 @@ class Keys:
                 spent.add(self.of(past, use.name))
             elif past is not None and past.state != "undone" and (key := self.of(past, use.name)) not in self._used:
                 return key
-        if use.item is not None:
+        if self._reversals and (work := self._reversals.get((use.name, use.item))):
+            key = self.derive_key(f"reversal of {work}")
+        elif use.item is not None:
             key = self.derive_key(repr((self.names_of(use.name)[0], str(use.item), use.number)))
         else:
             key = self._by_turn(use)

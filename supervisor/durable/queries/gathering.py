@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from supervisor.adapters.operation import Operation
-from supervisor.db.arrays import numbers
+from supervisor.db.arrays import numbers, quoted
 from supervisor.db.sending import array, ask
 from supervisor.runtime.encryption import unseal
 
@@ -45,12 +45,12 @@ def resume(schema: str, session: int, job_id: int, token: int, name: str, number
     return None if row[0] is None else bool(row[0])
 
 
-def begin(
-    schema: str, job_id: int, name: str, number: int, members: Sequence[int], existing: Sequence[int]
+def start(
+    schema: str, job_id: int, name: str, number: int, members: Sequence[int], seeds: Sequence[str | None]
 ) -> Operation[Deadlock | None]:
-    """Store *members*, of which *existing* already existed. If this returns a `Deadlock`, the caller must roll back."""
+    """Store *members*. One that already existed has no seed. After a `Deadlock`, the caller must roll back."""
     rows = yield from ask(
-        schema, "begin_gather", id=job_id, name=name, number=number, members=numbers(members), found=numbers(existing)
+        schema, "start_gather", id=job_id, name=name, number=number, members=numbers(members), seeds=quoted(seeds)
     )
     return Deadlock(*rows[0]) if rows else None
 

@@ -32,7 +32,8 @@ class Identity(TypedDict, total=False):
     """Metadata of a step that may reveal its arguments, and is therefore encrypted like its value.
 
     Attributes:
-        key: Its `step_key`.
+        key: Its `step_key`. For a gather, what the keys of its child jobs are derived from.
+        reverses: It is a gather whose only job compensates a child saga.
         compensation: Its workflow declared a compensation for it.
         rejected: It has a compensation, and its only attempt raised `Reject`.
         waited_until: It is a compensation that has paused until this time of the database (calls/lost_calls.py).
@@ -50,6 +51,7 @@ class Identity(TypedDict, total=False):
     """
 
     key: str
+    reverses: bool
     compensation: bool
     rejected: bool
     waited_until: float

@@ -1,6 +1,6 @@
 -- Child jobs: the jobs that a workflow starts and waits for with job.gather. The code calls them the gather's members.
 --
---   resume_gather --no members yet--> the worker enqueues them --> begin_gather --all finished--> gathered_ends
+--   resume_gather --no members yet--> the worker enqueues them --> start_gather --all finished--> gathered_ends
 --
 -- Links            A row of job_after with failed = 'gather'. Its `parent` column is the member, and its `child` column
 --                  is the waiting workflow. It wakes the workflow when the member finishes, and protects the member's
@@ -102,7 +102,7 @@ $fn$;
 -- resume_gather: lock a running job for one of its gathers, and repair the links if the gather has members.
 --
 -- Params   p_session, p_id, p_claims: the run. p_name, p_number: the step, which must be recorded already.
--- Returns  whether it has members. If not, the caller enqueues them and calls begin_gather, in the same transaction.
+-- Returns  whether it has members. If not, the caller enqueues them and calls start_gather, in the same transaction.
 --          null: the run has lost its job.
 create or replace function {schema}.resume_gather(p_session bigint, p_id bigint, p_claims bigint, p_name text, p_number integer)
 returns boolean
@@ -197,7 +197,7 @@ begin
 end
 $fn$;
 
--- begin_gather: record the members of a gather. Called after resume_gather, once the members are enqueued.
+-- begin_gather: record the members of a gather. Internal; called by start_gather, and by release 0.10.
 --
 -- Params   p_members: in result order; an id repeats if two jobs had the same unique key. p_found: members that already
 --          existed with that key. Own members inherit the tags of p_id.
@@ -242,6 +242,22 @@ begin
         update {schema}.job j set headers = j.headers - {replaced_header} where j.id = any (p_found) and j.headers ? {replaced_header};
         update {schema}.dead_letter d set headers = d.headers - {replaced_header} where d.id = any (p_found) and d.headers ? {replaced_header};
     end if;
+end
+$fn$;
+
+-- start_gather: record the members of a gather and their causes. Called after resume_gather, once they are enqueued.
+--
+-- Params   p_seeds: for each member that the gather has created, its seed (features/causes/sql/seeds.sql), which is
+--          empty if release 0.10 has recorded the step. null for the other members.
+-- Returns  as begin_gather.
+-- Rights   those of its owner.
+create or replace function {schema}.start_gather(p_id bigint, p_name text, p_number integer, p_members bigint[], p_seeds text[])
+returns table (member bigint, ordering_key text)
+language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+begin
+    perform {schema}.record_gather(p_id, p_name, p_number, p_members, p_seeds);
+    return query select * from {schema}.begin_gather(
+        p_id, p_name, p_number, p_members, array(select m.id from unnest(p_members, p_seeds) as m (id, seed) where m.seed is null));
 end
 $fn$;
 

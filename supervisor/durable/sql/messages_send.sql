@@ -151,9 +151,13 @@ create or replace function {schema}.try_send_or_start(p_job jsonb, p_topic text,
                                                       out id bigint, out created boolean, out refusal text)
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 declare
-    v_key   text;
-    v_ended bigint;
+    v_key    text;
+    v_ended  bigint;
+    c_caller constant text := p_job #>> array['headers', {caller_header}];
 begin
+    if c_caller is not null then
+        p_job := p_job #- array['headers', {caller_header}];
+    end if;
     p_job := p_job || '{"on_conflict": "skip"}';
     v_key := {schema}.all_declared(jsonb_build_array(p_job)) -> 0 ->> 'unique_key';
     select h.ended, false into id, created from {schema}.key_hold h
@@ -175,6 +179,7 @@ begin
             raise exception 'send_or_start finds its job by a unique_key: give one, or let the handler declare one' using errcode = '22023';
         elsif created then
             perform {schema}.adopt_messages(id, v_key, false);
+            perform {schema}.record_enqueue(array[id], c_caller) where c_caller is not null;
         else
             id := coalesce({schema}.predecessor_of(id), id);
         end if;

@@ -28,12 +28,14 @@ from supervisor.durable.queries import steps as steps_sql
 from supervisor.errors import DatabaseUnavailable, InvalidJob, InvalidStep, LeaseLost
 from supervisor.model.claims import SUSPECTS
 from supervisor.model.handler import registry
+from supervisor.model.steps import child_seeds
 from supervisor.runtime.log import LogThrottle, get_logger
 
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
     from supervisor.durable.host import HostedRun
     from supervisor.durable.queries.gathering import Deadlock, GatheredJob
+    from supervisor.durable.queries.steps import StoredStep
     from supervisor.model.new_job import NewJob
 
 T = TypeVar("T")
@@ -49,11 +51,11 @@ log = get_logger("worker")
 
 
 def enqueue(
-    adapter: Adapter, schema: str, session: int, run: HostedRun, name: str, number: int, jobs: Sequence[NewJob]
+    adapter: Adapter, schema: str, session: int, run: HostedRun, step: StoredStep, jobs: Sequence[NewJob]
 ) -> Operation[bool]:
     """Implement `Store.gather`. Return False if *session* does not hold the run."""
     held: bool = yield from _convert_permanent_errors(
-        run, name, _atomically(_enqueue(adapter, schema, session, run, name, number, jobs))
+        run, step.name, _atomically(_enqueue(adapter, schema, session, run, step, jobs))
     )
     return held
 
@@ -76,8 +78,9 @@ def _atomically(operation: Operation[T]) -> Operation[T]:
 
 
 def _enqueue(
-    adapter: Adapter, schema: str, session: int, run: HostedRun, name: str, number: int, jobs: Sequence[NewJob]
+    adapter: Adapter, schema: str, session: int, run: HostedRun, step: StoredStep, jobs: Sequence[NewJob]
 ) -> Operation[bool]:
+    name, number = step.name, step.number
     has_members = yield from gathering.resume(schema, session, run.job.id, run.job.token, name, number)
     if has_members is None or has_members:
         return has_members is not None
@@ -87,7 +90,9 @@ def _enqueue(
     added = yield from enqueue_operation(adapter, schema, with_parent_header(run, name, jobs))
     members = [child.id for child in added]
     existing = [child.id for child in added if not child.created]
-    if deadlock := (yield from gathering.begin(schema, run.job.id, name, number, members, existing)):
+    seeds = child_seeds(step.identity) or [""] * len(added)
+    own_seeds = [seed if child.created else None for child, seed in zip(added, seeds, strict=True)]
+    if deadlock := (yield from gathering.start(schema, run.job.id, name, number, members, own_seeds)):
         index = members.index(deadlock.member)
         reason = _deadlock_reason(run, deadlock, created=added[index].created)
         raise InvalidStep(run.job.kind, name, f"jobs[{index}] ({jobs[index].kind}) {reason}")
@@ -161,15 +166,15 @@ class WorkerChildren:
         self._session = session
         self._log_throttle = LogThrottle()
 
-    async def gather(self, run: HostedRun, name: str, number: int, jobs: Sequence[NewJob]) -> None:
+    async def gather(self, run: HostedRun, step: StoredStep, jobs: Sequence[NewJob]) -> None:
         """Enqueue *jobs* for a recorded step, unless they are already enqueued."""
-        session = 0
+        session, name = 0, step.name
 
         def enqueue_with_lock_timeout(adapter: Adapter) -> Operation[bool]:
             nonlocal session
             session = self._session()
             yield from gathering.limit_lock_wait(self._schema, _LOCK_TIMEOUT_MS)
-            return (yield from _enqueue(adapter, self._schema, session, run, name, number, jobs))
+            return (yield from _enqueue(adapter, self._schema, session, run, step, jobs))
 
         def attempt(conn: Any) -> Awaitable[bool]:
             return in_transaction(conn, partial(_run_operation, run, name, enqueue_with_lock_timeout))

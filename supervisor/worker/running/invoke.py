@@ -39,7 +39,7 @@ from supervisor.model.job_timeout import effective_timeout
 from supervisor.model.outcome import COMMITTED, RECYCLED, REJECTED, WORKER_FROZEN_ERROR, Outcome
 from supervisor.model.retry_on import apply_retry_rules
 from supervisor.model.run_services import RunServices
-from supervisor.model.steps import FOLLOW_UP_SOURCE_JOB_HEADER, INHERITED_HEADER, is_wait
+from supervisor.model.steps import FOLLOW_UP_SOURCE_JOB_HEADER, INHERITED_HEADER, SEED_HEADER, is_wait
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import bind
 from supervisor.wire.scoreboard import Scoreboard
@@ -59,6 +59,8 @@ _ENQUEUE_HOOKS: Final = hooks().enqueues
 def job_of(job: ClaimedJob, deadline: float | None, services: RunServices) -> Job:
     """Build the `Job` object that a handler receives for a claimed job."""
     created_at = datetime.fromtimestamp(job.created_at, UTC)
+    if headers := json.loads(job.headers) if job.headers != "{}" else {}:
+        headers.pop(SEED_HEADER, None)
     return Job(
         id=job.id,
         kind=job.kind,
@@ -68,7 +70,7 @@ def job_of(job: ClaimedJob, deadline: float | None, services: RunServices) -> Jo
         crashes=job.crashes,
         created_at=created_at,
         run_at=created_at if job.run_at == job.created_at else datetime.fromtimestamp(job.run_at, UTC),
-        headers=json.loads(job.headers) if job.headers != "{}" else {},
+        headers=headers,
         deadline=deadline,
         token=job.token,
         services=services,

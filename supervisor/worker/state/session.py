@@ -17,6 +17,7 @@ import secrets
 import time
 from collections.abc import Sequence
 
+from supervisor.client import inheriting
 from supervisor.db.connections.link import DatabaseError, Link
 from supervisor.db.queries import sessions as sessions_sql
 from supervisor.errors import DatabaseUnavailable
@@ -74,8 +75,12 @@ class Session:
             sent_at = time.monotonic()
             self._board.set_header(session=new_id, next_session=0)
             await self._create(new_id)
-            self.id, self._next_id = new_id, 0
-            self.note_renewal(sent_at)
+            self._use(new_id, sent_at)
+
+    def _use(self, new_id: int, sent_at: float) -> None:
+        self.id = inheriting.worker_session = new_id
+        self._next_id = 0
+        self.note_renewal(sent_at)
 
     async def _create(self, new_id: int) -> None:
         await self._link.call(
@@ -116,8 +121,7 @@ class Session:
             )
         )
         self._board.set_header(session=new_id, next_session=0)
-        self.id, self._next_id = new_id, 0
-        self.note_renewal(sent_at)
+        self._use(new_id, sent_at)
         latest_tokens = dict(sorted(held))  # of several runs of a job only the latest can have a lease
         return {(job_id, latest_tokens[job_id]) for job_id in moved}
 

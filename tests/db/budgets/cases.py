@@ -240,6 +240,8 @@ CASES = [
     case("select names_of_steps($gathering), reverses_children($dead)"),
     case("hand_on_messages", ended="$dead", to="$queued"),
     case("begin_gather", "resume_gather", name="charge", claims=1, members="{$queued}", found="{$queued}"),
+    case("start_gather", "job_cause", "caused_jobs", name="charge", members="{$queued}", seeds="{seed}"),
+    case("select record_enqueue('{$queued}', $session || ' ' || $running || ' '), ids_by_cause($running)"),
     case("select finish_job($session, $member, 1, 1, 1)", *_GATES, "gathered_results", id="$gathering"),
     case(_STREAM % "chunks", "start_afresh", claims=1),
     case(*(_STREAM % what for what in ("chunks", "set_aside", "restored", "withdrawn")), _ACK),

@@ -55,7 +55,18 @@ declare
     v_problem        text;
     v_job            record;
     v_added          record;
+    v_caller         text := enqueue.headers ->> {caller_header};
 begin
+    if v_caller is not null then
+        enqueue.headers := enqueue.headers - {caller_header};
+        select e.id, e.created into id, created from {schema}.enqueue(enqueue.kind, enqueue.payload, {enqueue.all_arguments}) e;
+        if created then
+            {seam.enqueued_by(array[id], v_caller)}
+        end if;
+        return next;
+        return;
+    end if;
+
     -- Omitted options come from the handler's declared values, and then from the defaults.
     if num_nulls(nullif(enqueue.as_given, false), enqueue.queue, enqueue.priority, enqueue.max_attempts, enqueue.max_crashes) > 0 then
         select coalesce(enqueue.queue, h.options ->> 'queue', {default_queue}),

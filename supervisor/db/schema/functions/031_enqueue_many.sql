@@ -253,6 +253,16 @@ declare
     r               record;
 begin
     if enqueue_many.jobs -> 'mode' is not null then  -- see 029_unique_keys.sql
+        if enqueue_many.jobs ? 'caller' then  -- as in CALLER_HEADER (model/steps.py)
+            for ord, id, created in select e.* from {schema}.enqueue_many(enqueue_many.jobs - 'caller') e loop
+                if created then
+                    v_ids := v_ids || id;
+                end if;
+                return next;
+            end loop;
+            {seam.enqueued_by(v_ids, enqueue_many.jobs ->> 'caller')}
+            return;
+        end if;
         v_mode := enqueue_many.jobs ->> 'mode';
         v_callers := enqueue_many.jobs -> 'callers';
         enqueue_many.jobs := enqueue_many.jobs -> 'jobs';

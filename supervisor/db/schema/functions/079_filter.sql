@@ -117,7 +117,8 @@ $fn$;
 -- read_jobs: read the next rows of each table, and test them against the filter. Internal; called by find_jobs.
 --
 -- Params   as in find_jobs. p_by: kind or queue, to use that index of 0048_filters.sql. p_few: how many rows to read
---          from an index. p_from: jobs that finished earlier cannot match. p_gathered: ids_by_parent.
+--          from an index. p_from: jobs that finished earlier cannot match. p_gathered: the jobs that match
+--          `parent` and `descendants_of`.
 -- Returns  as find_jobs. short: whether the limit on an index determined the edge.
 -- Index    job_pkey, dead_letter_pkey, history_id, each from the given id, so every page costs the same. Partitions
 --          that index_day has not indexed yet are read by id.
@@ -213,16 +214,17 @@ create or replace function {schema}.find_jobs(
 ) language plpgsql stable security definer
 set search_path = pg_catalog, pg_temp {pinned_joins} set enable_sort = off as $fn$
 declare
-    c_known_keys  constant text[] := '{status, at, queue, kind, key, tags, waits_for, need, parent, is_gathered, holds_order,
+    c_known_keys  constant text[] := '{status, at, queue, kind, key, tags, waits_for, need, parent, is_gathered, holds_order, descendants_of,
                                   failure, older_than, within, payload_contains, error_contains, no_follow_ups, as_0_2,
                                   arguments, compensation, no_rejected, no_committed, no_replaced, with_held}';
     c_now         constant timestamptz := coalesce(to_timestamp((p_filter ->> 'at')::bigint), clock_timestamp());
     c_from        constant timestamptz := coalesce(c_now - make_interval(secs => (p_filter ->> 'within')::float8), '-infinity');
-    c_child_ids   constant bigint[] := case when p_filter ? 'parent' then {schema}.ids_by_parent((p_filter ->> 'parent')::bigint) end;
+    v_relatives   bigint[] := case when p_filter ? 'parent' then {schema}.ids_by_parent((p_filter ->> 'parent')::bigint) end;
     -- The condition whose indexes are read.
     c_index_key   constant text := case
         when p_among is not null then null
         when p_filter ? 'parent' then 'parent'
+        when p_filter ? 'descendants_of' then 'descendants_of'
         when p_filter ? 'failure' then 'failure'
         when p_filter ? 'tags' then case when to_regclass('{schema}.history_tags') is not null then 'tags' end
         when to_regclass('{schema}.history_by_key') is null then null
@@ -234,6 +236,10 @@ begin
     if p_filter - c_known_keys <> '{}' then
         raise exception 'these functions do not know the filter %', p_filter - c_known_keys using errcode = '42883';
     end if;
+    if p_filter ? 'descendants_of' then
+        v_relatives := array(select d.id from unnest({seam.descendants((p_filter ->> 'descendants_of')::bigint)}) as d (id)
+                              where v_relatives is null or d.id = any (v_relatives));
+    end if;
     if p_filter ?| '{waits_for, need}' then  -- a job that has ended waits for nothing
         p_filter := jsonb_set(p_filter, array['status'], (p_filter -> 'status') - '{done, dead, cancelled}'::text[]);
     end if;
@@ -242,7 +248,7 @@ begin
     end if;
     loop
         case c_index_key
-            when 'parent' then p_among := {schema}.next_of(c_child_ids, p_after, p_upto, v_index_limit);
+            when 'parent', 'descendants_of' then p_among := {schema}.next_of(v_relatives, p_after, p_upto, v_index_limit);
             when 'failure' then p_among := {schema}.ids_by_failure(p_filter, p_after, p_upto, v_index_limit);
             when 'key' then p_among := {schema}.ids_by_key(p_filter, p_after, p_upto, v_index_limit);
             when 'tags' then
@@ -253,7 +259,7 @@ begin
         end case;
         select r.* into ids, edge, looked, v_hit_limit
           from {schema}.read_jobs(p_filter, p_after, p_upto, p_among, case when p_among is null then p_window else v_index_limit end, p_most,
-                                  case when p_among is null then c_index_key end, v_index_limit, c_now, c_from, c_child_ids) r;
+                                  case when p_among is null then c_index_key end, v_index_limit, c_now, c_from, v_relatives) r;
         exit when (v_hit_limit and v_index_limit < p_window and cardinality(ids) < p_most) is not true;
         v_index_limit := p_window;  -- too many had another status
     end loop;

@@ -133,7 +133,7 @@ begin
         delete from {schema}.parent p where p.expires_at < v_now - interval '1 hour';
         delete from {schema}.session s where s.id = any (array(
             select x.id from {schema}.session x where x.closed_at < v_now - interval '1 hour' limit p_limit));
-    {seam.prune(v_now, p_limit)}
+    {seam.prune(v_now, p_keep, p_limit)}
     end case;
     get diagnostics v_count = row_count;
     return v_count;

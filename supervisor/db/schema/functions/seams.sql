@@ -36,6 +36,10 @@ perform {schema}.declare_follow_ups($when_dead);
 case when $after is not null then {schema}.parents_problem($after) end
 
 
+-- enqueued_by(ids, caller): a running job has enqueued these jobs. caller: as in CALLER_HEADER (model/steps.py).
+perform {schema}.record_enqueue($ids, $caller);
+
+
 -- before_enqueue(job): a valid job is about to be added. No key is locked yet.
 if $job.unique_key is not null and $job.on_conflict = any ({replacing}) and cardinality($job.after) > 0 then
     perform {schema}.order_links();
@@ -448,6 +452,10 @@ nullif(coalesce({schema}.known_needs(), '{}') || coalesce({paused_kinds.states()
 {durable.isolate_signal($aside)}
 
 
+-- descendants(id): the ids of all jobs that this job has caused, directly or not.
+{schema}.ids_by_cause($id)
+
+
 -- filter_conditions(): the features' conditions in fits_filter, for the job x and the filter $1.
 and (not $1 ? 'waits_for' or x.finished_at is null and x.gated and (
          exists (select from {schema}.gated g where g.job_id = x.id and ({gate_names})[g.gate] = $1 ->> 'waits_for'
@@ -455,7 +463,7 @@ and (not $1 ? 'waits_for' or x.finished_at is null and x.gated and (
       or exists (select from {schema}.step s where s.job_id = x.id and s.kind = $1 ->> 'waits_for' and s.state || '' = 'waiting'
                     and (s.until is null or s.until > now()) offset 0)))
 and {needs.filter_condition()}
-and (not $1 ? 'parent' or x.id = any ($9))
+and (not $1 ?| '{parent, descendants_of}' or x.id = any ($9))
 and (not $1 ? 'is_gathered' or exists (
          select from {schema}.job_after l where l.parent = x.id and l.failed = 'gather' offset 0))
 and (not $1 ? 'holds_order' or exists (
@@ -518,6 +526,7 @@ perform {schema}.prune_gates($ids, 0);  -- steps, links and keys
 {durable.erase($ids)}
 {job_logs.erase($ids)}
 {stacks.erase($ids)}
+{causes.erase($ids)}
 {needs.forget_jobs($ids)}
 
 
@@ -538,7 +547,7 @@ $links := {schema}.cancel_waiting($ids, $limit);
 perform {schema}.prune_gates($ids, 0);
 
 
--- prune(now, limit): the features' retention tasks, as `when` branches of prune_piece.
+-- prune(now, keep, limit): the features' retention tasks, as `when` branches of prune_piece.
 --
 -- A branch returns its count, or ends with the statement whose rows count. Its name must be in PRUNED (constants.py).
 {keys.prune($limit)}
@@ -547,6 +556,7 @@ perform {schema}.prune_gates($ids, 0);
 {results.prune($now, $limit)}
 {job_logs.prune($now, $limit)}
 {needs.prune($now, $limit)}
+{causes.prune($keep, $limit)}
 
 
 -- prune_small_tables(now): retention for tables that are too small for a task of their own.

@@ -15,9 +15,13 @@ declare
     v_problem  text;
     v_after    bigint[] := coalesce(enqueue_batch.parents, '{}');
     v_callback record;
+    c_caller   constant text := enqueue_batch.callback #>> array['headers', {caller_header}];
 begin
     if jsonb_typeof(enqueue_batch.callback) is distinct from 'object' then
         raise exception 'callback must be a JSON object, not %', coalesce(jsonb_typeof(enqueue_batch.callback), 'null') using errcode = '22023';
+    end if;
+    if c_caller is not null then
+        enqueue_batch.callback := enqueue_batch.callback #- array['headers', {caller_header}];
     end if;
     enqueue_batch.callback := {schema}.completed_one(enqueue_batch.callback, 'callback: ');
     perform {schema}.reject_unknown(jsonb_build_array(enqueue_batch.callback));
@@ -51,6 +55,9 @@ begin
     v_callback.after := v_after;
     v_callback.after_failed := coalesce(v_callback.after_failed, 'run');
     select 0, a.id, a.created into ord, id, created from {schema}.add_job(null, v_callback) a;
+    if created and c_caller is not null then
+        perform {schema}.record_enqueue(array[id], c_caller);
+    end if;
     return next;
 end
 $fn$;

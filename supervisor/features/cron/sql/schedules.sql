@@ -174,6 +174,22 @@ language sql security definer set search_path = pg_catalog, pg_temp {pinned_join
       from {schema}.job j where h.job_id = p_id and j.id = p_id and j.created_at >= transaction_timestamp()
 $fn$;
 
+-- enqueue_tick: enqueue a schedule's job for one of its times. Internal; the caller has locked the schedule's row.
+--
+-- Params   p_options: added to the job, in the format of enqueue_many.
+-- Returns  as enqueue.
+create or replace function {schema}.enqueue_tick(p_row {schema}.schedule, p_tick timestamptz, p_options jsonb, out id bigint, out created boolean)
+language plpgsql as $fn$
+begin
+    select e.id, e.created into id, created
+      from {schema}.enqueue_many(jsonb_build_array({schema}.schedule_job(p_row, jsonb_build_object(
+               'schedule', p_row.name, 'tick', to_char(p_tick at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS"Z"'))) || p_options)) e;
+    if created then
+        perform {schema}.record_causes('schedule', p_row.name, p_tick, array[id], null, null, array[{schema}.tick_seed(p_row.name, p_tick)]);
+    end if;
+end
+$fn$;
+
 -- fire_ticks: enqueue the jobs for a schedule's due ticks and store its next tick, in one statement.
 --
 -- Params   revision, at: the revision and next_at from which the ticks were computed. ticks: the ticks to fire.
@@ -196,6 +212,7 @@ declare
     v_tick         timestamptz;
     v_last_fired   timestamptz;  -- the last tick that added a job
     v_created      boolean;
+    v_known        integer := 0;  -- ticks that already have a job
     v_jitter_delay interval;
 begin
     select s.* into v_row from {schema}.schedule s
@@ -210,11 +227,13 @@ begin
     held := 0;
     v_jitter_delay := make_interval(secs => nullif(coalesce(v_row.set_jitter, v_row.jitter), 0) * (hashtextextended(p_name, 0) & 1048575) / 1048576);
     foreach v_tick in array p_ticks loop
+        if {schema}.job_of_tick(p_name, v_tick) is not null then
+            v_known := v_known + 1;
+            continue;
+        end if;
         select e.id, e.created into job, v_created
-          from {schema}.enqueue_many(jsonb_build_array({schema}.schedule_job(v_row, jsonb_build_object(
-                   'schedule', p_name, 'tick', to_char(v_tick at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS"Z"')))
-                   || jsonb_strip_nulls(jsonb_build_object(
-                          'run_at', v_jitter_delay + case when v_tick < v_now - interval '1 minute' then v_now else v_tick end)))) e;
+          from {schema}.enqueue_tick(v_row, v_tick, jsonb_strip_nulls(jsonb_build_object(
+                   'run_at', v_jitter_delay + case when v_tick < v_now - interval '1 minute' then v_now else v_tick end))) e;
         if v_created then
             v_last_fired := v_tick;
             if exists (select from {schema}.unique_hold h where h.job_id = job) then
@@ -225,7 +244,7 @@ begin
         end if;
     end loop;
     update {schema}.schedule s
-       set next_at = p_following, fired = s.fired + cardinality(p_ticks) - held, skipped = s.skipped + p_skipped + held,
+       set next_at = p_following, fired = s.fired + cardinality(p_ticks) - held - v_known, skipped = s.skipped + p_skipped + held,
            problem = null, last_tick = coalesce(v_last_fired, s.last_tick), last_job = job, updated_at = v_now,
            last_at = case when v_last_fired is null then s.last_at else v_now end
      where s.name = p_name;
@@ -285,7 +304,7 @@ end
 $fn$;
 
 -- run_schedule: enqueue a schedule's job now, even if the schedule is paused. Its scheduled times do not change. The
--- job's `tick` header is the current time.
+-- job's `tick` header is the current time, and it always gets new idempotency keys.
 --
 -- Returns  the same as `enqueue`.
 create or replace function {schema}.run_schedule(name text, by text default null) returns table (id bigint, created boolean)
@@ -293,15 +312,20 @@ language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_
 #variable_conflict use_column
 declare
     v_row        {schema}.schedule := {schema}.check_schedule(run_schedule.name, run_schedule.by);
+    v_now        constant timestamptz := clock_timestamp();
     v_constraint text;
 begin
     if v_row.retired_at is not null then
         raise exception 'name: schedule % is retired: no running supervisor has its handler', quote_literal(v_row.name)
             using errcode = '22023';
     end if;
-    return query select e.id, e.created from {schema}.enqueue_many(jsonb_build_array({schema}.schedule_job(
-        v_row, jsonb_build_object('schedule', v_row.name, 'tick', to_char(clock_timestamp() at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS"Z"'))
+    select e.id, e.created into id, created from {schema}.enqueue_many(jsonb_build_array({schema}.schedule_job(
+        v_row, jsonb_build_object('schedule', v_row.name, 'tick', to_char(v_now at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS"Z"'))
                || coalesce(jsonb_build_object('run_by', run_schedule.by), '{}')))) e;
+    if created then
+        perform {schema}.record_causes('manual_run', v_row.name, v_now, array[id], null, null, null);
+    end if;
+    return next;
 exception when invalid_parameter_value then
     get stacked diagnostics v_constraint = constraint_name;
     if v_constraint = {encrypted_code} then

@@ -48,7 +48,8 @@ $fn$;
 -- child_record: a child job for its workflow's compensation (ChildRecord in model/child_job.py). Internal.
 create or replace function {schema}.child_record(p_kind text, p_created_at timestamptz, p_headers jsonb, p_payload jsonb) returns jsonb
 language sql stable as $fn$
-    select jsonb_build_object('kind', p_kind, 'created_s', extract(epoch from p_created_at), 'restarts', p_headers -> {round_header}, 'stored', p_payload)
+    select jsonb_build_object('kind', p_kind, 'created_s', extract(epoch from p_created_at), 'restarts', p_headers -> {round_header},
+                              'seed', p_headers -> {seed_header}, 'stored', p_payload)
 $fn$;
 
 -- record_children: keep what the compensation of a new gather will need, because the history may not. Internal; called

@@ -35,5 +35,6 @@ begin
     update {schema}.dead_letter d
        set headers = coalesce(d.headers, '{}') || jsonb_build_object({alert_header}, jsonb_build_object('id', f.added, 'claims', d.claims))
       from filled f where d.id = f.dead;
+    perform {schema}.record_failures('on_failure', v_dead_ids, v_alert_ids);
 end
 $fn$;

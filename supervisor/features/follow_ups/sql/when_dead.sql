@@ -123,6 +123,7 @@ begin
     update {schema}.dead_letter d
        set headers = d.headers || jsonb_build_object({follow_up_header}, jsonb_build_object('id', f.added, 'claims', d.claims, 'steps', f.has_steps))
       from filled f where d.id = f.ended;
+    perform {schema}.record_failures('when_dead', v_failed_ids, v_follow_up_ids);
     perform case when {schema}.must_hold(n.ended) then {schema}.hold_compensation(n.ended, n.added)
                  when exists (select from {schema}.job_after l where l.child = n.ended offset 0) or {follow_ups.has_gathered(n.ended)}
                  then {schema}.ready_follow_up(n.added) end
