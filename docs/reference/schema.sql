@@ -187,6 +187,23 @@ create unlogged table awaited (
 );
 create index awaited_until on awaited (until);
 
+-- A row is why a job exists, if a schedule or another job has created it.
+create table cause (
+    job_id   bigint not null,
+    parent   bigint,
+    tick     timestamptz,
+    check_at timestamptz not null default (clock_timestamp() + '01:00:00'::interval),
+    seed     uuid,
+    number   integer,
+    is_gone  boolean not null default false,
+    type     text not null,
+    name     text,
+    primary key (job_id)
+);
+create index cause_check on cause (check_at);
+create index cause_parent on cause (parent, (type = 'gather'::text), (job_id + 0)) where parent is not null;
+create unique index cause_seed on cause (seed) where seed is not null;
+
 -- A row is the state of a Celery task, a part of a chord, a revoked id, or an entry of the stored scheduler.
 create table celery_state (
     key        text not null,
@@ -570,7 +587,7 @@ create table pace (
     primary key (queue, turn)
 );
 
--- A row is an earlier release, and until when it ran here.
+-- A row is an earlier release, and until when it ran here; or until when a rollback is being prepared.
 create table past_release (
     release text not null,
     until   timestamptz not null,

@@ -304,7 +304,7 @@ class Holder:
         if jobs is not None:
             note = StepNote(job.id, job.token, StoredStep(*wait[:4], "begun", None, 0))
             assert store_steps_sync(self.conn, schema, self.session, [note])
-            assert adapter.run(gathering.begin(schema, job.id, wait.name, wait.number, jobs, [])) is None
+            assert adapter.run(gathering.start(schema, job.id, wait.name, wait.number, jobs, [""] * len(jobs))) is None
         assert [answer.ends for answer in adapter.run(await_steps(schema, *run, [wait]))] == [None]
         self.settle(job, "waiting")
 

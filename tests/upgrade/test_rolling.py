@@ -15,6 +15,7 @@ from supervisor.runtime import exit_codes
 from tests.support import warm
 from tests.support.database import EFFECTS
 from tests.support.logins import OWNER
+from tests.support.pages import examples
 from tests.support.service import ROOT, Service
 from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
@@ -44,6 +45,16 @@ def kill_in_a_call(db, service):
     wait_until(lambda: set(service.worker_pids()) - {pid}, 120, "another worker has started")
 
 
+def prepare_rollback(db):
+    """Follow the manual: wait until no job with derived keys is unfinished."""
+    [query] = examples("upgrades.md", __file__)
+    wait_until(
+        lambda: {status for *_, status in db.rows(query.code)}.isdisjoint(("queued", "running")),
+        120,
+        "the jobs with derived keys have finished",
+    )
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(1800 if FULL else 400)
 def test_each_effect_happens_once_whichever_release_makes_an_attempt(blank_db, tmp_path):
@@ -69,6 +80,8 @@ def test_each_effect_happens_once_whichever_release_makes_an_attempt(blank_db, t
             migrated = later[0].command(db, "migrate")
             assert migrated.returncode == 0, migrated.stderr
             for release in later:
+                if release is first:
+                    prepare_rollback(db)
                 coming = start(release)
                 for service in chance.sample([leaving, coming] * KILLS, 2 * KILLS):
                     kill_in_a_call(db, service)
@@ -145,6 +158,8 @@ def test_encrypted_sagas_and_tasks_survive_an_upgrade_a_rollback_and_another_upg
             if release is new:
                 migrated = new.command(db, "migrate")
                 assert migrated.returncode == 0, migrated.stderr
+            else:
+                prepare_rollback(db)
             coming = shop.supervisor(release, deploy)
             for victim in (deploy - 1, deploy) * kills:
                 os.kill(ledger.hold(next(places), victim), signal.SIGKILL)

@@ -33,7 +33,7 @@ begin
             on conflict do nothing
         returning job_id, seed)
     update {schema}.job j set headers = j.headers || jsonb_build_object({seed_header}, j.id || ' ' || a.seed)
-      from added a where j.id = a.job_id and a.seed is not null and (select {schema}.derives_keys());
+      from added a where j.id = any (p_ids) and j.id = a.job_id and a.seed is not null and (select {schema}.derives_keys());
 end
 $fn$;
 
@@ -49,9 +49,9 @@ begin
     with counted as (
         update {schema}.dead_letter d
            set headers = d.headers || jsonb_build_object(c_header, 1 + coalesce(substring(d.headers ->> c_header from '^[0-9]{1,9}$')::integer, 0))
-          from unnest(p_failed, p_added) as n (failed, added) where d.id = n.failed
+          from unnest(p_failed, p_added) as n (failed, added) where d.id = any (p_failed) and d.id = n.failed
         returning n.added, d.id, (d.headers ->> c_header)::integer as number,
-                  coalesce({schema}.own_seed(d.id, d.headers), d.id || ' ' || {causes.as_text(d.created_at)}) as identity)
+                  coalesce({schema}.own_seed(d.id, d.headers), d.id || ' ' || {schema}.time_text(d.created_at)) as identity)
     select array_agg(c.added) as ids, array_agg(c.id) as parents, array_agg(c.number) as numbers,
            array_agg({schema}.seed_from(concat_ws(' ', p_type, c.number, c.identity))) as seeds
       into v_new from counted c;
@@ -63,9 +63,7 @@ $fn$;
 --
 -- Params   as in start_gather. The seeds that a worker derives are the same for a repeated gather, so this adds how
 --          many gathers the workflow has discarded.
-create or replace function {schema}.record_gather(
-    p_id bigint, p_name text, p_number integer, p_members bigint[], p_seeds text[]
-) returns void
+create or replace function {schema}.record_gather(p_id bigint, p_name text, p_number integer, p_members bigint[], p_seeds text[]) returns void
 language plpgsql {pinned_joins} as $fn$
 declare
     v_discarded bigint := 0;
@@ -78,7 +76,7 @@ begin
     select array_agg(m.id) as ids, array_agg(p_id) as parents, array_agg(m.nth::integer) as numbers,
            array_agg({schema}.seed_from(nullif(m.seed, '') || ' ' || v_discarded)) as seeds
       into v_new from unnest(p_members, p_seeds) with ordinality as m (id, seed, nth) where m.seed is not null;
-    perform {schema}.record_causes('gather', {schema}.step_label(p_name, p_number), null, v_new.ids, v_new.parents, v_new.numbers, v_new.seeds);
+    perform {schema}.record_causes('gather', concat(p_name, '#' || nullif(p_number, 1)), null, v_new.ids, v_new.parents, v_new.numbers, v_new.seeds);
 end
 $fn$;
 

@@ -14,6 +14,12 @@ language sql stable as $fn$
     select encode(substr(sha256(convert_to(p_text, 'UTF8')), 1, 16), 'hex')::uuid
 $fn$;
 
+-- time_text: a time as a text that depends on no setting and on no version of PostgreSQL. Internal; inlined.
+create or replace function {schema}.time_text(p_at timestamptz) returns text
+language sql stable as $fn$
+    select to_char(p_at at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS.US')
+$fn$;
+
 -- own_seed: the seed in the headers of the job p_id, or null if it has none of its own. Internal; inlined.
 create or replace function {schema}.own_seed(p_id bigint, p_headers jsonb) returns text
 language sql immutable as $fn$
@@ -25,7 +31,7 @@ $fn$;
 -- The time of the first migration identifies the database: a backup keeps it, and an unrelated database has another.
 create or replace function {schema}.tick_seed(p_name text, p_tick timestamptz) returns uuid
 language sql stable as $fn$
-    select {schema}.seed_from(concat_ws(' ', 'schedule', {causes.as_text(m.applied_at)}, {causes.as_text(p_tick)}, p_name))
+    select {schema}.seed_from(concat_ws(' ', 'schedule', {schema}.time_text(m.applied_at), {schema}.time_text(p_tick), p_name))
       from {schema}.migration m order by m.version limit 1
 $fn$;
 
@@ -36,27 +42,4 @@ create or replace function {schema}.derives_keys() returns boolean
 language sql stable as $fn$
     select not exists (select from {schema}.parent p where p.version ^@ '0.10.')
        and not exists (select from {schema}.past_release r where r.release = 'rollback' and r.until > statement_timestamp())
-$fn$;
-
--- prepare_rollback: prepare a rollback to release 0.10, which would give some jobs other idempotency keys.
---
--- For the next 24 hours, new scheduled runs, child jobs and failure handlers get keys that both releases compute alike.
--- Returns  the queued, running, dead and cancelled jobs that only this release may run. Roll back when none of them is
---          queued or running, and do not retry the others on 0.10.
--- Rights   as retry_job.
-create or replace function {schema}.prepare_rollback() returns table (id bigint, kind text, status text)
-language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
-#variable_conflict use_column
-begin
-    insert into {schema}.past_release values ('rollback', clock_timestamp() + interval '24 hours')
-        on conflict (release) do update set until = excluded.until;
-    return query
-    select j.id, j.kind, j.status
-      from (select x.id, x.kind, case when x.lease is null then 'queued' else 'running' end as status, x.headers from {schema}.job x
-             union all select d.id, d.kind, d.status, d.headers from {schema}.dead_letter d) j
-     where {schema}.own_seed(j.id, j.headers) is not null
-        -- A compensation that takes a ChildJob derives the keys of that job.
-        or exists (select from {schema}.job_after l where l.child in (j.id, {follow_ups.ended_of(j)}) and l.member ->> 'seed' is not null)
-     order by j.id;
-end
 $fn$;
