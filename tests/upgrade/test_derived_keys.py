@@ -58,5 +58,6 @@ def test_no_effect_has_two_keys_if_the_rollback_follows_the_manual(blank_db, tmp
     effects = db.rows(KEYS)
     assert [what for what, keys, _ in effects if keys != 1] == []
     assert db.value("select count(distinct split_part(note, '=', 2)) from effects") == len(effects)
-    assert (repeated := sum(calls - 1 for *_, calls in effects)) > 0
+    repeated = sum(calls - 1 for *_, calls in effects)
+    assert repeated > 0
     print(f"{len(effects)} effects, {repeated} calls were repeated")
