@@ -241,6 +241,7 @@ create table failed_job (
 );
 create index failed_job_dead on failed_job (failure, dead, job_id);
 create index failed_job_first on failed_job (failure, first_at);
+create index failed_job_kinds on failed_job (failure, kind);
 create index failed_job_last on failed_job (failure, at);
 create index failed_job_old on failed_job (at) where not dead;
 
@@ -908,6 +909,15 @@ create table stream_part (
 create index stream_part_expires on stream_part (expires_at);
 create index stream_part_open on stream_part (job_id) where state = 'open'::text;
 create index stream_part_step on stream_part (job_id, step_name, step_number);
+
+-- A row is a form that the dashboard has carried out, and its answer.
+create table submission (
+    key    text not null,
+    at     timestamptz not null default clock_timestamp(),
+    answer jsonb,
+    primary key (key)
+);
+create index submission_at on submission (at);
 
 -- A row is a topic that consumers of one name have subscribed to.
 create table subscription (

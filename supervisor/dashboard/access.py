@@ -22,9 +22,10 @@ from typing import Final
 
 from starlette.requests import Request
 
+from supervisor.dashboard import cookies
 from supervisor.settings import Settings, is_loopback
 
-COOKIE: Final = "supervisor_session"
+COOKIE: Final = "session"
 SESSION_S: Final = 12 * 3600
 
 
@@ -109,7 +110,7 @@ class AccessGuard:
         return f"{expires_at}.{self._sign(expires_at)}"
 
     def _has_valid_cookie(self, request: Request) -> bool:
-        expires_at, _, signature = request.cookies.get(COOKIE, "").partition(".")
+        expires_at, _, signature = cookies.read(request, self.key, COOKIE).partition(".")
         if not (self.has_login and expires_at.isascii() and expires_at.isdigit() and len(expires_at) < 20):
             return False
         return (

@@ -10,10 +10,11 @@ connections when a user opens a page, and closes them after a while without requ
 import asyncio
 import re
 from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from typing import Any
-from urllib.parse import urlencode
+from urllib.parse import quote, urlencode
 
 from starlette.applications import Starlette
 from starlette.exceptions import HTTPException
@@ -21,16 +22,15 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 from starlette.types import Receive, Scope, Send
 
-from supervisor.dashboard import csrf, forms
+from supervisor.dashboard import csrf, flash, forms, refusals
 from supervisor.dashboard.access import AccessGuard
-from supervisor.dashboard.actions import ActionResult
+from supervisor.dashboard.cookies import DASHBOARD_ROOT_SCOPE_KEY
 from supervisor.dashboard.database_view import DatabaseView
 from supervisor.dashboard.error_pages import RequestRefused, page_for_error
 from supervisor.dashboard.headers import SecurityHeaders
 from supervisor.dashboard.navigation import DATABASES, NAV, database_path
 from supervisor.dashboard.permissions import Permissions
 from supervisor.dashboard.render import (
-    DASHBOARD_ROOT_SCOPE_KEY,
     Page,
     as_html,
     as_json,
@@ -46,10 +46,17 @@ from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.version import VERSION
 from supervisor.settings import Settings
 
+_IS_REFUSED_SCOPE_KEY = "supervisor.is_refused"
 _HUGE_ID = re.compile("/jobs/[0-9]{20}")
 _USER_SCOPE_KEY = "supervisor.user"  # in the scope of a request
+UNCHECKED_SCOPE_KEY = "supervisor.unchecked"
+"""Django's view puts a RefusedForm there if it has not admitted the user. Then only the form is shown."""
 
 log = get_logger("dashboard")
+
+
+class _UnknownVisitor(RequestRefused):
+    """The application that mounts the dashboard does not know the visitor."""
 
 
 class Dashboard:
@@ -74,11 +81,13 @@ class Dashboard:
         self._prefix = prefix
         self._views: dict[str | None, DatabaseView] = {}
         if database_url is not None:
-            self._views[None] = DatabaseView(settings, database_url)
+            self._views[None] = DatabaseView(settings, database_url, has_trials=has_trials)
         else:
             for database in map(settings.of, settings.database_names):
                 assert database.database_url is not None
-                self._views[database.database_name] = DatabaseView(database, database.database_url.get_secret_value())
+                self._views[database.database_name] = DatabaseView(
+                    database, database.database_url.get_secret_value(), has_trials=has_trials
+                )
         urls = database_url or (settings.databases.get_secret_value() if settings.databases else "")
         self.guard: AccessGuard = AccessGuard(settings, urls, guarded_elsewhere=guarded_elsewhere)
         self._log_throttle = LogThrottle()
@@ -110,7 +119,11 @@ class Dashboard:
             _strip_doubled_root(scope)
         request = Request(scope, receive)
         scope[DASHBOARD_ROOT_SCOPE_KEY] = _root(request)
-        refusal = self._refusal(request) or await self._identify(request)
+        refusal: Response | None
+        if (unchecked := scope.get(UNCHECKED_SCOPE_KEY)) is not None:
+            refusal = await self._kept_form(request, unchecked)
+        else:
+            refusal = await self._refusal(request) or await self._identify(request)
         context_token = acting_user.set(_user(request).name)
         try:
             await (refusal or self._app)(scope, receive, send)
@@ -126,6 +139,8 @@ class Dashboard:
         except Exception as error:
             if not isinstance(error, HTTPException):
                 log.error("dashboard.fault", path=_relative_path(request), exc_info=error)
+            if isinstance(error, _UnknownVisitor):
+                return await self._kept_form(request, refusals.signed_out(error, dashboard_root_path(request)))
             return await self._error_response(request, error)
         return None
 
@@ -138,10 +153,10 @@ class Dashboard:
         user = with_name(known or DashboardUser(), request, header)
         if (known is None and not self.guard.has_logged_in(request)) or (self._requires_user and not user.name):
             self.refused(request, "a visitor without a name")
-            raise RequestRefused(403, "Log in to the application first.")
+            raise _UnknownVisitor(403, "Log in to the application first.")
         return user
 
-    def _refusal(self, request: Request) -> Response | None:
+    async def _refusal(self, request: Request) -> Response | None:
         if not self.guard.is_allowed_host(request):
             self.refused(request, "an unknown Host header")
             text = (
@@ -160,24 +175,38 @@ class Dashboard:
         if self.guard.has_login and request.method == "GET" and not wants_json(request):
             return_path = path + (f"?{request.url.query}" if request.url.query else "")
             return RedirectResponse(f"{_root(request)}/login?{urlencode({'to': return_path})}", 303)
-        response = self.answer(
-            request,
-            page_for_error(RequestRefused(401, "Log in first: this request has no valid token or password.")),
-            here="",
-        )
+        error = RequestRefused(401, "Log in first: this request has no valid token or password.")
+        response = await self._kept_form(request, refusals.signed_out(error, dashboard_root_path(request)))
         response.headers["www-authenticate"] = self.guard.challenge
         return response
+
+    async def _kept_form(self, request: Request, refusal: refusals.RefusedForm) -> Response:
+        """The page for a visitor who is not admitted. If they have sent a form of the dashboard, the page keeps it."""
+        request.scope[_IS_REFUSED_SCOPE_KEY] = True
+        items: list[tuple[str, str]] = []
+        if request.method == "POST" and _relative_path(request) != "/logout":
+            with suppress(RequestRefused):  # a form that cannot be read cannot be kept
+                items = await forms.read(request)
+        can_resend = bool(items) and csrf.is_own_form(request, self.guard.key, dict(items))
+        refusal = replace(refusal, items=items if can_resend else [], can_resend=can_resend)
+        return self.answer(request, refusals.blank_page(refusal), here="")
 
     def refused(self, request: Request, what: str) -> None:
         """Log that a request was refused because of *what*."""
         client = request.client.host if request.client else None
         self._log_throttle.emit(log.warning, "dashboard.refused", what=what, client=client)
 
+    def note_trouble(self, request: Request, error: SupervisorError) -> None:
+        """Log an error of the database."""
+        self._log_throttle.emit(log.warning, "dashboard.trouble", reason=str(error), path=_relative_path(request))
+
     async def form(self, request: Request) -> list[tuple[str, str]]:
         """The fields of a form. Raises RequestRefused if the form does not come from a page of this dashboard."""
         fields = await forms.read(request)
         if not self.guard.has_valid_bearer(request) and (reason := csrf.refusal(request, self.guard.key, dict(fields))):
             self.refused(request, reason)
+            if _relative_path(request) != "/login" and csrf.is_own_form(request, self.guard.key, dict(fields)):
+                raise refusals.TokenOutdated(fields)
             raise RequestRefused(403, f"Nothing was done: {reason}.")
         return fields
 
@@ -213,11 +242,11 @@ class Dashboard:
         """*page* as HTML or JSON, whichever the request asks for. *here* names its entry in the navigation."""
         if wants_json(request):
             return as_json(page.data, page.status)
-        result = ActionResult.from_query_params(request.query_params)
         is_authorized = self.guard.is_allowed_host(request) and self.guard.is_authenticated(request)
-        if self._requires_user and not _user(request).name:
+        if (self._requires_user and not _user(request).name) or request.scope.get(_IS_REFUSED_SCOPE_KEY):
             is_authorized = False
         permissions, path = Permissions.of(request), _relative_path(request)
+        last_answer = flash.read(request, self.guard.key) if is_authorized else None
         common: Mapping[str, Any] = {
             "here": here,
             "schema": self.settings.schema_,
@@ -232,12 +261,16 @@ class Dashboard:
             "user": _user(request).name,
             "is_authorized": is_authorized,
             "can_sign_out": self.guard.has_login and is_authorized,
-            "flash": None if result is None else {"text": result.text(), "good": result.good},
+            "flash": last_answer,
+            "address": _root(request) + quote(path) + (f"?{request.url.query}" if request.url.query else ""),
             "query": request.url.query,
             "document": _json_url(request) if here not in ("", "login") else None,
             **self._database_menu(request, here),
         }
-        return as_html(request, page, common, self.guard.key)
+        response = as_html(request, page, common, self.guard.key)
+        if last_answer:
+            flash.clear(request, response, self.guard.key)
+        return response
 
     def _database_menu(self, request: Request, here: str) -> dict[str, Any]:
         """Which database a page is about, and the same page of each other one."""
@@ -251,8 +284,9 @@ class Dashboard:
 
     async def _error_response(self, request: Request, error: Exception) -> Response:
         if isinstance(error, SupervisorError):
-            self._log_throttle.emit(log.warning, "dashboard.trouble", reason=str(error), path=_relative_path(request))
-        response = self.answer(request, page_for_error(error), here="")
+            self.note_trouble(request, error)
+        page = refusals.blank_page(error.refusal) if isinstance(error, refusals.TokenOutdated) else None
+        response = self.answer(request, page or page_for_error(error), here="")
         if isinstance(error, HTTPException) and error.headers:
             response.headers.update(error.headers)
         return response

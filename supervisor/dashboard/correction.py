@@ -11,16 +11,18 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 from urllib.parse import quote_plus
 
+from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.control.correction import Corrected, Correction
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.render import pretty_json
-from supervisor.dashboard.shared_answers import SharedAnswers
+from supervisor.dashboard.submissions import Answer, AppliedChange
+from supervisor.db.connections.dashboard_pool import Conn
 from supervisor.db.queries import operator as operator_sql
 from supervisor.errors import CannotDecrypt, InvalidJob
 from supervisor.model.payload import parse_json
 from supervisor.runtime.encryption import key_id_of
 
-_MAX_BYTES: Final = 32 * 1024  # half of what a form may have
+_MAX_BYTES: Final = 32 * 1024
 
 
 def edit_form_fields(payload: object) -> dict[str, str] | None:
@@ -32,7 +34,7 @@ def edit_form_fields(payload: object) -> dict[str, str] | None:
     return {"payload": text, "opened": hashlib.sha256(text.encode()).hexdigest()}
 
 
-async def correct(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[str, str]) -> Corrected:
+def correct(conn: Conn, schema: str, ids: Sequence[int], fields: Mapping[str, str]) -> Answer:
     """Carry out the form. An empty field changes nothing. Raises RequestRefused."""
     if len(ids) != 1:
         raise RequestRefused(400, "Select exactly one job.")
@@ -45,7 +47,7 @@ async def correct(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[st
         raise RequestRefused(400, "The priority must be a whole number.") from None
     try:
         if "opened" in fields:
-            changed, removed = await _edits(answers, ids[0], fields)
+            changed, removed = _edits(conn, schema, ids[0], fields)
         else:
             changed, removed = parse_json(arguments or "{}", "arguments"), remove.replace(",", " ").split()
         correction = Correction(
@@ -58,20 +60,48 @@ async def correct(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[st
             from_step=fields.get("from_step") or None,
             by=by or "the dashboard",
         )
-        return await answers.run_and_commit(correction.apply)
+        corrected = PsycopgAdapter(conn).run(correction.apply(schema))
     except InvalidJob as error:
         status = 409 if error.field == "job" else 400
         raise RequestRefused(status, f"Nothing was changed. {error.field}: {error.reason}.") from None
     except CannotDecrypt as error:
         raise RequestRefused(409, f"Nothing was changed: {error}.") from None
+    return _answer(
+        ids[0],
+        corrected,
+        bool(fields.get("retry")),
+        {
+            "arguments": ", ".join([*(changed if isinstance(changed, dict) else ()), *removed]),
+            "queue": queue,
+            "priority": priority,
+        },
+    )
 
 
-async def _edits(answers: SharedAnswers, job_id: int, fields: Mapping[str, str]) -> tuple[object, list[str]]:
+def _answer(job_id: int, corrected: Corrected, is_retried: bool, edits: Mapping[str, str]) -> Answer:
+    """The *edits* have only the names of arguments, because their values must not outlive the job."""
+    unchecked, kept = not corrected.checked, len(corrected.kept_steps)
+    text = "The job already had these values."
+    values: dict[str, object] = {}
+    if corrected.changed:
+        text = "The job was updated." + " The arguments will not be fully validated until the job runs." * unchecked
+        text += " Finished and waiting steps are still based on the old arguments." * bool(kept)
+        values = {name: value for name, value in edits.items() if value}
+    if is_retried and corrected.status == "queued":
+        text, values = f"{text} It was requeued.", values | {"retry": "yes"}
+    numbers = {"done": int(corrected.changed), "missing": int(unchecked), "waiting": kept}
+    change = AppliedChange("correct", "job", [job_id] if corrected.changed or values else [], values)
+    return Answer(
+        "correct", f"{text} Selected: job {job_id}.", not unchecked, numbers, change, 409 if unchecked else 200
+    )
+
+
+def _edits(conn: Conn, schema: str, job_id: int, fields: Mapping[str, str]) -> tuple[object, list[str]]:
     """The arguments that the field `payload` changes or adds, and the names of those that it removes."""
     after = parse_json(fields.get("payload", ""), "arguments")
     if not isinstance(after, dict):
         raise InvalidJob("arguments", 'must be a JSON object, such as {"to": "ann@example.com"}')
-    row = await answers.pool.run_read_only(operator_sql.show_job, job_id, max_bytes=_MAX_BYTES)
+    row = operator_sql.show_job(conn, schema, job_id, max_bytes=_MAX_BYTES)
     current_form = edit_form_fields(row and row["payload"])
     if row is None or current_form is None or current_form["opened"] != fields["opened"]:
         raise InvalidJob("job", "its arguments have changed since you opened the form. Open the job again")

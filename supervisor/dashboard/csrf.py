@@ -16,14 +16,16 @@ from urllib.parse import urlsplit
 
 from starlette.requests import Request
 
-COOKIE: Final = "supervisor_form"
+from supervisor.dashboard import cookies
+
+COOKIE: Final = "form"
 FIELD: Final = "form_token"
 _COOKIE_LENGTH: Final = 32
 
 
-def form_cookie(request: Request) -> str:
+def form_cookie(request: Request, key: bytes) -> str:
     """The request's cookie, or a new one."""
-    cookie = request.cookies.get(COOKIE, "")
+    cookie = cookies.read(request, key, COOKIE)
     return cookie if _well_formed(cookie) else secrets.token_hex(_COOKIE_LENGTH // 2)
 
 
@@ -45,12 +47,24 @@ def refusal(request: Request, key: bytes, form: Mapping[str, str]) -> str | None
             f"the command came from {origin[:100]}, but the Host header names {host[:100]}: if both are the same site, "
             "its proxy must forward the Host header"
         )
-    cookie = request.cookies.get(COOKIE, "")
+    cookie = cookies.read(request, key, COOKIE)
     if not _well_formed(cookie):
         return "the command came without the page's cookie: load the page again"
     if not hmac.compare_digest(form.get(FIELD, "").encode(), form_token(key, cookie).encode()):
         return "the page is out of date: load it again"
     return None
+
+
+def is_own_form(request: Request, key: bytes, form: Mapping[str, str]) -> bool:
+    """Whether a POST comes from a page of this site, even if its token is no longer valid.
+
+    Only such a form is offered again with a new token. Another site could otherwise choose what that page sends.
+    """
+    if site := request.headers.get("sec-fetch-site"):
+        return site == "same-origin"
+    if origin := request.headers.get("origin"):
+        return urlsplit(origin).netloc.lower() == request.headers.get("host", "").lower()
+    return refusal(request, key, form) is None
 
 
 def _well_formed(cookie: str) -> bool:

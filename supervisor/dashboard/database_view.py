@@ -12,8 +12,9 @@ from supervisor.settings import Settings
 class DatabaseView:
     """One database, as the pages and commands reach it."""
 
-    def __init__(self, settings: Settings, database_url: str) -> None:
+    def __init__(self, settings: Settings, database_url: str, *, has_trials: bool = True) -> None:
         self.settings = settings
+        self.has_trials = has_trials
         self.answers = SharedAnswers(
             DashboardPool(
                 database_url,

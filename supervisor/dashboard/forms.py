@@ -7,7 +7,7 @@ from starlette.requests import Request
 
 from supervisor.dashboard.error_pages import RequestRefused
 
-_MAX_BYTES: Final = 64 * 1024
+_MAX_BYTES: Final = 256 * 1024
 _MAX_FIELDS: Final = 1_000
 
 

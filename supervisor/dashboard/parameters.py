@@ -3,10 +3,12 @@
 from collections.abc import Collection, Mapping
 from typing import Final
 
+from supervisor.control.paging import BatchCursor
 from supervisor.dashboard.error_pages import RequestRefused
 
 _MAX_TEXT_CHARS: Final = 1_000
 _MAX_BIGINT: Final = 2**63 - 1
+_MAX_EPOCH_S: Final = 2**37
 
 
 def text(params: Mapping[str, str], name: str, *, exact: bool = False) -> str | None:
@@ -37,3 +39,11 @@ def number(
     if not (value.isascii() and value.isdigit()) or len(value) > 19 or int(value) > maximum:
         raise RequestRefused(400, f"{name} must be {description}")
     return int(value)
+
+
+def batch_cursor(params: Mapping[str, str]) -> BatchCursor | None:
+    """The jobs that a question has counted, and how far its command has got. None if there was no question."""
+    upto, at = number(params, "upto"), number(params, "at", "seconds since 1970", _MAX_EPOCH_S)
+    if upto is None or at is None:
+        return None
+    return BatchCursor(upto, at, number(params, "round", "0 or 1", 1) or 0, number(params, "after") or 0)

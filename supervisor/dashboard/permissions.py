@@ -15,8 +15,8 @@ from typing import Final
 
 from starlette.requests import Request
 
-from supervisor.dashboard.actions import JOB_COMMANDS
 from supervisor.dashboard.error_pages import RequestRefused
+from supervisor.dashboard.job_results import JOB_COMMANDS
 from supervisor.dashboard.schedule_timing import TIMING_COMMANDS
 
 PERMISSIONS_SCOPE_KEY: Final = "supervisor.permissions"

@@ -8,6 +8,7 @@ application/json, with < > & as escapes, so that no browser reads it as HTML.
 import hashlib
 import json
 import re
+import secrets
 import unicodedata
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, is_dataclass
@@ -22,7 +23,8 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
 from supervisor.control.selection import CONDITIONS
-from supervisor.dashboard import backlog, csrf, plots
+from supervisor.dashboard import backlog, cookies, csrf, plots, versions
+from supervisor.dashboard.cookies import DASHBOARD_ROOT_SCOPE_KEY
 from supervisor.dashboard.navigation import NAV
 from supervisor.dashboard.ranges import RANGES
 from supervisor.dashboard.sparkline import spark
@@ -33,8 +35,6 @@ from supervisor.runtime.tracebacks import shorten_traceback
 _DIRECTION_CHANGES: Final = re.compile("[\u061c\u200e\u200f\u202a-\u202e\u2066-\u2069]")
 _WORD_STARTS: Final = re.compile(r"(?<=[._/])(?=[^\W_])")
 _SHORT_NAME_CHARS: Final = 16
-DASHBOARD_ROOT_SCOPE_KEY: Final = "supervisor.top"
-"""The key of the ASGI scope that `dashboard_root_path` reads."""
 ADMIN_URL_SCOPE_KEY: Final = "supervisor.admin_url"
 """The key of the ASGI scope under which Django's view puts the URL of its admin site."""
 _MAX_CALL_CHARS: Final = 200
@@ -85,7 +85,7 @@ def as_json(data: Mapping[str, Any], status: int = 200) -> Response:
 
 def as_html(request: Request, page: Page, common: Mapping[str, Any], key: bytes) -> Response:
     """A response with *page* as HTML, and the cookie that its forms need."""
-    cookie = csrf.form_cookie(request)
+    cookie = csrf.form_cookie(request, key)
     root = str(request.scope.get("root_path", "")).rstrip("/")
 
     def href(path: str, **query: object) -> str:
@@ -106,30 +106,21 @@ def as_html(request: Request, page: Page, common: Mapping[str, Any], key: bytes)
                 "refresh_s": page.refresh_s,
                 "form_field": csrf.FIELD,
                 "form_token": csrf.form_token(key, cookie),
+                "refusal": None,
                 "now": datetime.now(UTC),
                 **common,
                 **page.data,
                 **page.extra_context,
+                "submission": page.extra_context.get("submission") or secrets.token_hex(16),
             }
         )
     )
     response = HTMLResponse(text.encode("utf-8", "replace"), page.status)
-    if request.cookies.get(csrf.COOKIE) != cookie:
-        set_cookie(request, response, csrf.COOKIE, cookie)
+    # Another site's form arrives without the cookie. A new one would make the forms of all open tabs fail.
+    is_own = request.method == "GET" or csrf.is_own_form(request, key, {})
+    if is_own and cookies.read(request, key, csrf.COOKIE) != cookie:
+        cookies.write(request, response, key, csrf.COOKIE, cookie, None)
     return response
-
-
-def set_cookie(request: Request, response: Response, name: str, value: str, max_age: int | None = None) -> None:
-    """Set a cookie that scripts cannot read, and that the browser does not send with requests from other sites."""
-    response.set_cookie(
-        name,
-        value,
-        max_age=max_age,
-        path=dashboard_root_path(request) or "/",
-        secure=request.url.scheme == "https",
-        httponly=True,
-        samesite="strict",
-    )
 
 
 @cache
@@ -159,7 +150,7 @@ def environment() -> Environment:
         stamp=stamp,
         iso=lambda at: at.astimezone(UTC).isoformat(timespec="milliseconds"),
     )
-    env.globals.update(spark=spark, count=formatting.count, ranges=RANGES, conditions=CONDITIONS)
+    env.globals.update(spark=spark, count=formatting.count, ranges=RANGES, conditions=CONDITIONS, versions=versions)
     env.globals.update(shown=lambda job: job_columns.added_column_texts(job if isinstance(job, dict) else asdict(job)))
     return env
 

@@ -12,7 +12,7 @@ POST  /jobs/order                                  order=retry|cancel|force|comp
                                                    order=signal, id=..., signal=... (percent-encoded), value=JSON
                                                    order=send, id=..., topic=... (percent-encoded), value=JSON
                                                    with ask=1, these two only show what would be sent, and the others
-                                                   only show the steps that they would reverse or repeat, if any
+                                                   first show several jobs, or the steps that they reverse or repeat
 POST  /failures/order                              order=retry|rehearse|canary|stop, failure=..., ask=1 as above
 POST  /queues/order, /schedules/order, /needs/order          order=..., and the name of the queue, the entry or the need
 GET, POST  /schedules/edit?name=...                order=set, cron=..., tz=..., or order=unset; ask=1 only previews
@@ -29,18 +29,17 @@ The fields and addresses call a command `order`, because programs use them.
 
 import asyncio
 import itertools
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Protocol
-from urllib.parse import parse_qsl, urlencode
 
-from starlette.datastructures import QueryParams
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 from starlette.routing import BaseRoute, Mount, Route
 from starlette.staticfiles import StaticFiles
 
-from supervisor.dashboard import actions, csrf, parameters
+from supervisor.dashboard import cookies, flash, parameters
 from supervisor.dashboard.access import COOKIE, SESSION_S, AccessGuard
+from supervisor.dashboard.action_routes import ACTIONS, ActionRoute
 from supervisor.dashboard.database_view import DatabaseView
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.navigation import database_path
@@ -48,7 +47,6 @@ from supervisor.dashboard.pages import (
     all_jobs,
     all_queues,
     charts,
-    confirmation,
     database_health,
     databases,
     failures,
@@ -60,27 +58,26 @@ from supervisor.dashboard.pages import (
     retry,
     schedule,
     schedules,
-    sending,
 )
-from supervisor.dashboard.render import Page, as_json, set_cookie, wants_json
+from supervisor.dashboard.render import Page, as_json, wants_json
+from supervisor.dashboard.submissions import Submission
+from supervisor.errors import SupervisorError
 from supervisor.runtime.id_ranges import DEFAULT, id_range_of
 
 PageEndpoint = Callable[[Request], Awaitable[Page]]
 Endpoint = Callable[[Request], Awaitable[Response]]
-_FILTERS = (*jobs.FILTERS, "before", "after", "prefix")
 _MAX_RETURN_URL_CHARS = 4_000
-_COMMANDS_WITH_INPUT = ("correct", "answer", "signal", "send")  # a refusal shows their form again, with what was typed
 
 
 class DashboardProtocol(Protocol):
     """What the routes need of the application (app.py). `answer` renders a page, and `refused` logs a refusal."""
 
     guard: AccessGuard
-    has_trials: bool
 
     def with_error_page(self, endpoint: Endpoint) -> Endpoint: ...
     def answer(self, request: Request, page: Page, *, here: str) -> Response: ...
     def refused(self, request: Request, what: str) -> None: ...
+    def note_trouble(self, request: Request, error: SupervisorError) -> None: ...
     async def form(self, request: Request) -> list[tuple[str, str]]: ...
     async def command_form(self, request: Request) -> list[tuple[str, str]]: ...
 
@@ -159,70 +156,65 @@ def _database_routes(dashboard: DashboardProtocol, view: DatabaseView) -> list[B
             "/schedules/edit.json",
             lambda request: schedule.page(answers, request.query_params),
         ),
-        ("outbox", "/outbox", "/outbox.json", lambda _: outbox.page(answers)),
+        ("outbox", "/outbox", "/outbox.json", lambda request: outbox.page(answers, request.query_params)),
         ("health", "/health", "/health.json", lambda _: database_health.page(answers, settings)),
     ]
     database_routes: list[BaseRoute] = [
         Route("/jobs/open", dashboard.with_error_page(_open_job), methods=["GET"]),
-        Route("/jobs/all", dashboard.with_error_page(_all_jobs_command(dashboard, view)), methods=["POST"]),
-        Route("/queues/all", dashboard.with_error_page(_all_queues_command(dashboard, view)), methods=["POST"]),
-        Route("/jobs/order", dashboard.with_error_page(_job_command(dashboard, view)), methods=["POST"]),
-        Route("/failures/order", dashboard.with_error_page(_failure_command(dashboard, view)), methods=["POST"]),
-        Route("/queues/order", dashboard.with_error_page(_queue_command(dashboard, view)), methods=["POST"]),
-        Route("/kinds/order", dashboard.with_error_page(_kind_command(dashboard, view)), methods=["POST"]),
-        Route("/needs/order", dashboard.with_error_page(_need_command(dashboard, view)), methods=["POST"]),
-        Route("/schedules/order", dashboard.with_error_page(_schedule_command(dashboard, view)), methods=["POST"]),
-        Route("/schedules/edit", dashboard.with_error_page(_timing_command(dashboard, view)), methods=["POST"]),
-        Route("/outbox/order", dashboard.with_error_page(_event_command(dashboard, view)), methods=["POST"]),
+        *(
+            Route(path, dashboard.with_error_page(_action_endpoint(dashboard, view, action)), methods=["POST"])
+            for path, action in ACTIONS.items()
+        ),
     ]
     for name, path, json_path, build_page in pages:
-        endpoint = dashboard.with_error_page(_page_endpoint(dashboard, name, build_page))
+        endpoint = dashboard.with_error_page(_page_endpoint(dashboard, name, build_page, view))
         database_routes += [Route(json_path, endpoint, methods=["GET"]), Route(path, endpoint, methods=["GET"])]
     return database_routes
 
 
-def _page_endpoint(dashboard: DashboardProtocol, name: str, build_page: PageEndpoint) -> Endpoint:
+def _page_endpoint(
+    dashboard: DashboardProtocol, name: str, build_page: PageEndpoint, view: DatabaseView | None = None
+) -> Endpoint:
     async def endpoint(request: Request) -> Response:
+        if view is not None and flash.read(request, dashboard.guard.key):
+            view.answers.invalidate()  # another process may have carried out the command
         return dashboard.answer(request, await build_page(request), here=name)
 
     return endpoint
 
 
-def _job_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpoint:
+def _action_endpoint(dashboard: DashboardProtocol, view: DatabaseView, action: ActionRoute) -> Endpoint:
     async def endpoint(request: Request) -> Response:
-        form_items = await dashboard.command_form(request)
-        fields = dict(form_items)
-        ids = actions.parse_ids([value for name, value in form_items if name == "id"])
+        form = Submission(view.answers, request, await dashboard.command_form(request))
         try:
-            if fields.get("ask") and (fields.get("order") in ("signal", "send") or {"signal", "topic"} & fields.keys()):
-                return dashboard.answer(request, sending.confirmation_page(ids[0], fields), here="jobs")
-            if fields.get("ask") and (confirm_page := await confirmation.page_for_jobs(view.answers, ids, form_items)):
-                return dashboard.answer(request, confirm_page, here="jobs")
-            result = await actions.run_job_action(view.answers, fields.get("order", ""), ids, fields)
-        except RequestRefused as refusal:
-            if wants_json(request) or len(ids) > 1 or fields.get("order") not in _COMMANDS_WITH_INPUT:
+            outcome = await action.carry_out(form, view)
+        except (RequestRefused, SupervisorError) as error:
+            if form.is_for_program:
                 raise
-            return dashboard.answer(request, await job.refusal_page(view.answers, ids[0], fields, refusal), here="jobs")
-        if wants_json(request):
-            return as_json({"text": result.text(), **result.to_query_params()}, 200 if result.good else 409)
-        return_query = fields.get("back")
-        if return_query is None:
-            return _redirect(request, f"/jobs/{ids[0]}", result.to_query_params())
-        return _redirect_to_list(request, "/jobs", return_query, result)
+            if isinstance(error, SupervisorError):
+                dashboard.note_trouble(request, error)
+            outcome = await action.refusal_page(form, view, error)
+        if isinstance(outcome, Page):
+            return dashboard.answer(request, outcome, here=action.here)
+        if form.is_for_program:
+            return as_json(outcome.document(), outcome.status)
+        response = _redirect(request, action.address_after(form))
+        flash.leave(request, response, dashboard.guard.key, outcome.text, good=outcome.good)
+        return response
 
     return endpoint
 
 
 async def _open_job(request: Request) -> Response:
     job_id = parameters.number(request.query_params, "id")
-    return _redirect(request, "/jobs" if job_id is None else f"/jobs/{job_id}", {})
+    return _redirect(request, "/jobs" if job_id is None else f"/jobs/{job_id}")
 
 
 def _find_job(lines: Mapping[str, databases.DatabaseLine]) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         job_id = request.path_params.get("id", parameters.number(request.query_params, "id"))
         if job_id is None:
-            return _redirect(request, "/", {})
+            return _redirect(request, "/")
         if (name := next((name for name in lines if job_id in id_range_of(name)), None)) is None:
             raise RequestRefused(
                 404,
@@ -236,126 +228,7 @@ def _find_job(lines: Mapping[str, databases.DatabaseLine]) -> Endpoint:
                 404, f"The id {job_id} could belong to a job in {candidates}. Choose its database first."
             )
         suffix = ".json" if request.url.path.endswith(".json") else ""
-        return _redirect(request, f"{database_path(name)}/jobs/{job_id}{suffix}", {})
-
-    return endpoint
-
-
-async def _all_fields(dashboard: DashboardProtocol, request: Request) -> QueryParams:
-    """The parameters of a command's address and the fields of its form. A filter counts in either place."""
-    form_items = [*request.query_params.multi_items(), *await dashboard.command_form(request)]
-    return QueryParams([(name, value) for name, value in form_items if name != csrf.FIELD])
-
-
-def _all_jobs_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpoint:
-    async def endpoint(request: Request) -> Response:
-        page = await all_jobs.run_next_part(view.answers, await _all_fields(dashboard, request))
-        if page.data["next"] or wants_json(request):
-            return dashboard.answer(request, page, here="jobs")
-        return _redirect(request, "/jobs", {**page.data["filter"], **page.extra_context["so_far"].to_query_params()})
-
-    return endpoint
-
-
-def _all_queues_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpoint:
-    async def endpoint(request: Request) -> Response:
-        result = await all_queues.pause_or_resume(view.answers, await _all_fields(dashboard, request), actions.actor())
-        if wants_json(request):
-            return as_json({"text": result.text(), **result.to_query_params()})
-        return _redirect_to_list(request, "/queues", request.url.query, result)
-
-    return endpoint
-
-
-def _failure_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpoint:
-    async def endpoint(request: Request) -> Response:
-        fields = dict(await dashboard.command_form(request))
-        if not dashboard.has_trials and fields.get("order") != "retry":
-            raise RequestRefused(400, "For a dry run or a canary, use `manage.py supervisor jobs retry`.")
-        if fields.get("ask") and (
-            confirm_page := await confirmation.page_for_failure(view.answers, fields, request.url.query)
-        ):
-            return dashboard.answer(request, confirm_page, here="failures")
-        result = await actions.run_failure_action(view.answers, view.trials, fields)
-        if wants_json(request):
-            return as_json({"text": result.text(), **result.to_query_params()}, 200 if result.good else 409)
-        return _redirect_to_list(request, "/failures", request.url.query, result)
-
-    return endpoint
-
-
-def _queue_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpoint:
-    async def endpoint(request: Request) -> Response:
-        fields = dict(await dashboard.command_form(request))
-        result = await actions.run_queue_action(view.answers, fields, actions.actor())
-        if wants_json(request):
-            return as_json({"text": result.text(), **result.to_query_params()})
-        return _redirect_to_list(request, "/queues", request.url.query, result)
-
-    return endpoint
-
-
-def _kind_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpoint:
-    async def endpoint(request: Request) -> Response:
-        fields = dict(await dashboard.command_form(request))
-        result = await actions.run_kind_action(view.answers, fields, actions.actor())
-        if wants_json(request):
-            return as_json({"text": result.text(), **result.to_query_params()})
-        return _redirect(request, "/queues", result.to_query_params())
-
-    return endpoint
-
-
-def _need_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpoint:
-    async def endpoint(request: Request) -> Response:
-        fields = dict(await dashboard.command_form(request))
-        result = await actions.run_need_action(view.answers, fields, actions.actor())
-        if wants_json(request):
-            return as_json({"text": result.text(), **result.to_query_params()})
-        return _redirect(request, "/queues", result.to_query_params())
-
-    return endpoint
-
-
-def _schedule_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpoint:
-    async def endpoint(request: Request) -> Response:
-        fields = dict(await dashboard.command_form(request))
-        result = await actions.run_schedule_action(view.answers, fields, actions.actor())
-        if wants_json(request):
-            return as_json({"text": result.text(), **result.to_query_params()})
-        return _redirect_to_list(request, "/schedules", request.url.query, result)
-
-    return endpoint
-
-
-def _timing_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpoint:
-    async def endpoint(request: Request) -> Response:
-        fields, params = dict(await dashboard.command_form(request)), request.query_params
-        try:
-            if schedule.needs_preview(fields):
-                page = await schedule.preview_page(view.answers, params, fields)
-                return dashboard.answer(request, page, here="schedules")
-            result = await actions.run_timing_action(view.answers, schedule.name_of(params), fields, actions.actor())
-        except RequestRefused as refusal:
-            if wants_json(request):
-                raise
-            page = await schedule.page(view.answers, params, fields, refusal=refusal)
-            return dashboard.answer(request, page, here="schedules")
-        if wants_json(request):
-            return as_json({"text": result.text(), **result.to_query_params()})
-        return _redirect_to_list(request, "/schedules", request.url.query, result)
-
-    return endpoint
-
-
-def _event_command(dashboard: DashboardProtocol, view: DatabaseView) -> Endpoint:
-    async def endpoint(request: Request) -> Response:
-        form_items = await dashboard.command_form(request)
-        ids = actions.parse_ids([value for name, value in form_items if name == "id"], "event")
-        result = await actions.run_event_action(view.answers, dict(form_items).get("order", ""), ids)
-        if wants_json(request):
-            return as_json({"text": result.text(), **result.to_query_params()}, 200 if result.good else 409)
-        return _redirect(request, "/outbox", result.to_query_params())
+        return _redirect(request, f"{database_path(name)}/jobs/{job_id}{suffix}")
 
     return endpoint
 
@@ -372,8 +245,8 @@ def _login(dashboard: DashboardProtocol) -> Endpoint:
             fields = dict(await dashboard.form(request))
             target = fields.get("to", "")
             if guard.is_token(fields.get("token", "").strip()):
-                response = _redirect(request, _safe_local_path(target), {})
-                set_cookie(request, response, COOKIE, guard.new_cookie(), SESSION_S)
+                response = _redirect(request, _safe_local_path(target))
+                cookies.write(request, response, guard.key, COOKIE, guard.new_cookie(), SESSION_S)
                 return response
             is_wrong_token = True
             dashboard.refused(request, "a wrong token")
@@ -392,8 +265,8 @@ def _login(dashboard: DashboardProtocol) -> Endpoint:
 def _logout(dashboard: DashboardProtocol) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         await dashboard.form(request)
-        response = _redirect(request, "/login", {})
-        response.delete_cookie(COOKIE, path=request.scope.get("root_path", "").rstrip("/") or "/")
+        response = _redirect(request, "/login")
+        cookies.write(request, response, dashboard.guard.key, COOKIE, "", 0)
         return response
 
     return endpoint
@@ -405,16 +278,5 @@ def _safe_local_path(target: str) -> str:
     return target if is_safe and target.startswith("/") and not target.startswith("//") else "/"
 
 
-def _redirect_to_list(request: Request, path: str, query: str, result: actions.ActionResult) -> RedirectResponse:
-    """Lead back to a list. Only its filters are kept: a forged form could otherwise put anything into the address."""
-    filters = [pair for pair in parse_qsl(query[:_MAX_RETURN_URL_CHARS]) if pair[0] in _FILTERS]
-    return _redirect(request, path, [*filters, *result.to_query_params().items()])
-
-
-def _redirect(
-    request: Request, path: str, query: Mapping[str, object] | Sequence[tuple[str, object]]
-) -> RedirectResponse:
-    root = request.scope.get("root_path", "").rstrip("/")
-    text = urlencode(query)
-    separator = "&" if "?" in path else "?"
-    return RedirectResponse(root + path + (separator + text if text else ""), 303)
+def _redirect(request: Request, address: str) -> RedirectResponse:
+    return RedirectResponse(request.scope.get("root_path", "").rstrip("/") + address, 303)

@@ -16,6 +16,7 @@ from typing import Any, Final
 from supervisor import rehearsal
 from supervisor.control.canary import POLL_INTERVAL_S, Canary
 from supervisor.control.job_commands import RetryJobs
+from supervisor.control.paging import BatchCursor
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.db.queries.failures import dead_kinds
@@ -38,6 +39,7 @@ class Trial:
     text: str
     running: bool = True
     is_ok: bool = True
+    is_stopped: bool = False
     task: asyncio.Task[None] | None = None
 
 
@@ -57,8 +59,8 @@ class Trials:
             for failure, trial in self._trials.items()
         }
 
-    def start(self, failure: str, mode: str) -> None:
-        """Begin a rehearsal or a canary. Raises RequestRefused if one is under way."""
+    def start(self, failure: str, mode: str, start: BatchCursor) -> None:
+        """Begin a rehearsal or a canary for the jobs up to *start*. Raises RequestRefused if one is under way."""
         earlier = self._trials.pop(failure, None)
         if earlier is not None and earlier.running:
             self._trials[failure] = earlier
@@ -67,14 +69,15 @@ class Trials:
         for old in [name for name, trial in self._trials.items() if not trial.running][: -_MAX_FINISHED_TRIALS or None]:
             del self._trials[old]
         trial = self._trials[failure] = Trial(mode, "Starting")
-        work = self._rehearse(failure, trial) if mode == "rehearsal" else self._retry(failure, trial)
+        work = (self._rehearse if mode == "rehearsal" else self._retry)(failure, start, trial)
         trial.task = asyncio.get_running_loop().create_task(self._run_trial(trial, work))
 
-    def stop(self, failure: str) -> None:
-        """End a canary: the jobs that it has not retried stay dead."""
+    def stop(self, failure: str) -> bool:
+        """End a canary: the jobs that it has not retried stay dead. False if it had not run, or has ended by itself."""
         trial = self._trials.get(failure)
-        if trial is not None and trial.task is not None:
-            trial.task.cancel()
+        if trial is not None and trial.task is not None and trial.task.cancel():
+            trial.is_stopped = True
+        return trial is not None and trial.is_stopped
 
     async def close(self) -> None:
         """End all trials."""
@@ -95,14 +98,14 @@ class Trials:
             trial.running = False
             self._answers.invalidate()
 
-    async def _ids(self, failure: str) -> list[int]:
+    async def _ids(self, failure: str, start: BatchCursor) -> list[int]:
         selection = RetryJobs.select({"failure": failure})
-        dead_ids = [job_id async for ids, _ in self._answers.batches(selection) for job_id in ids]
+        dead_ids = [job_id async for ids, _ in self._answers.batches(selection, start) for job_id in ids]
         orphans = await self._answers.read_long_operation(lambda schema: RetryJobs().orphans_among(schema, dead_ids))
         return [job_id for job_id in dead_ids if job_id not in orphans]
 
-    async def _rehearse(self, failure: str, trial: Trial) -> None:
-        ids = await self._ids(failure)
+    async def _rehearse(self, failure: str, start: BatchCursor, trial: Trial) -> None:
+        ids = await self._ids(failure, start)
         schema = self._answers.pool.schema
         jobs = await self._answers.pool.run_read_only(dead_kinds, rehearsal.sample(ids, REHEARSAL_SAMPLE_SIZE))
         trial.text = f"Dry run of {len(jobs)} {'job' if len(jobs) == 1 else 'jobs'} in progress"
@@ -118,8 +121,8 @@ class Trials:
         trial.is_ok = all(result.end in rehearsal.GOOD for result in groups)
         trial.text = "; ".join(result.text for result in groups) or "None of these jobs is still dead"
 
-    async def _retry(self, failure: str, trial: Trial) -> None:
-        canary = Canary(await self._ids(failure), _CANARY_SHARE)
+    async def _retry(self, failure: str, start: BatchCursor, trial: Trial) -> None:
+        canary = Canary(await self._ids(failure, start), _CANARY_SHARE)
         while True:
             await self._answers.run_and_commit(canary.advance)
             trial.text, trial.is_ok = canary.text, canary.state != "stopped"

@@ -21,10 +21,13 @@ from django.utils.encoding import iri_to_uri
 from starlette.types import Message, Scope
 
 from supervisor.adapters.django import conninfo_of, may_sign_tokens, without_password
-from supervisor.dashboard.actions import change_recorder
-from supervisor.dashboard.app import Dashboard
+from supervisor.dashboard.app import UNCHECKED_SCOPE_KEY, Dashboard
+from supervisor.dashboard.cookies import DASHBOARD_ROOT_SCOPE_KEY
+from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.permissions import PERMISSIONS_SCOPE_KEY, Permissions
-from supervisor.dashboard.render import ADMIN_URL_SCOPE_KEY, DASHBOARD_ROOT_SCOPE_KEY
+from supervisor.dashboard.refusals import RefusedForm, signed_out
+from supervisor.dashboard.render import ADMIN_URL_SCOPE_KEY
+from supervisor.dashboard.submissions import change_recorder
 from supervisor.dashboard.users import DashboardUser
 from supervisor.django.dashboard_history import History
 from supervisor.errors import SettingsInvalid
@@ -75,6 +78,30 @@ def respond(
     request: HttpRequest, root: str, path: str, alias: str, permissions: Permissions, admin_url: str | None = None
 ) -> HttpResponse:
     """The response of the dashboard at *root* to a request for its *path*. Raises SettingsInvalid."""
+    scope = {
+        **_scope(request, root, path),
+        ADMIN_URL_SCOPE_KEY: admin_url,
+        PERMISSIONS_SCOPE_KEY: permissions,
+        _USERNAME_SCOPE_KEY: str(request.user.get_username()),
+    }
+    history = History()
+    try:
+        return _exchange(request, alias, scope, history)
+    finally:
+        history.save(request.user)
+
+
+def keep_form(request: HttpRequest, root: str, path: str, alias: str, *, is_outage: bool) -> HttpResponse:
+    """The page that shows a form again, because its user is signed out or cannot be checked. It reads nothing."""
+    if is_outage:
+        text = "Your login cannot be checked. Nothing was changed. You can send the form again."
+        refusal = RefusedForm(503, "The database does not answer", text, [], "/")
+    else:
+        refusal = signed_out(RequestRefused(401, "Log in to the admin first."), root)
+    return _exchange(request, alias, {**_scope(request, root, path), UNCHECKED_SCOPE_KEY: refusal}, History())
+
+
+def _exchange(request: HttpRequest, alias: str, scope: Scope, history: History) -> HttpResponse:
     if alias not in connections or connections[alias].vendor != "postgresql":
         raise SettingsInvalid([f"the dashboard needs a PostgreSQL database in DATABASES[{alias!r}]"])
     conninfo = conninfo_of(connections[alias])
@@ -84,12 +111,7 @@ def respond(
         dashboard = dashboards.of(alias, conninfo)
     # The dashboard refuses a multipart form, and a middleware may have consumed it.
     body = b"" if request.content_type == "multipart/form-data" else request.body
-    history = History()
-    call = _call(dashboard, {**_scope(request, root, path, permissions), ADMIN_URL_SCOPE_KEY: admin_url}, body, history)
-    try:
-        start, *parts = asyncio.run_coroutine_threadsafe(call, dashboards.loop).result()
-    finally:
-        history.save(request.user)
+    start, *parts = asyncio.run_coroutine_threadsafe(_call(dashboard, scope, body, history), dashboards.loop).result()
     response = HttpResponse(b"".join(part.get("body", b"") for part in parts), status=start["status"])
     del response["content-type"]
     for name, value in start["headers"]:
@@ -100,7 +122,7 @@ def respond(
     return response
 
 
-def _scope(request: HttpRequest, root: str, path: str, permissions: Permissions) -> Scope:
+def _scope(request: HttpRequest, root: str, path: str) -> Scope:
     headers = {name.lower(): str(value) for name, value in request.headers.items()} | {"host": request.get_host()}
     return {
         "type": "http",
@@ -113,8 +135,6 @@ def _scope(request: HttpRequest, root: str, path: str, permissions: Permissions)
         "headers": [(name.encode(), value.encode("latin-1", "replace")) for name, value in headers.items()],
         "client": (request.META.get("REMOTE_ADDR", ""), 0),
         DASHBOARD_ROOT_SCOPE_KEY: root,
-        PERMISSIONS_SCOPE_KEY: permissions,
-        _USERNAME_SCOPE_KEY: str(request.user.get_username()),
     }
 
 

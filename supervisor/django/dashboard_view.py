@@ -17,7 +17,7 @@ from typing import Any, Final
 from django.contrib import admin
 from django.contrib.auth.decorators import login_not_required
 from django.core.exceptions import PermissionDenied
-from django.db import connections, transaction
+from django.db import InterfaceError, OperationalError, connections, transaction
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.urls import NoReverseMatch, reverse
 from django.utils.cache import patch_cache_control
@@ -44,6 +44,12 @@ def dashboard(
         response = guard.admin_view(_serve, cacheable=True)(request, f"/{page}", database, site)
     except NoReverseMatch:  # the site refuses the user, and these URLs do not have its login page
         response = _refusal(guard)
+    except (OperationalError, InterfaceError):  # the site cannot read the session or the user
+        if (kept := _kept_form(request, f"/{page}", database, is_outage=True)) is None:
+            raise
+        response = kept
+    if isinstance(response, HttpResponseRedirect):  # after the login, the browser would GET the form's address
+        response = _kept_form(request, f"/{page}", database, is_outage=False) or response
     patch_cache_control(response, private=True)
     return response
 
@@ -68,6 +74,21 @@ def _serve(request: HttpRequest, path: str, database: str | None, site: admin.Ad
         return _serve_with_permissions(request, path, database or queue_alias(), site)
     except SettingsInvalid as error:
         return HttpResponse(str(error), status=503, content_type="text/plain; charset=utf-8")
+
+
+def _kept_form(request: HttpRequest, path: str, database: str | None, *, is_outage: bool) -> HttpResponse | None:
+    """The page that shows the form of a user whom the site has not admitted. None if the request has no form."""
+    if request.method != "POST" or not request.path.endswith(path):
+        return None
+    try:
+        require_packages(server=False)
+        _require_real_threads()
+        from supervisor.django.dashboard_bridge import keep_form
+
+        root = escape_uri_path(request.path.removesuffix(path))
+        return keep_form(request, root, path, database or queue_alias(), is_outage=is_outage)
+    except SettingsInvalid:  # the user sees that error after the login
+        return None
 
 
 def _admits(site: admin.AdminSite, request: HttpRequest) -> bool:

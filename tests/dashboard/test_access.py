@@ -104,8 +104,8 @@ def test_the_login_page_redirects_to_the_requested_page(dashboard: Start) -> Non
     done = page.order("/login", form_page="/login", token=TOKEN, to="/jobs?status=dead")
 
     assert (done.status_code, done.headers["location"]) == (303, "/jobs?status=dead")
-    cookie = SimpleCookie(done.headers["set-cookie"])["supervisor_session"]
-    assert (cookie["httponly"], cookie["samesite"], cookie["path"], cookie["secure"]) == (True, "strict", "/", "")
+    cookie = SimpleCookie(done.headers["set-cookie"])[page.cookie("session")[0]]
+    assert (cookie["httponly"], cookie["samesite"], cookie["path"], cookie["secure"]) == (True, "lax", "/", "")
     assert TOKEN not in done.headers["set-cookie"]
     assert page.get("/jobs").status_code == 200
     page.order("/logout")
@@ -124,7 +124,7 @@ def test_the_login_page_is_no_open_redirect(dashboard: Start, to: str) -> None:
 def test_a_session_ends_by_its_time_and_with_its_token(dashboard: Start) -> None:
     page = dashboard(dashboard_token=TOKEN)
     page.order("/login", form_page="/login", token=TOKEN)
-    cookie = page.client.cookies["supervisor_session"]
+    name, cookie = page.cookie("session")
     until, _, signature = cookie.partition(".")
     assert 11 * 3600 < int(until) - time.time() < 13 * 3600
     forged = (
@@ -137,10 +137,11 @@ def test_a_session_ends_by_its_time_and_with_its_token(dashboard: Start) -> None
         "x",
     )
     for value in forged:
-        assert httpx.get(f"{page.address}/jobs", cookies={"supervisor_session": value}).status_code == 303, value
-    assert httpx.get(f"{page.address}/jobs", cookies={"supervisor_session": cookie}).status_code == 200
+        assert httpx.get(f"{page.address}/jobs", cookies={name: value}).status_code == 303, value
+    assert httpx.get(f"{page.address}/jobs", cookies={name: cookie}).status_code == 200
     other = dashboard(dashboard_token=TOKEN + "2")
-    assert httpx.get(f"{other.address}/jobs", cookies={"supervisor_session": cookie}).status_code == 303
+    other.order("/login", form_page="/login", token=TOKEN + "2")
+    assert httpx.get(f"{other.address}/jobs", cookies={other.cookie("session")[0]: cookie}).status_code == 303
 
 
 def test_basic_authentication(dashboard: Start) -> None:
@@ -263,7 +264,7 @@ def test_api_clients_need_only_the_token(db: Database, dashboard: Start) -> None
     )
     assert (late.status_code, late.json()) == (
         200,
-        {"text": "1 job rescheduled.", "said": "reschedule", "done": 1},
+        {"text": f"1 job rescheduled. Selected: job {second}.", "said": "reschedule", "done": 1},
     )
     wrong = page.client.post("/jobs/order", data={"id": "1", "order": "drop table"}, headers=sent)
     assert (wrong.status_code, wrong.headers["content-type"]) == (400, "application/json")

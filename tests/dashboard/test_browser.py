@@ -34,6 +34,7 @@ def test_a_click_on_retry_is_seen_to_run_the_job(
     browser.wait_text("attempt 1 failed", "#timeline")
 
     db.execute("update supervisor.dead_letter set payload = '{\"times\": 0}' where id = %s", [job_id])
+    browser.wait_text('"times": 0', "#payload", 30)
     browser.one("#orders button[value=retry]").click()
 
     browser.wait_text("1 job requeued.", ".notice.good")
@@ -159,6 +160,8 @@ def test_chosen_jobs_are_cancelled_together(db: Database, dashboard: Start, brow
     browser.one(f"input[value='{ids[0]}']").click()
 
     browser.one("button[value=cancel]").click()
+    browser.wait_text("t.noop 4 queued", "#groups")
+    browser.one("#command button").click()
 
     browser.wait_text("4 jobs cancelled.", ".notice.good")
     assert browser.driver.current_url.startswith(f"{page.address}/jobs?status=scheduled&queue=mail") or (
@@ -186,7 +189,7 @@ def test_a_queue_is_paused_limited_and_opened_again(db: Database, dashboard: Sta
     page = dashboard()
     browser.open(f"{page.address}/queues")
     browser.one("button[value=pause]").click()
-    browser.wait_text("The queue is paused", ".notice.good")
+    browser.wait_text("Paused the queue mail.", ".notice.good")
     assert browser.one(".badge").text == "paused"
     assert db.value("select paused_by from supervisor.queue where name = 'mail'") == "the dashboard"
     browser.open(page.address)
@@ -194,15 +197,15 @@ def test_a_queue_is_paused_limited_and_opened_again(db: Database, dashboard: Sta
 
     browser.open(f"{page.address}/queues")
     browser.one("button[value=resume]").click()
-    browser.wait_text("The queue is resumed", ".notice.good")
+    browser.wait_text("Resumed the queue mail.", ".notice.good")
     browser.one("summary").click()
     browser.one("input[name=max_running]").send_keys("2", Keys.ENTER)
-    browser.wait_text("The limit is set", ".notice.good")
+    browser.wait_text("set the concurrency limit to 2.", ".notice.good")
     assert db.value("select max_running from supervisor.queue where name = 'mail'") == 2
     assert browser.one(".badge").text == "uncounted", "no supervisor runs"
     browser.one("summary").click()
     browser.one("input[name=rate]").send_keys("100/min", Keys.ENTER)
-    browser.wait_text("The rate limit is set", ".notice.good")
+    browser.wait_text("set the rate limit to 100/min.", ".notice.good")
     assert "at most 2 running" in browser.text("#queues")
     assert "rate limit 100/min" in browser.text("#queues")
     browser.one("summary").click()

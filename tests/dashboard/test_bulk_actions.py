@@ -104,7 +104,7 @@ def test_a_long_cancel_by_keyboard_goes_on_by_itself(db: Database, dashboard: St
     browser.one("#help:not([hidden])")
     browser.one("body").send_keys("c")
     browser.driver.switch_to.active_element.send_keys(Keys.ENTER)
-    assert browser.one(".notice.good", 30).text == "2 jobs cancelled."
+    assert browser.one(".notice.good", 30).text == "2 jobs cancelled. Selected: the jobs with queue default, kind k."
     assert ids(db, "cancelled") == [first, last]
     browser.quiet()
 

@@ -18,14 +18,14 @@ def test_an_entry_is_paused_run_and_resumed(db: Database, dashboard: Start, brow
     page = dashboard()
     browser.open(f"{page.address}/schedules")
     browser.one("button[value=pause]").click()
-    browser.wait_text("The schedule is paused", ".notice.good")
+    browser.wait_text("Paused the schedule report.", ".notice.good")
     assert browser.one(".badge").text == "paused"
     assert db.value("select paused_by from supervisor.schedule") == "the dashboard"
     browser.one("button[value=run]").click()
-    browser.wait_text("Enqueued a job for the schedule.", ".notice.good")
+    browser.wait_text("Enqueued a job for the schedule report: job 1.", ".notice.good")
     assert db.rows("select kind, headers ->> 'run_by' from supervisor.job") == [("k", "the dashboard")]
     browser.one("button[value=resume]").click()
-    browser.wait_text("is resumed", ".notice.good")
+    browser.wait_text("Resumed the schedule report.", ".notice.good")
     assert db.value("select paused_at from supervisor.schedule") is None
 
 
@@ -50,7 +50,7 @@ def test_odd_commands_are_refused_and_read_only_changes_nothing(db: Database, da
     declare(db, entry())
     page = dashboard()
     for form, status in (
-        ({"order": "drop", "name": "k"}, 400), ({"order": "pause", "name": "nobody"}, 409), ({"order": "run"}, 409),
+        ({"order": "drop", "name": "k"}, 400), ({"order": "pause", "name": "nobody"}, 409), ({"order": "run"}, 400),
     ):  # fmt: skip
         assert page.order("/schedules/order", **form).status_code == status, form
     quiet = dashboard(dashboard_read_only=True)

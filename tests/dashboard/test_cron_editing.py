@@ -71,7 +71,7 @@ def find_change_and_reset(browser, db, root, author):
     browser.wait_text("07:45:00 +0900", "#preview")
     assert overrides(db) == [], "only what was previewed is saved"
     browser.one("#save").click()
-    browser.wait_text("The schedule has the new timing.", ".notice.good")
+    browser.wait_text("The schedule bill:09876 was given the new timing", ".notice.good")
     assert overrides(db) == [("bill:09876", "45 7 * * *", "Asia/Tokyo")]
     assert f"set by {author}" in browser.text("#schedules")
     browser.screenshot("schedules-found")
@@ -81,7 +81,7 @@ def find_change_and_reset(browser, db, root, author):
     browser.wait_text("06:00:00 +0000", "#preview")
     assert len(overrides(db)) == 1
     browser.one("#save").click()
-    browser.wait_text("The schedule was reset", ".notice.good")
+    browser.wait_text("The schedule bill:09876 was reset", ".notice.good")
     assert overrides(db) == []
 
 
@@ -89,7 +89,7 @@ def test_one_of_many_schedules_is_found_changed_and_reset(db, dashboard, browser
     add_many(db, 1, 10_000)
     find_change_and_reset(browser, db, dashboard().address, "the dashboard")
     browser.one("button[value=pause]").click()
-    browser.wait_text("The schedule is paused", ".notice.good")
+    browser.wait_text("Paused the schedule bill:09870.", ".notice.good")
     assert len(browser.all("#schedules tbody tr")) == 10, "a command keeps the search"
     browser.quiet()
 

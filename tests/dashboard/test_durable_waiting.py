@@ -185,7 +185,7 @@ def test_a_signal_is_sent_only_if_it_is_awaited_allowed_and_valid(db, dashboard)
     ):
         assert page.order(**form | change).status_code == status, change
     assert db.rows("select name from supervisor.signal") == []
-    assert "done=1" in page.order(**form).headers["location"]
+    assert "The signal was sent" in page.get(page.order(**form).headers["location"]).text
     assert "sent before" in page.get(page.order(**form, value="2").headers["location"]).text
     assert db.rows("select name, value from supervisor.signal") == [("go", None)]
 

@@ -189,7 +189,7 @@ def test_mounted_under_a_path_every_link_stays_below_it(db: Database, browser: B
         browser.open(f"{str(client.base_url).rstrip('/')}{root}/jobs/{job_id}")
         browser.one("#orders button[value=cancel]").click()
         browser.wait_text("1 job cancelled.")
-        assert browser.driver.current_url.endswith(f"{root}/jobs/{job_id}?said=cancel&done=1")
+        assert browser.driver.current_url.endswith(f"{root}/jobs/{job_id}")
         browser.quiet()
         assert client.get("/").text == "the shop"
         assert client.get(root).status_code == 307

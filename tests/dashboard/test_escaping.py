@@ -82,7 +82,7 @@ def _addresses(asked: str) -> list[str]:
         f"/jobs?kind={asked}&q={asked}",
         f"/jobs?status={asked}",
         f"/jobs?before={asked}",
-        f"/jobs?said={asked}&done={asked}&{asked}={asked}",
+        f"/jobs?{asked}={asked}",
         f"/{asked}",
         f"/jobs/{asked}",
         f"/queues?{asked}&q={asked}",

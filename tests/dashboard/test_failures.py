@@ -46,7 +46,7 @@ def bury(db: Database, jobs: int) -> None:
 
 
 @pytest.mark.timeout(180)
-def test_many_dead_jobs_fit_a_short_page_and_are_retried_with_one_click(
+def test_many_dead_jobs_fit_a_short_page_and_are_retried_together(
     db: Database, dashboard: Start, browser: Browser, report: Callable[[str], None]
 ) -> None:
     bury(db, DEAD)
@@ -69,6 +69,7 @@ def test_many_dead_jobs_fit_a_short_page_and_are_retried_with_one_click(
         assert wide <= window, f"it is {wide} pixels wide in a window of {window}"
     assert browser.script("return document.querySelector('.failures tbody th').offsetWidth") > window / 3
     browser.one(f"#failure-{large['id']} button[value=retry]").click()
+    browser.one("#command button", 30).click()
     browser.wait_text(f"{DEAD // 2:,} jobs requeued", ".notice.good")
     assert db.value("select count(*)::int from supervisor.job") == DEAD // 2
     assert db.value("select count(*)::int from supervisor.dead_letter") == DEAD // 2

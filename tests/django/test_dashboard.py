@@ -140,7 +140,7 @@ def form_of(client, *others):
     """A form token of *client*, which is made valid for the *others* too."""
     token = re.search(r'name="form_token" value="(\w+)"', client.get("/jobs/jobs").text)[1]
     for other in others:
-        other.cookies["supervisor_form"] = client.cookies["supervisor_form"]
+        other.cookies.update({name: value for name, value in client.cookies.items() if "supervisor_form" in name})
     return {"form_token": token}
 
 
@@ -171,6 +171,7 @@ def test_an_operator_repairs_an_incident_in_the_browser(web, db, browser):
         browser.screenshot(f"django-{page[1:] or 'overview'}")
         assert browser.script(BROKEN_WORDS, KIND) == []
     browser.one("#failures button").click()
+    browser.one("#command button", 30).click()
     browser.wait_text("3 jobs", ".notice.good", 30)
     web.project.run(FIXED="1")
 
@@ -207,8 +208,8 @@ def test_changing_the_timing_of_a_schedule_needs_its_own_permission_and_is_recor
     find_change_and_reset(browser, db, f"{web.url}/jobs", "ann")
 
     assert list(LogEntry.objects.order_by("pk").values_list("user__username", "object_id", "change_message")) == [
-        ("ann", "bill:09876", "In the dashboard: set schedule."),
-        ("ann", "bill:09876", "In the dashboard: unset schedule."),
+        ("ann", "bill:09876", "In the dashboard: set schedule (cron: 45 7 * * *; tz: Asia/Tokyo)."),
+        ("ann", "bill:09876", "In the dashboard: unset schedule (cron: 0 6 1 * *; tz: UTC)."),
     ]
     fill(browser, "prefix", "bill:00001\n")
     browser.one("a[href*='name=bill%3A00001']").click()
@@ -242,7 +243,8 @@ def test_every_route_refuses_strangers_users_without_permission_and_other_sites(
     for method, path in every_route(db):
         data = form if method == "POST" else None
         for stranger in strangers:
-            assert stranger.request(method, path, data=data).headers["location"].startswith("/admin/login/"), path
+            refused = stranger.request(method, path, data=data)
+            assert refused.status_code == 401 if data else refused.headers["location"].startswith("/admin/login/"), path
         assert staff.request(method, path, data=data).status_code == 403, path
         assert root.request(method, path, data=data, headers=other_site).status_code == 403, path
         if method == "POST" and path != "/jobs/login":

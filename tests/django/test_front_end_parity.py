@@ -309,4 +309,4 @@ def test_a_release_counts_only_the_jobs_that_hold_a_key(db: Database) -> None:
     with Dashboard(db) as dashboard:
         asked = dashboard.json("/jobs/all?order=release&kind=k")
         assert asked["matching"] == 1
-        assert dashboard.order(asked["next"]).headers["location"].endswith("done=1")
+        assert "1 job released" in dashboard.get(dashboard.order(asked["next"]).headers["location"]).text

@@ -170,7 +170,7 @@ def test_the_failures_page_asks_before_it_charges_again(db, sagas, dashboard, or
     question = page.order("/failures/order", order=order, failure=failure, ask=1)
     assert (REPEATED in question.text, status(db, job_id)) == (True, "dead")
     assert REPEATED in page.get("/jobs/all?order=retry&kind=order").text
-    assert press(page, question.text, f"Retry job {job_id}").status_code == 303
+    assert press(page, question.text, f"Retry job {job_id}{' with a canary' * (order == 'canary')}").is_redirect
     wait_until(lambda: status(db, job_id) == "queued")
 
 

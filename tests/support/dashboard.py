@@ -137,6 +137,11 @@ class Dashboard:
         assert found is not None, f"no form on {path}"
         return found[1]
 
+    def cookie(self, purpose: str) -> tuple[str, str]:
+        """The name and the value of the cookie for the "session" or for the "form"."""
+        [found] = [item for item in self.client.cookies.items() if item[0].startswith(f"supervisor_{purpose}_")]
+        return found
+
     def order(self, path: str = "/jobs/order", *, form_page: str = "/jobs", **fields: Any) -> httpx.Response:
         """Send a form as its page would."""
         return self.client.post(path, data={"form_token": self.form_token(form_page), **fields})

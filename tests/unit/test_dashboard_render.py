@@ -2,6 +2,7 @@
 
 import json
 import re
+from dataclasses import asdict
 from datetime import UTC, datetime
 from typing import Any
 
@@ -11,12 +12,13 @@ from starlette.datastructures import QueryParams
 
 from supervisor.control.selection import select
 from supervisor.dashboard import actions
-from supervisor.dashboard.actions import ActionResult
 from supervisor.dashboard.error_pages import RequestRefused, page_for_error
+from supervisor.dashboard.job_results import JobsResult
 from supervisor.dashboard.pages.jobs import JobListQuery
 from supervisor.dashboard.pages.queues import MINUTES, as_minute_series, hour_summary
 from supervisor.dashboard.render import as_json, environment, pretty_json, visible
 from supervisor.dashboard.sparkline import spark
+from supervisor.dashboard.submissions import Answer, AppliedChange
 from supervisor.db.queries.dashboard import MinuteCount
 from supervisor.db.queries.operator import StatementRefused
 from supervisor.errors import DatabaseUnavailable
@@ -118,18 +120,10 @@ def test_lines_are_added_up_and_what_is_out_of_range_is_left_out() -> None:
     assert hour_summary({})["done_line"] == [0] * MINUTES
 
 
-def test_the_result_of_a_command_is_passed_as_numbers_in_the_url() -> None:
-    done = ActionResult("retry", done=2, taken=1)
-    again = ActionResult.from_query_params(
-        QueryParams({name: str(value) for name, value in done.to_query_params().items()})
-    )
-    assert again == done
-    assert again is not None
-    assert again.text().startswith("2 jobs requeued")
-    assert ActionResult.from_query_params(QueryParams("said=<b>&done=1")) is None
-    assert ActionResult.from_query_params(QueryParams("said=retry&done=<b>&missing=9999999999999")) == ActionResult(
-        "retry"
-    )
+def test_the_answer_to_a_command_is_stored_as_json() -> None:
+    answer = JobsResult("retry", done=2, taken=1).answer("jobs 1, 2, 3", AppliedChange("retry", "job", [1, 2]))
+    assert Answer.from_stored(json.loads(json.dumps(asdict(answer)))) == answer
+    assert answer.text.startswith("2 jobs requeued")
 
 
 def test_times_of_a_form() -> None:

@@ -13,28 +13,32 @@ after the operator was asked, so a request whose answer was lost may be sent aga
 
 import time
 from collections.abc import Mapping
-from dataclasses import replace
+from contextlib import suppress
+from dataclasses import asdict, replace
 from functools import partial
 from typing import Any, Final
 from urllib.parse import urlencode
 
+from starlette.datastructures import QueryParams
+
 from supervisor.control import missed_tasks, paging
 from supervisor.control.commands import JobCommand
+from supervisor.control.job_commands import RetryJobs
 from supervisor.control.paging import BatchCursor
 from supervisor.control.selection import Selection
-from supervisor.dashboard import actions, parameters
-from supervisor.dashboard.actions import JOB_COMMANDS, ActionResult
+from supervisor.dashboard import actions, job_groups, parameters
 from supervisor.dashboard.error_pages import RequestRefused, page_for_error
+from supervisor.dashboard.job_results import JOB_COMMANDS, JobsResult
 from supervisor.dashboard.pages import confirmation
 from supervisor.dashboard.pages.jobs import FILTERS, JobListQuery
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
+from supervisor.dashboard.submissions import Answer, Submission
 from supervisor.errors import InvalidJob, SupervisorError
 
 REQUEST_BUDGET_S: Final = 1.0
 _COUNTS: Final = ("done", "asked", "taken", "missing")
 _KNOWN_PARAMETERS: Final = frozenset({*FILTERS, *_COUNTS, *BatchCursor._fields, "order", "in", "unit", "dependent"})
-_MAX_EPOCH_S: Final = 2**37
 
 
 async def confirmation_page(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
@@ -45,67 +49,110 @@ async def confirmation_page(answers: SharedAnswers, params: Mapping[str, str]) -
     place = await answers.read(partial(paging.initial_cursor, timed=True))
     async with answers.searching() as budget_s:
         count = partial(
-            paging.count, selection=selection, start=place, budget_s=budget_s, kept=confirmation.MAX_PREVIEWED_JOBS
+            paging.count, selection=selection, start=place, budget_s=budget_s, kept=job_groups.MAX_PREVIEWED_JOBS
         )
         matches = await answers.read(count)
         missed = await answers.read(partial(missed_tasks.notice, selection=selection, budget_s=budget_s))
     preview = await confirmation.preview(answers, job_command, matches)
-    page = _page(params, selection, ActionResult(command), place, {"matching": matches.total, "at_least": matches.more})
+    page = _page(params, selection, JobsResult(command), place, {"matching": matches.total, "at_least": matches.more})
     return replace(
         page,
         data={**page.data, **preview.document()},
         extra_context={
             **page.extra_context,
             "missed_tasks": missed,
+            "groups": await job_groups.read(answers, matches),
+            "cancelled": await _cancelled_too(answers, params),
             "lines": preview.lines,
             "choices": confirmation.choices(preview, params),
         },
     )
 
 
-async def run_next_part(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
-    """Carry out the next part of a command. In the data of the page, `next` is None if it was the last part."""
+async def _cancelled_too(answers: SharedAnswers, params: Mapping[str, str]) -> paging.MatchCount | None:
+    """The cancelled jobs that a retry leaves out because its filter has no status, if there are any."""
+    query = JobListQuery.read(params)
+    if params.get("order") != "retry" or query.filters["status"] or query.filters["failure"]:
+        return None
+    selection = replace(query, filters={**query.filters, "status": "cancelled"}).selection(RetryJobs.select)
+    async with answers.searching() as budget_s:
+        matches = await answers.read(partial(paging.count, selection=selection, budget_s=budget_s))
+    return matches if matches.total else None
+
+
+async def run_next_part(form: Submission) -> Answer | Page:
+    """Carry out the next part of a command. For programs, `next` is None in the page of the last part."""
+    answers, params = form.answers, form.parameters
     command, selection = _command(params)
-    upto = parameters.number(params, "upto")
-    at = parameters.number(params, "at", "seconds since 1970", _MAX_EPOCH_S)
-    if upto is None or at is None:
+    if (start := parameters.batch_cursor(params)) is None:
         raise RequestRefused(400, "GET this URL as JSON first, then POST to the URL in the response's `next` field.")
-    round_ = parameters.number(params, "round", "0 or 1", 1)
-    after = parameters.number(params, "after")
-    place: BatchCursor | None = BatchCursor(upto, at, round_ or 0, after or 0)
-    result = ActionResult(command, *(parameters.number(params, name, "a count") or 0 for name in _COUNTS))
+    so_far = JobsResult(command, *(parameters.number(params, name, "a count") or 0 for name in _COUNTS))
+    if not start.after:
+        await _check(answers, actions.job_command(command, _fields(params)), selection)
+    await job_groups.require_shown(form, selection, start)
+
+    async def run() -> dict[str, Any]:
+        result, place, error = await _run_for_a_while(answers, params, selection, start, so_far)
+        return {"result": asdict(result), "place": place, "error": error and {**error.data, "status": error.status}}
+
+    stored = await form.run_in_parts(run)
+    result, error = JobsResult(**stored["result"]), dict(stored["error"] or {})
+    status = error.pop("status", 200)
+    page = _page(params, selection, result, BatchCursor(*stored["place"]) if stored["place"] else None, error)
+    if page.data["next"] or form.is_for_program:
+        return replace(page, status=status)
+    conditions = [f"{FILTERS[name].replace('_', ' ')} {text}" for name, text in page.data["filter"].items()]
+    return result.answer(f"the jobs with {', '.join(conditions)}" if conditions else "all jobs")
+
+
+def filters_of(form: Submission) -> QueryParams:
+    """The filter of a command."""
+    return QueryParams([item for item in form.parameters.multi_items() if item[0] in FILTERS])
+
+
+def question_of(form: Submission) -> QueryParams:
+    """The parameters of the question that *form* answers. An invalid delay is left out."""
+    names = [*FILTERS, "order", "dependent"]
+    with suppress(RequestRefused):
+        actions.when(_options(form.parameters))
+        names += ["in", "unit"]
+    return QueryParams([item for item in form.parameters.multi_items() if item[0] in names])
+
+
+async def _run_for_a_while(
+    answers: SharedAnswers, params: Mapping[str, str], selection: Selection, start: BatchCursor, result: JobsResult
+) -> tuple[JobsResult, BatchCursor | None, Page | None]:
+    """Add to *result*. Also return the place at which to go on, and the page of an error that has ended the work."""
+    command, deadline = result.command, time.monotonic() + REQUEST_BUDGET_S
     job_command = actions.job_command(command, _fields(params))
-    deadline = time.monotonic() + REQUEST_BUDGET_S
-    if not after:
-        await _check(answers, job_command, selection)
+    place: BatchCursor | None = start
     try:
         parts: list[Selection] = []
-        if not (after or round_) or job_command.changes_matches(selection):
+        if not (start.after or start.round) or job_command.changes_matches(selection):
             parts = await answers.read_long_operation(partial(job_command.parts, selection=selection, start=place))
         if parts:  # after an error the place is the same, so the next request lists the jobs that are left
             unprocessed = {job_id for part in parts for job_id in part.only_ids or ()}
             for part in parts:
                 async for ids, _ in answers.batches(part, place, paging.BATCH):
                     if ids:
-                        result += await actions.run_job_action(answers, command, ids, _fields(params))
+                        result += await actions.run_batch(answers, command, ids, _fields(params))
                         unprocessed.difference_update(ids)
-            result += ActionResult(
+            result += JobsResult(
                 command,
                 len(
                     await answers.read_long_operation(partial(job_command.changed_by_cascade, unprocessed=unprocessed))
                 ),
             )
-            return _page(params, selection, result, None, {})
+            return result, None, None
         async for ids, next_place in answers.batches(selection, place, paging.BATCH):
             if ids:
-                result += await actions.run_job_action(answers, command, ids, _fields(params))
+                result += await actions.run_batch(answers, command, ids, _fields(params))
             place = next_place
             if time.monotonic() >= deadline:
                 break
     except SupervisorError as error:
-        error_page = page_for_error(error)
-        return replace(_page(params, selection, result, place, error_page.data), status=error_page.status)
-    return _page(params, selection, result, place, {})
+        return result, place, page_for_error(error)
+    return result, place, None
 
 
 async def _check(answers: SharedAnswers, command: JobCommand, selection: Selection) -> None:
@@ -137,7 +184,7 @@ def _fields(params: Mapping[str, str]) -> dict[str, str]:
 def _page(
     params: Mapping[str, str],
     selection: Selection,
-    result: ActionResult,
+    result: JobsResult,
     place: BatchCursor | None,
     extra_data: Mapping[str, Any],
 ) -> Page:

@@ -5,12 +5,12 @@ Always true: it is one transaction, which locks the queues in the order of their
 
 from collections.abc import Mapping
 
-from supervisor.dashboard import parameters
-from supervisor.dashboard.actions import ActionResult, log_action, record_change
+from supervisor.dashboard import parameters, versions
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.pages.queues import filter_queues_by_name, read_queue_overview
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
+from supervisor.dashboard.submissions import Answer, AppliedChange, Submission
 from supervisor.db.connections.dashboard_pool import Conn
 from supervisor.features.queue_limits.api import pause_queue, resume_queue
 
@@ -31,19 +31,22 @@ async def confirmation_page(answers: SharedAnswers, params: Mapping[str, str]) -
     return Page("all_queues.html", f"{command.capitalize()} all that match", data)
 
 
-async def pause_or_resume(answers: SharedAnswers, params: Mapping[str, str], author: str) -> ActionResult:
-    """Pause or resume the queues that match now."""
-    data = (await confirmation_page(answers, params)).data
+async def pause_or_resume(form: Submission) -> Answer:
+    """Pause or resume the queues that match, unless the question has named others."""
+    form.answers.invalidate()
+    data = (await confirmation_page(form.answers, form.parameters)).data
     command, names = data["order"], data["queues"]
 
-    def change(conn: Conn, schema: str) -> int:
+    def run(conn: Conn, schema: str) -> Answer:
+        form.require_shown(versions.of_matching_queues(names))
         if command == "pause":
-            return sum(pause_queue(conn, name, by=author, schema=schema) for name in names)
-        return sum(resume_queue(conn, name, schema=schema) for name in names)
+            changed = [name for name in names if pause_queue(conn, name, by=form.author, schema=schema)]
+        else:
+            changed = [name for name in names if resume_queue(conn, name, schema=schema)]
+        text = f"{len(changed):,} {'queue' if len(changed) == 1 else 'queues'} {command}d"
+        text += f": {', '.join(changed)}." if changed else "."
+        return Answer(
+            f"{command}_all", text, numbers={"done": len(changed)}, change=AppliedChange(command, "queue", changed)
+        )
 
-    changed = await answers.pool.run_and_commit(change)
-    answers.invalidate()
-    record_change(command, "queue", names)
-    for name in names:
-        log_action("dashboard.queue_order", order=command, queue=name)
-    return ActionResult(f"{command}_all", done=changed)
+    return await form.commit("queue", run)

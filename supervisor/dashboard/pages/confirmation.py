@@ -1,22 +1,22 @@
-"""The page that asks before a command reverses or repeats the steps of workflows. It changes nothing.
+"""The page that asks before a command changes several jobs, or reverses, repeats or brings forward work.
 
-A form asks for it with the field `ask`. If the command has no such consequences, there is no page, and it runs at once.
+It changes nothing. A form asks for it with the field `ask`. If a command for one job has no such consequences, there is
+no page, and it runs at once.
 
 Elsewhere: the consequences (control/consequences.py); the commands (actions.py).
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from functools import partial
-from typing import Final
+from urllib.parse import urlencode
 
 from supervisor.control import consequences, paging
 from supervisor.control.commands import JobCommand
 from supervisor.control.job_commands import DEPENDENT_WORK_CHOICES, RetryJobs
-from supervisor.dashboard import actions, csrf
+from supervisor.dashboard import actions, failure_actions, job_groups, versions
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
-
-MAX_PREVIEWED_JOBS: Final = 20_000
+from supervisor.dashboard.submissions import OWN_FIELDS, UNSURE_FIELD, Submission
 
 
 async def preview(answers: SharedAnswers, command: JobCommand, matches: paging.MatchCount) -> consequences.Preview:
@@ -36,59 +36,61 @@ def choices(effects: consequences.Preview, fields: Mapping[str, str]) -> Mapping
     )
 
 
-async def page_for_jobs(answers: SharedAnswers, ids: list[int], form: Sequence[tuple[str, str]]) -> Page | None:
+async def page_for_jobs(form: Submission, ids: list[int], facts: versions.Facts) -> Page | None:
     """The question for a *form* with a command for the jobs *ids*, or None. Raises RequestRefused."""
-    fields = dict(form)
+    fields = form.fields
     order = fields.get("order", "")
     if order == "correct" and not fields.get("retry"):
         return None
     command = (
         actions.retry_command(fields) if order in ("retry", "answer", "correct") else actions.job_command(order, fields)
     )
-    back_path = f"/jobs/{ids[0]}" if len(ids) == 1 else "/jobs"
-    return await _confirmation_page(
-        answers, command, paging.MatchCount(len(ids), ids, False), form, "/jobs/order", back_path
-    )
+    matches = paging.MatchCount(len(ids), ids, False)
+    effects, groups = await preview(form.answers, command, matches), await job_groups.read(form.answers, matches)
+    is_early = command.name == "retry" and groups.not_due
+    if not (len(ids) > 1 or effects.lines or is_early or command.name == "compensate"):
+        return None
+    back = f"/jobs/{ids[0]}" if len(ids) == 1 else "/jobs"
+    return _page(form, command, matches, effects, groups, {"action": "/jobs/order", "back": back, "facts": facts})
 
 
-async def page_for_failure(answers: SharedAnswers, fields: Mapping[str, str], query: str) -> Page | None:
-    """The question for a retry of the dead jobs of a failure, or None. Raises RequestRefused."""
+async def page_for_failure(form: Submission) -> Page | None:
+    """The question for a retry of the dead jobs of a failure. None for other commands. Raises RequestRefused."""
+    answers, fields = form.answers, form.fields
     if fields.get("order") not in ("retry", "canary"):
         return None
-    selection = RetryJobs.select({"failure": actions.failure_of(fields)})
+    selection = RetryJobs.select({"failure": failure_actions.failure_of(fields)})
+    start = await answers.read(partial(paging.initial_cursor, timed=True))
+    limit = job_groups.MAX_PREVIEWED_JOBS
     matches = await answers.read_long_operation(
-        partial(paging.count, selection=selection, max_count=MAX_PREVIEWED_JOBS, kept=MAX_PREVIEWED_JOBS)
+        partial(paging.count, selection=selection, start=start, max_count=limit, kept=limit)
     )
-    return await _confirmation_page(
-        answers,
-        actions.retry_command(actions.failure_retry_fields(fields)),
-        matches,
-        list(fields.items()),
-        f"/failures/order?{query}",
-        "/failures",
-    )
+    command = actions.retry_command(failure_actions.retry_fields(fields))
+    effects, groups = await preview(answers, command, matches), await job_groups.read(answers, matches)
+    query = urlencode({**form.params, "upto": start.upto, "at": start.at})
+    context = {"action": f"/failures/order?{query}", "back": "/failures", "facts": groups.facts()}
+    return _page(form, command, matches, effects, groups, context)
 
 
-async def _confirmation_page(
-    answers: SharedAnswers,
+def _page(
+    form: Submission,
     command: JobCommand,
     matches: paging.MatchCount,
-    form: Sequence[tuple[str, str]],
-    action: str,
-    back_path: str,
-) -> Page | None:
-    effects = await preview(answers, command, matches)
-    if not effects.lines and command.name != "compensate":
-        return None
+    effects: consequences.Preview,
+    groups: job_groups.JobGroups,
+    context: Mapping[str, object],
+) -> Page:
     jobs = f"job {matches.ids[0]}" if matches.total == 1 else f"{'at least ' * matches.more}{matches.total:,} jobs"
+    label = f"{command.verb.capitalize()} {jobs}{' with a canary' * (form.fields.get('order') == 'canary')}"
     hints = {
+        **context,
         "lines": effects.lines,
-        "choices": choices(effects, dict(form)),
-        "effect": command.effect,
-        "label": f"{command.verb.capitalize()} {jobs}",
-        "fields": [(name, value) for name, value in form if name not in ("ask", csrf.FIELD)],
-        "action": action,
-        "back": back_path,
+        "groups": groups,
+        "choices": choices(effects, form.fields),
+        "command": command,
+        "label": label,
+        "fields": [item for item in form.items if item[0] not in OWN_FIELDS or item[0] == UNSURE_FIELD],
+        "submission": form.id,
         "document": None,
     }
-    return Page("confirmation.html", f"{hints['label']}?", {"changed": False, **effects.document()}, hints)
+    return Page("confirmation.html", f"{label}?", {"changed": False, **effects.document()}, hints)

@@ -16,10 +16,10 @@ from supervisor.control.family_notices import NoticeLine, lines_of
 from supervisor.control.handler_steps import HandlerStep, steps_of
 from supervisor.control.signals import awaited_signals
 from supervisor.control.time_spent import Period, format_precise_duration, totals_by_activity
-from supervisor.dashboard import family
-from supervisor.dashboard.actions import FORCE_GRACE_S, JOB_COMMANDS
+from supervisor.dashboard import family, versions
 from supervisor.dashboard.correction import edit_form_fields
 from supervisor.dashboard.error_pages import RequestRefused
+from supervisor.dashboard.job_results import FORCE_GRACE_S, JOB_COMMANDS
 from supervisor.dashboard.pages import retry
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SEARCH_BUDGET_S, SharedAnswers
@@ -135,23 +135,11 @@ def _caught_timeouts(row: Mapping[str, Any], steps: list[HandlerStep]) -> list[H
     return caught + [step for step in steps if step.timed_out and step is not fatal]
 
 
-async def refusal_page(answers: SharedAnswers, job_id: int, fields: Mapping[str, str], refusal: RequestRefused) -> Page:
-    """The page of this job, with a form as it was sent and the reason for its *refusal*."""
-    try:
-        job_page = await page(answers, job_id)
-    except RequestRefused:  # there is no such job
-        raise refusal from None
-    hints = {
-        **job_page.extra_context,
-        "refused": {"fields": fields, "text": refusal.detail},
-        "document": f"/jobs/{job_id}.json",
-    }
-    return replace(job_page, extra_context=hints, refresh_s=None, status=refusal.status_code)
-
-
 async def page(answers: SharedAnswers, job_id: int) -> Page:
     """The page of this job. Raises RequestRefused if it does not exist."""
     await answers.report_viewer()
+    # Read first: if the job changes in between, its forms are refused rather than applied to what was not shown.
+    facts = {} if job_id >= 2**63 else await answers.pool.run_read_only(versions.of_jobs, [job_id])
     job = None if job_id >= 2**63 else await answers.pool.run_read_only(_describe, job_id)
     if job is None:
         raise RequestRefused(
@@ -276,7 +264,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "forecast_text": None if forecast is None else format_forecast(forecast, datetime.now(UTC)),
             "steps": steps,
             "unanswered_steps": unanswered_steps,
-            "refused": None,
+            "facts": facts,
             "stuck": stuck[0].words if stuck else None,
             "editable": edit_form_fields(row["payload"]),
             "waits": [step for step in steps if step.waits and (row["waiting"] or row["status"] == "running")],

@@ -16,9 +16,9 @@ from starlette.datastructures import QueryParams
 from supervisor.control import filter_choices, paging
 from supervisor.control.retry_preview import NO_PLAIN_RETRY
 from supervisor.control.selection import CONDITIONS, Selection, parse_filter_values, select, status_choices
-from supervisor.dashboard import job_counts, parameters
-from supervisor.dashboard.actions import JOB_COMMANDS
+from supervisor.dashboard import job_counts, parameters, versions
 from supervisor.dashboard.error_pages import RequestRefused
+from supervisor.dashboard.job_results import JOB_COMMANDS
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SEARCH_BUDGET_S, SharedAnswers
 from supervisor.db.queries import dashboard as dashboard_sql
@@ -114,6 +114,7 @@ async def page(answers: SharedAnswers, params: Mapping[str, str], *, data_only: 
         "compensated_ids": await answers.pool.run_read_only(dashboard_sql.ids_with_new_idempotency_keys, ended)
         if ended
         else (),
+        "facts": await answers.pool.run_read_only(versions.of_jobs, ids) if ids else {},
         "totals": totals,
         "suggestions": await _filter_suggestions(answers, job_page),
         "choices": status_choices(),

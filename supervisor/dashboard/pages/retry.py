@@ -11,7 +11,7 @@ from typing import Any, Final
 from supervisor.control import consequences, retry_preview
 from supervisor.control.handler_steps import HandlerStep, steps_of
 from supervisor.control.job_commands import RetryJobs
-from supervisor.dashboard import parameters
+from supervisor.dashboard import parameters, versions
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
@@ -54,6 +54,7 @@ async def page(answers: SharedAnswers, job_id: int, params: Mapping[str, str]) -
         raise RequestRefused(409, f"Job {job_id} is {row['status']}. Only a dead or cancelled job can be retried.")
     if row["reason"] == "committed":
         raise RequestRefused(409, f"Job {job_id} cannot be retried, because its transaction is committed.")
+    facts = await answers.pool.run_read_only(versions.of_jobs, [job_id])
     step_rows = await answers.pool.run_read_only(operator_sql.job_steps, job_id, limit=MAX_STEPS, chars=0)
     names = [step.name for step in restartable_steps(steps_of({**row, "steps": step_rows}))]
     if from_step is not None and from_step not in names:
@@ -71,4 +72,4 @@ async def page(answers: SharedAnswers, job_id: int, params: Mapping[str, str]) -
     needs_confirmation = preview.has_dependent_work_choice or any(
         consequence.first != job_id or consequence.effect in _UNLISTED_EFFECTS for consequence in preview.found
     )
-    return Page("retry.html", f"Retry job {job_id}", data, {"needs_confirmation": needs_confirmation})
+    return Page("retry.html", f"Retry job {job_id}", data, {"needs_confirmation": needs_confirmation, "facts": facts})

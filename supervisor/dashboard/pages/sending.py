@@ -7,9 +7,11 @@ from supervisor.client.signals import DEFAULT_KEEP_S
 from supervisor.dashboard.actions import json_value
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.render import Page
+from supervisor.dashboard.submissions import ID_FIELD
+from supervisor.dashboard.versions import Facts
 
 
-def confirmation_page(job_id: int, fields: Mapping[str, str]) -> Page:
+def confirmation_page(job_id: int, fields: Mapping[str, str], facts: Facts) -> Page:
     """The page for a form of a job's page. Raises RequestRefused if the value is not JSON."""
     command = fields.get("order", "")
     if command not in ("signal", "send"):
@@ -18,4 +20,5 @@ def confirmation_page(job_id: int, fields: Mapping[str, str]) -> Page:
     text = fields.get("value", "").strip()
     data = {"id": job_id, "order": command, "name": unquote(fields.get(field, "")), "value": json_value(text or "null")}
     hints = {"field": field, "noun": noun, "text": text, "kept_s": DEFAULT_KEEP_S, "document": None}
+    hints |= {"facts": facts, "submission": fields.get(ID_FIELD)}
     return Page("sending.html", f"Send this {noun}?", data, hints)

@@ -32,7 +32,8 @@ function isPaused() {
 
 async function refresh() {
   const signal = AbortSignal.timeout(RESPONSE_TIMEOUT_MS);
-  const response = await fetch(location.href, { headers: { accept: "text/html" }, redirect: "manual", signal });
+  const headers = { accept: "text/html", "x-live-refresh": "1" };
+  const response = await fetch(location.href, { headers, redirect: "manual", signal });
   if (response.type === "opaqueredirect") location.reload(); // the session has ended: show the login page
   if (!response.ok && response.status !== 503) throw new Error(response.status);
   const page = new DOMParser().parseFromString(await response.text(), "text/html");
@@ -44,6 +45,9 @@ async function refresh() {
     else throw new Error(response.status);
     return;
   }
+  // The forms keep the id of their page, so that a refresh between two clicks does not make them two submissions.
+  const submission = document.querySelector("input[name=submission]")?.value;
+  if (submission) for (const field of page.querySelectorAll("input[name=submission]")) field.value = submission;
   document.dispatchEvent(new CustomEvent("fetched", { detail: page }));
   for (const part of document.querySelectorAll("[data-live]")) {
     const newPart = page.getElementById(part.id);

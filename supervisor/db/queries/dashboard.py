@@ -10,6 +10,7 @@ Elsewhere: connections (operator.py, db/connections/dashboard_pool.py); numbers 
 jobs (finding.py).
 """
 
+import json
 from collections.abc import Iterable, Sequence
 from datetime import datetime
 from typing import Any, Final, NamedTuple
@@ -114,3 +115,41 @@ def counts_per_minute(
 def announce_viewer(conn: Connection, schema: str, *, seconds: float) -> None:
     """Tell all supervisors that a page is being watched for *seconds*, so that they report running jobs at once."""
     conn.execute(statement("look", schema), {"seconds": seconds})
+
+
+def note_submission(conn: Connection, schema: str, key: str, answer: object = None) -> bool:
+    """Begin the record of a form, and return whether it is new. With an *answer*, store that in the record."""
+    value = None if answer is None else json.dumps(answer)
+    return bool(rows_sync(conn, schema, "note_submission", name=key, value=value)[0][0])
+
+
+def submission_answer(conn: Connection, schema: str, key: str) -> Any:
+    """The stored answer to a form, or None."""
+    return next((row[0] for row in rows_sync(conn, schema, "submission_answer", name=key)), None)
+
+
+def take_turn(conn: Connection, schema: str, noun: str) -> None:
+    """Keep other forms for things of this sort waiting until the transaction ends."""
+    rows_sync(conn, schema, "take_turn", name=f"{schema} {noun}")
+
+
+class JobVersion(NamedTuple):
+    """What a command for a job depends on. `payload_digest` is None if the payload is large, or is not kept."""
+
+    id: int
+    status: str
+    finished_at: datetime | None
+    run_at: datetime
+    queue: str
+    priority: int
+    payload_digest: str | None
+
+
+def job_versions(conn: Connection, schema: str, ids: Sequence[int]) -> list[JobVersion]:
+    """The versions of those of *ids* that exist."""
+    return [JobVersion(*row) for row in rows_sync(conn, schema, "job_versions", ids=list(ids), most=_PAYLOAD_BYTES)]
+
+
+def job_groups(conn: Connection, schema: str, ids: Sequence[int]) -> list[tuple[str, str, str, int, int]]:
+    """Each kind, status and error among *ids*, its number of jobs, and how many were cancelled before they were due."""
+    return [(row[0], row[1], row[2], row[3], row[4]) for row in rows_sync(conn, schema, "job_groups", ids=list(ids))]

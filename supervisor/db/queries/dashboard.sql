@@ -88,3 +88,44 @@ select case when %(queues)s::text[] is null then '' else t.queue end as queue, t
 --
 -- Sends    a notification that says for how many seconds.
 select pg_notify({channel}, json_build_object('look', %(seconds)s::float8)::text)
+
+
+-- note_submission: record that a form is being carried out, or store the answer to it (functions/085_submissions.sql).
+select {schema}.note_submission(%(name)s::text, %(value)s::jsonb)
+
+
+-- submission_answer: read the answer to a form that has been carried out.
+--
+-- Params   name: the form's key.
+-- Returns  the answer. No row if there is none yet.
+-- Index    submission_pkey.
+select s.answer from {schema}.submission s where s.key = %(name)s::text and s.answer is not null
+
+
+-- take_turn: wait until no other form is comparing and changing things of this sort.
+--
+-- Params   name: a noun such as "queue".
+-- Locks    an advisory lock, until the transaction ends. Operators have no right to lock the rows themselves.
+select pg_advisory_xact_lock(hashtextextended('pg-supervisor form ' || %(name)s::text, 0))
+
+
+-- job_versions: read what a command for a job depends on.
+--
+-- Params   ids. most: a payload that takes more bytes of storage is not read.
+-- Returns  id, status, finished_at, run_at, queue, priority, and a digest of the payload (null: too large, or not kept).
+-- Index    job_pkey, dead_letter_pkey, history_id.
+select j.id, j.status, j.finished_at, j.run_at, j.queue, j.priority,
+       case when pg_column_size(j.payload) <= %(most)s::integer then left(md5(j.payload::text), 8) end
+  from {schema}.jobs_of(%(ids)s::bigint[]) j
+
+
+-- job_groups: count jobs by kind, status and error.
+--
+-- Params   ids.
+-- Returns  kind, status, the first line of the last error ('' if none), how many jobs, and how many of them were cancelled
+--          before a due time that is still to come.
+-- Index    job_pkey, dead_letter_pkey, history_id.
+select j.kind, j.status, coalesce(left(split_part(j.last_error, E'\n', 1), 200), ''), count(*),
+       count(*) filter (where j.status = 'cancelled' and j.run_at > now() and j.run_at < '9999-01-01')
+  from {schema}.jobs_of(%(ids)s::bigint[]) j
+ group by 1, 2, 3

@@ -28,6 +28,10 @@ _QUIET_S: Final = 120
 _QUIET_GAPS: Final = 5
 _MAX_DISTINCT_FAILURES: Final = 10_000  # the maximum number of distinct failures to read
 _WORD_WITH_DIGIT: Final = "[[:alnum:]_]*[0-9][[:alnum:]_.:+-]*"  # as in failure_of
+_HTTP_STATUS: Final = (  # as in failure_of
+    r"((?:http(?:/[0-9.]+)?|status|code|error|response|returned|responded with|got)[ :='\"(\[]+"
+    r"|^(?=[0-9]+(?:, message| client error| server error)))(30[0-8]|4[0-5][0-9]|5[0-2][0-9])(?![0-9a-z_]|[.:-][0-9])"
+)
 _ID: Final = re.compile("[0-9a-f]{12}")
 
 
@@ -88,6 +92,17 @@ class Failure(NamedTuple):
 def format_job_count(number: int) -> str:
     """A count of jobs as text. At the limit there may be more."""
     return count(number, number >= MAX_COUNTED)
+
+
+def without_numbers(error: str) -> str:
+    """*error* with "#" for each word with a digit, except an HTTP status and the name of the exception."""
+    name, colon, message = error.partition(": ")
+    if not name.replace(".", "").isidentifier():
+        name, colon, message = "", "", error
+    status = re.search(_HTTP_STATUS, message, re.IGNORECASE)
+    start, end = status.span(2) if status else (0, 0)
+    before, after = (re.sub(r"\b\w*[0-9][\w.:+-]*", "#", part) for part in (message[:start], message[end:]))
+    return name + colon + before + message[start:end] + after
 
 
 def check_failure_id(name: str, failure: object) -> str:
