@@ -208,6 +208,7 @@ ledger:
 	@sh scripts/venv.sh dev
 	@.venv/bin/python -m tests.durable.ledger $(ARGS)
 	@$(if $(ARGS),,.venv/bin/python -m tests.durable.ledger --nested --programs 1000)
+	@$(if $(ARGS),,.venv/bin/python -m tests.durable.ledger --keys --programs 300)
 
 .PHONY: cancellations
 cancellations:

@@ -86,6 +86,7 @@ select n, $ended + 1 - n as id, 'aged-rest:' || n as key, now() + interval '30 d
   from generate_series(1, $keys) n;
 insert into {schema}.result (job_id, value, expires_at) select id, '1', later from aged_rest;
 insert into {schema}.run_log (job_id, claims, expires_at, logged, attempt, worker, lines) select id, 1, later, 0, 1, 'aged', '[]' from aged_rest;
+insert into {schema}.cause (job_id, parent, type, seed, check_at) select id, id - 1, 'gather', md5(key)::uuid, later from aged_rest;
 insert into {schema}.unique_hold (unique_key, job_id, until, states) select key, id, later, '{queued, running, done}' from aged_rest;
 insert into {schema}.signal (name, value, expires_at) select key, '1', later from aged_rest;
 insert into {schema}.rate (key, started_at, until) select key, now(), later from aged_rest;

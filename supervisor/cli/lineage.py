@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from rich.console import Console
 
-    from supervisor.control.lineage import Lineage
+    from supervisor.control.lineage import JobLineage
 
 
-def show_descendants(out: Console, job_id: int, lineage: Lineage) -> None:
+def show_descendants(out: Console, job_id: int, lineage: JobLineage) -> None:
     """Print a table of the descendants, if there are any."""
     from rich.text import Text
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.control.family_notices import MAX_LISTED, FamilyNotice
-from supervisor.control.lineage import Lineage, read_lineage
+from supervisor.control.lineage import JobLineage, read_lineage
 from supervisor.control.story import Story, follow_up_label, tell
 from supervisor.db.queries import messages as messages_sql
 from supervisor.db.queries import operator as operator_sql
@@ -31,7 +31,7 @@ class JobDescription(NamedTuple):
     mailbox: messages_sql.Mailbox
     follow_up_kind: str | None = None
     notices: tuple[FamilyNotice, ...] = ()
-    lineage: Lineage = Lineage()
+    lineage: JobLineage = JobLineage()
 
     @property
     def row_with_steps(self) -> dict[str, Any]:

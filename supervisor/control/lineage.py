@@ -17,7 +17,7 @@ from supervisor.db.queries import operator as operator_sql
 from supervisor.features.causes import queries as causes_sql
 
 if TYPE_CHECKING:
-    from supervisor.features.causes.queries import Cause
+    from supervisor.features.causes.queries import CauseRow
     from supervisor.model.connections import SyncConn
 
 MAX_RELATIVES: Final = 25
@@ -25,7 +25,7 @@ NOT_KEPT: Final = "no longer kept"
 
 
 @dataclass(frozen=True, slots=True)
-class Origin:
+class JobCause:
     """Why a job exists.
 
     Attributes:
@@ -53,27 +53,27 @@ class Descendant:
     kind: str | None
     status: str
     depth: int
-    cause: Origin
+    cause: JobCause
 
 
 @dataclass(frozen=True, slots=True)
-class Lineage:
+class JobLineage:
     """A job's cause and its nearest descendants, each followed by its own. *is_cut*: there are more."""
 
-    cause: Origin | None = None
+    cause: JobCause | None = None
     descendants: tuple[Descendant, ...] = ()
     is_cut: bool = False
 
 
-def read_lineage(conn: SyncConn, schema: str, job_id: int) -> Lineage:
+def read_lineage(conn: SyncConn, schema: str, job_id: int) -> JobLineage:
     """Read the family of the job *job_id*, generation by generation."""
-    causes: list[Cause] = []
+    causes: list[CauseRow] = []
     generation = [job_id]
     while generation and len(causes) <= MAX_RELATIVES:
         found = causes_sql.caused_by(conn, schema, generation, MAX_RELATIVES + 1 - len(causes))
         causes += found
         generation = [cause.job_id for cause in found]
-    by_parent: dict[int | None, list[Cause]] = defaultdict(list)
+    by_parent: dict[int | None, list[CauseRow]] = defaultdict(list)
     for cause in sorted(causes[:MAX_RELATIVES]):
         by_parent[cause.parent].append(cause)
     ids = [cause.job_id for cause in causes[:MAX_RELATIVES]]
@@ -83,22 +83,22 @@ def read_lineage(conn: SyncConn, schema: str, job_id: int) -> Lineage:
         for cause in by_parent[parent]:
             job = jobs.get(cause.job_id, {"kind": None, "status": NOT_KEPT, "waiting": False})
             status = "waiting" if job["waiting"] else job["status"]
-            yield Descendant(cause.job_id, job["kind"], status, depth, _origin(cause))
+            yield Descendant(cause.job_id, job["kind"], status, depth, _described(cause))
             yield from below(cause.job_id, depth + 1)
 
     own = causes_sql.cause_of(conn, schema, job_id)
-    return Lineage(own and _origin(own), tuple(below(job_id, 1)), len(causes) > MAX_RELATIVES)
+    return JobLineage(own and _described(own), tuple(below(job_id, 1)), len(causes) > MAX_RELATIVES)
 
 
-def _origin(cause: Cause) -> Origin:
+def _described(cause: CauseRow) -> JobCause:
     if cause.tick is not None:
         occasion = "run by hand at" if cause.type == "manual_run" else "for"
         text = f"the schedule {cause.name!r}, {occasion} {format_utc(cause.tick)}"
-        return Origin(cause.type, None, None, None, cause.name, cause.tick.isoformat(), text)
+        return JobCause(cause.type, None, None, None, cause.name, cause.tick.isoformat(), text)
     if cause.type in ("when_dead", "on_failure"):
         text = f"failure {cause.number} of job {cause.parent} ({cause.type})"
     elif cause.name is None:
         text = f"job {cause.parent}"
     else:
         text = f"step {cause.name!r} of job {cause.parent}" + (f", at position {cause.number}" if cause.number else "")
-    return Origin(cause.type, cause.parent, cause.name, cause.number, None, None, text)
+    return JobCause(cause.type, cause.parent, cause.name, cause.number, None, None, text)

@@ -24,7 +24,7 @@ from typing import Any, Final
 
 from supervisor.control import time_spent
 from supervisor.control.handler_steps import HandlerStep, format_utc, steps_of
-from supervisor.control.lineage import Lineage
+from supervisor.control.lineage import JobLineage
 from supervisor.control.time_spent import Period, RecordedRun
 from supervisor.model.steps import COMPENSATION_SUFFIX
 from supervisor.model.transitions import RUN_ENDS
@@ -133,7 +133,7 @@ class Story:
     steps: tuple[Step, ...]
     unknown: tuple[str, ...]
     periods: tuple[Period, ...] = ()
-    lineage: Lineage = field(default_factory=Lineage)
+    lineage: JobLineage = field(default_factory=JobLineage)
 
     def document(self) -> dict[str, Any]:
         """Return the event history as JSON-like data in which times are datetimes."""
@@ -200,7 +200,7 @@ def tell(row: Mapping[str, Any], now: datetime) -> Story:
     ordered = [replace(step, to_come=step.at is not None and step.at > now) for step in ordered]
     unknown = tuple(_describe_gaps(row, entries))
     periods = time_spent.divide_time(known_periods, row["created_at"], until)
-    events, lineage = tuple(_with_intervals(ordered)), row.get("lineage", Lineage())
+    events, lineage = tuple(_with_intervals(ordered)), row.get("lineage", JobLineage())
     return Story(row["id"], row["kind"], row["queue"], row["status"], events, unknown, periods, lineage)
 
 
@@ -250,7 +250,7 @@ def _enqueue_events(row: Mapping[str, Any], entries: list[Mapping[str, Any]]) ->
     queue = next((name for move in moves for name in move), row["queue"])
     created, due = row["created_at"], row["run_at"]
     is_immediate = (due - created).total_seconds() < _IMMEDIATE_S
-    cause = row.get("lineage", Lineage()).cause
+    cause = row.get("lineage", JobLineage()).cause
     because = "" if cause is None else f" because of {cause.text}"
     yield Step(
         created, "enqueued", f"enqueued in queue {queue}{because}" + (", due immediately" if is_immediate else "")

@@ -215,7 +215,7 @@ class Runs:
         self.adapter = adapter
         self.schema = schema
         self.queue = queue
-        self.session = secrets.randbits(63)
+        self.session = secrets.randbits(63) or 1
         self._steps: ConnectionStore | None = None
 
     def start(self) -> Actions[None]:
@@ -240,7 +240,7 @@ class Runs:
 
     def inline_run(self, job: ClaimedJob) -> InlineRun:
         """The next run of *job*."""
-        return InlineRun(job, self.shared_services(job), drained=True)
+        return InlineRun(job, self.shared_services(job), drain_session=self.session)
 
     def ended(self, inline_run: InlineRun) -> None:
         """A handler has ended, and its end is not stored yet."""

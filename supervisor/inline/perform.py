@@ -84,8 +84,8 @@ class InlineRun:
     Args:
         shared: What the Job object of the handler needs from its surroundings (job_services.py).
         cancel: Ask the handler to stop as soon as it has begun.
-        drained: The caller is a test that may have enqueued for several tenants, so `on_enqueue` hooks must not see its
-            context variables.
+        drain_session: The session of `drain`, if that runs the job. Its test may have enqueued for several tenants, so
+            `on_enqueue` hooks must not see the test's context variables.
 
     Attributes:
         value: What the handler has returned.
@@ -93,12 +93,14 @@ class InlineRun:
 
     services: ClassVar[type[Services]] = Services
 
-    def __init__(self, job: ClaimedJob, shared: SharedServices, *, cancel: bool = False, drained: bool = False) -> None:
+    def __init__(
+        self, job: ClaimedJob, shared: SharedServices, *, cancel: bool = False, drain_session: int = 0
+    ) -> None:
         self.run = Run(job, 0)
         self.exception: BaseException | None = None
         self.value: object = None
         self._cancel = cancel
-        self._drained = drained
+        self._drain_session = drain_session
         self._shared = shared
         shared.hooks.start_values.update(start_value_overrides)
 
@@ -152,9 +154,9 @@ class InlineRun:
     def _as_parent(self, handler: Handler[...]) -> Iterator[None]:
         """Let the jobs that are added in the block inherit from this one."""
         context_token = parent_headers.set(shared_batch_headers([self.run.job.headers], handler.batch_by))
-        run_token = drained_run.set((self.run, self._shared.transactions.session()) if self._drained else None)
+        run_token = drained_run.set((self.run, self._drain_session) if self._drain_session else None)
         try:
-            with hidden_from_hooks() if self._drained else nullcontext():
+            with hidden_from_hooks() if self._drain_session else nullcontext():
                 yield
         finally:
             drained_run.reset(run_token)

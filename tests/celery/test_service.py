@@ -108,3 +108,10 @@ def test_a_task_gets_its_final_state_in_any_queue(db, service):
     wait_until(lambda: shop.app.control.ping(timeout=0.01), PATIENCE_S)
     with pytest.raises(TaskRevokedError):
         shop.add.apply_async((1, 1), queue="unserved", expires=0.01).get(timeout=PATIENCE_S)
+
+
+def test_a_task_that_another_has_sent_knows_its_cause(db, service):
+    service(arguments=["--celery", APP], processes=1)
+    assert (shop.add.s(1, 2) | shop.add.s(3)).delay().get(timeout=PATIENCE_S) == 6
+    first, second = (job_id for [job_id] in db.rows("select id from supervisor.jobs where kind = 'add' order by id"))
+    assert db.rows("select job_id, parent from supervisor.cause where parent is not null") == [(second, first)]

@@ -60,6 +60,20 @@ def test_a_filter_keeps_a_value_that_is_not_among_its_choices(admin):
     assert b'<option value="dead,running" selected>' in admin.get(f"{JOBS}?status=dead&status=running").content
 
 
+def test_a_job_shows_its_cause_and_its_descendants(db, admin):
+    [order], [webhook] = enqueue(db, "order"), enqueue(db, "webhook")
+    db.execute(
+        "insert into supervisor.cause (job_id, parent, type, name) values (%s, %s, 'enqueue', %s)",
+        [webhook, order, EVIL],
+    )
+    page = admin.get(f"{JOBS}{order}/change/").content.decode()
+    assert f"{JOBS}{webhook}/change/" in page.partition('id="caused"')[2]
+    assert EVIL not in page
+    assert f"of job {order}" in admin.get(f"{JOBS}{webhook}/change/").content.decode()
+    listed = admin.get(f"{JOBS}?descendants_of={order}").context["cl"].result_list
+    assert [job.pk for job in listed] == [webhook]
+
+
 def test_a_capped_count_is_marked(db, admin, monkeypatch):
     monkeypatch.setattr("supervisor.django.admin.MOST_COUNTED", 3)
     for added, is_capped in ((3, False), (1, True)):

@@ -254,3 +254,14 @@ def test_survives_takes_a_task(site, play):
 
 def test_a_task_with_the_payload_of_a_handler_is_shown_its_form(site, play):
     assert 'Move number into "kwargs"' in run_job(NewJob(double.module_path, {"number": 7})).error
+
+
+def test_a_task_knows_the_step_that_enqueued_it(site, play):
+    def flow(job: SyncJob) -> None:
+        job.step("start", double.enqueue, 1)
+
+    with transaction.atomic():
+        task_id = play(flow).id
+        with site.cursor() as cursor:
+            cursor.execute("select job_id, parent, name from supervisor.cause")
+            assert cursor.fetchall() == [(task_id, task_id - 1, "start")]

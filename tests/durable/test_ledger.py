@@ -52,3 +52,10 @@ def test_nesting_finds_the_faults_of_release_0_8_0():
     code, _, said = run("--seed=1", "--nested", "--programs=60", "--release=0.8.0", module=LEDGER)
     assert code == 1, said
     assert all(f"other {what}" in said for what in ("resources", "reversals")), said
+
+
+@pytest.mark.timeout(3000 if FULL else 600)
+def test_no_two_jobs_share_a_key():
+    code, figures, said = run("--seed=1", "--keys", f"--programs={300 if FULL else 15}", module=LEDGER)
+    assert (code, figures.get("violations")) == (0, 0), said
+    assert all(figures.get(what) for what in ("keys", "restarts", "retries")), said

@@ -13,7 +13,7 @@ from supervisor.db.arrays import numbers
 from supervisor.db.fetch import rows_sync
 
 
-class Cause(NamedTuple):
+class CauseRow(NamedTuple):
     """A row of the table `cause`. Migration 0061 describes the fields."""
 
     job_id: int
@@ -24,11 +24,11 @@ class Cause(NamedTuple):
     tick: datetime | None
 
 
-def cause_of(conn: Connection[Any], schema: str, job_id: int) -> Cause | None:
+def cause_of(conn: Connection[Any], schema: str, job_id: int) -> CauseRow | None:
     """Why the job exists. None if an application has enqueued it."""
-    return next(map(Cause._make, rows_sync(conn, schema, "job_cause", id=job_id)), None)
+    return next(map(CauseRow._make, rows_sync(conn, schema, "job_cause", id=job_id)), None)
 
 
-def caused_by(conn: Connection[Any], schema: str, ids: Sequence[int], most: int) -> list[Cause]:
+def caused_by(conn: Connection[Any], schema: str, ids: Sequence[int], most: int) -> list[CauseRow]:
     """Up to *most* jobs that the jobs *ids* have caused directly."""
-    return [*map(Cause._make, rows_sync(conn, schema, "caused_jobs", ids=numbers(ids), most=most))]
+    return [*map(CauseRow._make, rows_sync(conn, schema, "caused_jobs", ids=numbers(ids), most=most))]

@@ -7,6 +7,7 @@ python -m tests.durable.ledger --seed 1 --first 17 --programs 1    one program, 
 python -m tests.durable.ledger --programs 100 --release 0.6.0  against a release
 python -m tests.durable.ledger --programs 1000 --moved         steps against child jobs
 python -m tests.durable.ledger --programs 1000 --nested        the same, when child jobs and compensations fail
+python -m tests.durable.ledger --programs 300 --keys           no two jobs share a key
 
 programs.py    a family of workflows from a seed
 shop.py        the handlers that run a program, and what their steps do
@@ -14,6 +15,7 @@ books.py       the ledger, which compares effects with previews
 incident.py    one program's commands, deploys and repairs
 moved.py       the same program with steps moved into child jobs
 nested.py      resources with fixed names, created by steps or by nested child jobs
+keys.py        equal jobs that restart and fail repeatedly
 
 Jobs run through `drain`, so only the commands of nested.py meet a running job.
 """

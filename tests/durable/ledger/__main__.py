@@ -12,7 +12,7 @@ from random import Random, SystemRandom
 import structlog
 
 from supervisor.errors import WorkflowWarning
-from tests.durable.ledger import moved, nested, shop
+from tests.durable.ledger import keys, moved, nested, shop
 from tests.durable.ledger.books import Violation
 from tests.durable.ledger.incident import Incident
 from tests.support.database import Database
@@ -46,6 +46,7 @@ def main() -> int:
     words.add_argument("--release", help="run against this release, such as 0.6.0")
     words.add_argument("--moved", action="store_true", help="compare steps with child jobs, and give no commands")
     words.add_argument("--nested", action="store_true", help="the same, with interruptions and failing compensations")
+    words.add_argument("--keys", action="store_true", help="only check keys, in families of equal jobs that restart")
     words.add_argument("--pg", default="18")
     asked = words.parse_args()
     if asked.release:
@@ -54,7 +55,7 @@ def main() -> int:
     logging.disable()  # programs fail on purpose
     structlog.configure(logger_factory=structlog.ReturnLoggerFactory(), processors=[lambda *_: ""])
     warnings.simplefilter("ignore", WorkflowWarning)
-    comparison = nested if asked.nested else moved if asked.moved else None
+    comparison = keys if asked.keys else nested if asked.nested else moved if asked.moved else None
     (comparison or shop).declare()
     servers, began = Servers(), time.monotonic()
     totals, violations = Counter(seed=asked.seed, programs=asked.programs, violations=0), defaultdict(list)

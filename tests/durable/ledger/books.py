@@ -65,6 +65,7 @@ class Books:
         self._events: list[Event] = []
         self._named: defaultdict[int, set[tuple[str | None, str]]] = defaultdict(set)
         self._keys: dict[tuple[int, str], str] = {}
+        self._owners: defaultdict[str, set[int]] = defaultdict(set)
         self._payments: dict[tuple[object, ...], str] = {}
         self._once: set[object] = set()
         self._attempted_at: dict[tuple[int, str], int] = {}
@@ -83,7 +84,16 @@ class Books:
         self._ran.add((job, step))
         self._attempted_at.setdefault((job, step), len(self.history))
 
+    def owns(self, job: int, key: str) -> None:
+        self.totals["keys"] += key not in self._owners
+        self._owners[key].add(job)
+
+    def check_keys(self) -> None:
+        if shared := [jobs for jobs in self._owners.values() if len(jobs) > 1]:
+            raise Violation(f"shared key: of the jobs {shared[0]}")
+
     def does(self, job: int, step: str, where: str, key: str) -> None:
+        self.owns(job, key)
         if (earlier := self._keys.get((job, where))) is not None:
             self._events.append(Event("repeat" if earlier == key else "renew", job, step))
         self._keys[job, where] = key
@@ -174,6 +184,7 @@ class Books:
 
     def settle(self) -> list[Event]:
         """Check and return the events since the last call. All due jobs must have run."""
+        self.check_keys()
         events, self._events = self._events, []
         self.history += [f"    did {one.what} {one.step} of {one.job}" for one in events]
         for one in events:

@@ -57,6 +57,7 @@ async def verify(job: Job, name: str, where: str, rejects: bool) -> None:
 
 
 async def leg(job: Job, gather: str, where: str, payment: str) -> tuple[int, str, str]:
+    Shop.current.books.owns(job.id, job.step_key("leg"))
     if job.kind == "unreliable leg":
         _fail(job, Cancel)
     return int(job.headers["supervisor-parent-job"]), gather, str(job.id)
@@ -68,6 +69,7 @@ async def nothing() -> None: ...
 async def refund(job: Job, receipt: tuple[int, str, str]) -> None:
     if Shop.current.refunds_fail:
         raise Cancel("the bank is closed")
+    Shop.current.books.owns(job.id, job.step_key())
     Shop.current.books.reverses(*receipt, by=job.id)
 
 
