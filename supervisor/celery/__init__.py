@@ -14,7 +14,9 @@ Always true: nothing of Celery is replaced. What Celery does not document as an 
 Elsewhere: what has no meaning here (check.py); the page for users (docs/from-celery.md).
 """
 
-from supervisor.celery import internals
+from celery import signals
+
+from supervisor.celery import beat_command, hiding, internals
 from supervisor.celery.backend import Backend
 from supervisor.celery.database import commit_with
 from supervisor.celery.transport import Transport
@@ -22,3 +24,5 @@ from supervisor.celery.transport import Transport
 __all__ = ["Backend", "Transport", "commit_with"]
 
 internals.register_transport("supervisor", "supervisor.celery:Transport")
+internals.connect_first(signals.before_task_publish, hiding.note_arguments)
+signals.beat_init.connect(beat_command.on_beat_init)

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from celery import Task
 
-from supervisor.celery import beat, check_guesses, check_queues, internals, memory
+from supervisor.celery import beat, check_guesses, check_queues, database, internals, memory
 from supervisor.celery.allow_list.entry import (
     NOTE,
     PROBLEM,
@@ -77,11 +77,20 @@ def check_application(
         if entry.rule is not None and entry.unless_set not in settings.model_fields_set:
             subject = f"{feature} of {_format_names(users)}" if feature else ", ".join(users)
             yield entry.rule, f"{subject}: {entry.text}"
+    yield from check_choices(app, settings)
     yield from check_guesses.check_other_applications(app, is_guessed=is_guessed)
     yield from check_guesses.check_scheduler(app)
     yield from _check_schedules(app)
     yield NOTE, _REMOTE_CONTROL_TEXT
     yield NOTE, _priority_order(app)
+
+
+def check_choices(app: Any, settings: Settings) -> Iterator[tuple[str, str]]:
+    """Yield a finding for each choice that the user has yet to make. A supervisor does not start until then."""
+    if settings.model_fields_set.isdisjoint(("queues", "exclude_queues")):
+        yield from check_queues.check_skipped_queues(app)
+    if (problem := database.unchosen_request_transactions()) is not None:
+        yield PROBLEM, problem
 
 
 def check_repeated_signals(left_open: Sequence[str] = ()) -> Iterator[tuple[str, str]]:
@@ -106,8 +115,7 @@ def _format_names(names: list[str]) -> str:
 def _check_settings(app: Any) -> Iterator[FeatureUse]:
     # The backend can also come from the environment or from the constructor.
     for name, value in {"result_backend": None, **internals.changed_settings(app)}.items():
-        is_solo = name == "worker_pool" and "solo" in str(value)
-        entry = SETTINGS.get("worker_concurrency" if is_solo else name, UNKNOWN_FEATURE)
+        entry = SETTINGS.get(name, UNKNOWN_FEATURE)
         if name not in TASK_DEFAULTS and entry.applies_to(app):
             written_name = internals.name_as_written(app, name)
             value_text = f" = {value!r}" if isinstance(value, int | float) or name == "worker_pool" else ""
@@ -210,7 +218,7 @@ def _check_schedules(app: Any) -> Iterator[tuple[str, str]]:
     if (scheduler := beat.scheduler_of(app)) is None:
         return
     if beat.runs_in_supervisors(app):
-        yield NOTE, f"beat: Supervisors run {scheduler}. Stop `celery beat`, or each scheduled task is sent twice."
+        yield NOTE, f"beat: Supervisors run {scheduler}, so `celery beat` refuses to start."
     else:
         yield NOTE, "beat: Supervisors do not send the scheduled tasks yet, so keep `celery beat` running."
 

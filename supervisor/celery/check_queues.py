@@ -17,11 +17,10 @@ from supervisor.celery.allow_list.entry import (
     UNKNOWN_FEATURE,
     WARNING,
     FeatureUse,
-    different,
     unsupported,
 )
 from supervisor.celery.allow_list.queues import EXCHANGE_TYPES, OTHER_QUEUE_ARGUMENT, QUEUE_ARGUMENTS, QUEUE_OPTIONS
-from supervisor.celery.transport import larger_priority_runs_first, queues_on_our_transport
+from supervisor.celery.transport import may_be_rabbitmq, queues_on_our_transport
 from supervisor.model.handler import registry
 
 _BROADCAST: Final = unsupported(
@@ -71,8 +70,7 @@ def uses(app: Any) -> Iterator[FeatureUse]:
     routed_queues = [call.options["queue"] for call in calls if "queue" in call.options]
     queues = {queue.name: queue for queue in (*routed_queues, *app.amqp.queues.values())}
     moved_names = queues_on_our_transport(app.conf.broker_transport_options)
-    scheme = str(app.conf.broker_url or "").partition("://")[0]
-    maybe_rabbitmq = scheme in ("", "supervisor") or larger_priority_runs_first(scheme, has_max_priority=False)
+    maybe_rabbitmq = may_be_rabbitmq(app.conf.broker_url)
     for queue in queues.values():
         yield from _check_exchanges(queue)
         if moved_names is None or queue.name in moved_names:
@@ -80,9 +78,6 @@ def uses(app: Any) -> Iterator[FeatureUse]:
     for call in calls:
         if not _is_bound(app, call.options):
             yield FeatureUse(_NO_BINDING, call.source, "the destination")
-    yield from _check_skipped_queues(
-        app, {queue.name for queue in routed_queues if moved_names is None or queue.name in moved_names}
-    )
 
 
 def _check_exchanges(queue: Any) -> Iterator[FeatureUse]:
@@ -142,20 +137,24 @@ def _matches(binding: Any, key: str) -> bool:
     return bool(binding.exchange.type != "direct" or binding.routing_key == key)  # unknown types have their own finding
 
 
-def _check_skipped_queues(app: Any, routed_queues: set[str]) -> Iterator[FeatureUse]:
-    """Report the queues that `celery worker` without `-Q` would not have worked on."""
+def check_skipped_queues(app: Any) -> Iterator[tuple[str, str]]:
+    """Yield the finding for the queues that `celery worker` without `-Q` would not have worked on."""
+    moved_names = queues_on_our_transport(app.conf.broker_transport_options)
+    routed_queues = {call.options["queue"].name for call in static_call_options(app) if "queue" in call.options}
     # `app.amqp.queues` also has those that routing has added.
     declared_queues = set(app.amqp.Queues(app.conf.task_queues))
+    skipped = sorted(name for name in routed_queues - declared_queues if moved_names is None or name in moved_names)
+    if not skipped:
+        return
     handler_queues = {
         handler.queue
         for kind, handler in registry().items()
         if kind not in app.tasks and not kind.startswith("celery.")
     }
-    entry = different(
-        "`celery worker` without `-Q` skips queues that are not in `task_queues`, but a supervisor works on all "
-        "queues. If you ran it with `-Q`, give the supervisor the same list. If you ran it without, set "
-        f"`SUPERVISOR_QUEUES={','.join(sorted(declared_queues | handler_queues))}` to skip them here too.",
-        unless_set="queues",
+    yield (
+        "queues",
+        f"the queue{'s' * (len(skipped) > 1)} {', '.join(map(repr, skipped))}: `celery worker` without `-Q` skips "
+        "queues that are not in `task_queues`, so they may be meant for other machines. If you ran it with `-Q`, pass "
+        f"the same list as `--queues`. If you ran it without, set `SUPERVISOR_QUEUES="
+        f"{','.join(sorted(declared_queues | handler_queues))}`. To run all queues here, set `SUPERVISOR_QUEUES='*'`.",
     )
-    for name in sorted(routed_queues - declared_queues):
-        yield FeatureUse(entry, f"the queue {name!r}")

@@ -7,6 +7,7 @@ sends its tasks here, and was current until another one was created. Any other m
 from __future__ import annotations
 
 import sys
+from collections.abc import Iterator
 from typing import Any
 
 from supervisor.celery import internals
@@ -36,6 +37,25 @@ def ambiguous_application() -> Any:
 def has_sending_application() -> bool:
     """Whether any application sends its tasks here."""
     return any(map(_is_known_to_use_our_transport, internals.applications()))
+
+
+def check_unmoved_applications() -> Iterator[tuple[str, str]]:
+    """Yield the findings for a Django project in which no application was chosen."""
+    if has_sending_application():
+        return
+    conf = sys.modules["django.conf"]
+    remedy = (
+        'set CELERY_BROKER_TRANSPORT = "supervisor.celery:Transport" in the settings, with the prefix that they use'
+    )
+    if "supervisor" in str(getattr(sys.modules.get(conf.settings.SETTINGS_MODULE), "broker_transport", "")):
+        yield (
+            "refused",
+            f"broker_transport: Django ignores settings in lower case, so no task has moved. Instead, {remedy}.",
+        )
+        return
+    apps = [app for app in _formerly_current_apps() if _reads_django_settings(app)] or [internals.current_application()]
+    if apps[0].main != "default" or hasattr(conf.settings, "CELERY_BROKER_URL"):
+        yield "unmoved", f"broker_transport: To move the tasks, {remedy}."
 
 
 def _formerly_current_apps() -> list[Any]:

@@ -2,7 +2,7 @@
 
     1. the one that this package has pinned: for a transaction of its own, or because a test or a rehearsal runs the job
     2. for a new task: the one of `commit_with`, or Django's inside of `atomic`, if it takes tasks (transactions.py)
-    3. outside of workers and of async code: Django's, unless its transaction has failed or `commit_with` names another
+    3. outside of workers and of async code: Django's, unless its transaction takes no tasks, or `commit_with` is used
     4. one of this process's own, which commits at once
 
 Always true: the state of a running task never waits for a transaction of that task.
@@ -16,11 +16,12 @@ import os
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from contextvars import ContextVar
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
+from supervisor.adapters.operation import Statement
 from supervisor.celery.send_errors import as_kombu_errors
 from supervisor.celery.transactions import CommitWithConnection, adapter_of, has_failed
 from supervisor.db.configured_database import database
@@ -95,7 +96,7 @@ def caller_connection() -> Any:
     if (named_conn := commit_with_connection.get()) is not None:
         return named_conn.conn if named_conn.accepts_tasks() else None
     django_conn = None if _is_async() else _of_django(for_task=True)
-    return django_conn if django_conn is not None and _is_atomic(django_conn) and not has_failed(django_conn) else None
+    return django_conn if django_conn is not None and _is_atomic(django_conn) and _takes_tasks(django_conn) else None
 
 
 @contextmanager
@@ -108,7 +109,7 @@ def connection(*, for_task: bool = False) -> Iterator[Any]:
         with _pool(url).connection() as conn:
             yield conn
     elif _is_async() or (
-        _is_atomic(django_conn) and (commit_with_connection.get() is not None or has_failed(django_conn))
+        _is_atomic(django_conn) and (commit_with_connection.get() is not None or not _takes_tasks(django_conn))
     ):
         from supervisor.adapters.django import conninfo_of
 
@@ -143,6 +144,12 @@ def translate_errors() -> Iterator[None]:
         in_transaction = pinned_connection.get() is not None or caller_connection() is not None
     with as_kombu_errors(in_transaction=in_transaction):
         yield
+
+
+def ping() -> None:
+    """Raise unless the database answers. It need not have the schema yet."""
+    with connection() as conn:
+        adapter_of(conn).fetch(Statement("select 1"))
 
 
 def run_with_retry(work: Callable[[Any], T]) -> T:
@@ -194,6 +201,27 @@ def _configured_url(_variable: str | None) -> str:
 
 def _is_atomic(django_conn: Any) -> bool:
     return django_conn.connection is not None and not django_conn.autocommit
+
+
+def _takes_tasks(django_conn: Any) -> bool:
+    """Whether tasks join the open transaction of *django_conn*."""
+    from supervisor.django.celery_requests import is_bypassed
+
+    return not (has_failed(django_conn) or (this_worker.facts is None and is_bypassed(django_conn)))
+
+
+def unchosen_request_transactions() -> str | None:
+    """The problem and its remedy, if a Django project has not said whether tasks join ATOMIC_REQUESTS."""
+    if (conf := sys.modules.get("django.conf")) is None or not conf.settings.configured:
+        return None
+    from supervisor.django.celery_requests import REMEDY, unchosen_problem
+
+    if (problem := unchosen_problem()) is None:
+        return None
+    with suppress(DatabaseUnavailable):  # then it may be the same database
+        if _of_django(for_task=False) is None:
+            return None
+    return f"ATOMIC_REQUESTS: {problem} {REMEDY}"
 
 
 def _is_async() -> bool:

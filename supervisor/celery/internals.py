@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import nullcontext
 from functools import cache
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, Final
 
 from billiard import current_process
 from billiard.einfo import ExceptionInfo
@@ -24,15 +24,24 @@ from celery.app.utils import find_app
 from celery.exceptions import NotRegistered, TimeLimitExceeded, WorkerLostError
 from celery.result import denied_join_result
 from celery.utils.nodenames import default_nodename
+from celery.utils.saferepr import saferepr
 from celery.worker.request import Request
 from kombu.transport import TRANSPORT_ALIASES
 
 from supervisor.celery.worker_stand_in import worker_of
 
+_OWN_MODULES: Final = ("celery.", "supervisor.celery.")
+
 
 def register_transport(scheme: str, path: str) -> None:
     """Let addresses with *scheme* use the transport at *path*."""
     TRANSPORT_ALIASES.setdefault(scheme, path)
+
+
+def connect_first(signal: Any, receiver: Callable[..., object]) -> None:
+    """Connect *receiver* so that it is called before those that are connected already."""
+    signal.connect(receiver)
+    signal.receivers.insert(0, signal.receivers.pop())
 
 
 def applications() -> list[Any]:
@@ -60,6 +69,21 @@ def _sending_apps() -> list[Any]:
     """The current application comes last, so that its entries win."""
     apps = [app for app in reversed(applications()) if app.configured]
     return [app for app in apps if "supervisor" in f"{app.conf.broker_transport} {app.conf.broker_write_url}"]
+
+
+def usual_reprs(apps: list[Any], header: str, arguments: Any) -> set[str]:
+    """What one of *apps* writes into the *header* `argsrepr` or `kwargsrepr` if the caller leaves that to Celery."""
+    limits = {
+        (getattr(app.amqp, f"{header}_maxsize"), app.conf.get("task_repr_maxlevels", 3))
+        for app in apps
+        if "amqp" in vars(app)
+    }
+    return {saferepr(arguments, size, maxlevels=levels) for size, levels in limits}
+
+
+def is_pooled(client: Any) -> bool:
+    """Whether kombu's connection *client* was taken from a pool, as that of every `delay` is."""
+    return "release" in vars(client)
 
 
 def unregistered_task(app: Any, name: str) -> Any:
@@ -110,14 +134,14 @@ def name_as_written(app: Any, name: str) -> str:
 
 
 def connected_signals(task: Any = None) -> list[str]:
-    """The names of Celery's signals that have a receiver outside of Celery itself.
+    """The names of Celery's signals that have a receiver outside of Celery and this package.
 
     With a *task*, the receivers that are connected to `task_prerun` only for other tasks do not count.
     """
 
     def is_foreign(receiver: Any) -> bool:
         receiver = receiver() if isinstance(receiver, weakref.ReferenceType) else receiver
-        return receiver is not None and not str(getattr(receiver, "__module__", "")).startswith("celery.")
+        return receiver is not None and not str(getattr(receiver, "__module__", "")).startswith(_OWN_MODULES)
 
     def receivers_of(signal: Any) -> list[Any]:
         if task is not None and signal is signals.task_prerun:

@@ -18,8 +18,17 @@ from typing import Any
 
 from celery import signals
 
-from supervisor.celery import beat, database, internals, logs, receiver_errors, removed_log_handlers
-from supervisor.celery.check import check_application, check_repeated_signals
+from supervisor.celery import (
+    beat,
+    database,
+    idle_tasks,
+    internals,
+    logs,
+    pool_size,
+    receiver_errors,
+    removed_log_handlers,
+)
+from supervisor.celery.check import check_application, check_choices, check_repeated_signals
 from supervisor.celery.receiver_errors import send
 from supervisor.celery.worker_stand_in import worker_of
 from supervisor.errors import DatabaseUnavailable
@@ -58,6 +67,12 @@ class _Lifecycle:
         self._repeats_signals = this_worker.facts is not None
         if self._repeats_signals:  # the fork server has no log, so it leaves this to the companion
             receiver_errors.report()
+
+    def processes(self) -> int | None:
+        return pool_size.in_this_supervisor(self._app)
+
+    def refusals(self, settings: Settings) -> list[str]:
+        return [text for _, text in check_choices(self._app, settings)]
 
     def run_companion(self, companion: Companion, settings: Settings) -> None:
         app, worker = self._app, self._worker
@@ -111,6 +126,7 @@ def prepare_workers(app: Any, declare_tasks: Callable[[], None]) -> None:
         with logs.redirecting_print(app, only_in_tasks=not has_only_celery_tasks()):
             app.loader.init_worker_process()
             send(signals.worker_process_init, sender=None)
+            idle_tasks.remember(app)
             # Connect before the first claim. A task that is claimed but has not begun is lost if the machine is.
             with suppress(DatabaseUnavailable), database.connection():
                 pass

@@ -3,6 +3,7 @@
     {"args": [7], "kwargs": {"lang": "en"}, "celery": "the rest of the message, as JSON text"}
 
 `args` and `kwargs` are empty if the serializer hides them, or if the payload has no room for a readable copy.
+They have masks if `argsrepr` or `kwargsrepr` hide them (hiding.py).
 
 Elsewhere: arguments that jsonb would change (arguments.py); which bodies are readable, and their size (bodies.py).
 """
@@ -12,8 +13,8 @@ from __future__ import annotations
 import base64
 import hashlib
 import json
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Any, Final
 
@@ -21,9 +22,10 @@ from kombu import compression, serialization
 from kombu.exceptions import DecodeError
 from kombu.utils import json as typed_json
 
-from supervisor.celery import bodies
+from supervisor.celery import bodies, hiding
 from supervisor.celery.arguments import ReadableArguments, survives_jsonb
 from supervisor.errors import InvalidJob
+from supervisor.model import hidden_arguments
 from supervisor.model.options import MAX_TAG_CHARACTERS
 from supervisor.model.payload import MAX_PAYLOAD_BYTES, encode
 from supervisor.runtime.encryption import seal
@@ -55,6 +57,8 @@ class TaskMessage:
     content_type: str = _JSON
     encoding: str = "utf-8"
     readable: ReadableArguments | None = None
+    hiding_headers: Sequence[str] = ()
+    """Those of `argsrepr` and `kwargsrepr` that hide arguments."""
 
     @classmethod
     def from_kombu(cls, message: dict[str, Any]) -> TaskMessage:
@@ -69,7 +73,8 @@ class TaskMessage:
             )
         if method := headers.pop("compression", None):  # PostgreSQL compresses large values itself
             body = compression.decompress(body, method)
-        return cls(headers, message["properties"], body, message["content-type"], message["content-encoding"])
+        content_type, encoding = message["content-type"], message["content-encoding"]
+        return cls(headers, message["properties"], body, content_type, encoding, None, hiding.hiding_headers(headers))
 
     @classmethod
     def of_job(cls, job_id: int, kind: str, args: Any = (), kwargs: Any = None, celery: str = "{}") -> TaskMessage:
@@ -81,9 +86,8 @@ class TaskMessage:
             if readable is None and (args or kwargs):
                 readable = ReadableArguments(args or [], kwargs or {}, None)
             content_type, encoding = envelope["format"]
-            return cls(
-                headers, envelope["properties"], base64.b64decode(envelope["bytes"]), content_type, encoding, readable
-            )
+            data, hiding_headers = base64.b64decode(envelope["bytes"]), envelope.get(hidden_arguments.MARK, ())
+            return cls(headers, envelope["properties"], data, content_type, encoding, readable, hiding_headers)
         body = envelope.get("body") or f"{json.dumps([args or (), kwargs or {}])[:-1]},{envelope.get('canvas', '{}')}]"
         return cls(headers, envelope.get("properties", {}), body, readable=readable)
 
@@ -103,6 +107,8 @@ class TaskMessage:
         if parts is None or self.content_type not in bodies.PLAIN_TYPES:  # Celery writes these before it serializes
             headers |= {"argsrepr": "(...)", "kwargsrepr": "{...}"}
         envelope: dict[str, Any] = {"headers": headers, "properties": self.properties}
+        if self.hiding_headers or (parts is not None and b"argsrepr" in data and _hides_arguments(parts[2])):
+            envelope[hidden_arguments.MARK] = list(self.hiding_headers)
         if parts is not None and len(data) <= MAX_PAYLOAD_BYTES:
             payload = self._readable_payload(data, parts, envelope)
             if len(data) <= _ALWAYS_FITS_BYTES or len(bodies.to_compact_json(payload)) <= MAX_PAYLOAD_BYTES:
@@ -111,13 +117,24 @@ class TaskMessage:
 
     def _readable_payload(self, data: bytes, parts: tuple[Any, Any, Any], envelope: dict[str, Any]) -> dict[str, Any]:
         args, kwargs, canvas = parts
-        if self.content_type != _JSON or not (survives_jsonb(args) and survives_jsonb(kwargs)):
-            exact_body = {"body": data.decode()} if self.content_type == _JSON else self._exact_body(data)
+        if "argsrepr" in self.hiding_headers:
+            args = hiding.shown_args(args, str(self.headers["argsrepr"]))
+        if "kwargsrepr" in self.hiding_headers:
+            kwargs = hiding.shown_kwargs(kwargs, str(self.headers["kwargsrepr"]))
+        is_text = self.content_type == _JSON and hidden_arguments.MARK not in envelope
+        if not (is_text and survives_jsonb(args) and survives_jsonb(kwargs)):
+            exact_body = {"body": data.decode()} if is_text else self._exact_body(data)
             args, kwargs, digests = ReadableArguments.of(args, kwargs)
             envelope = envelope | exact_body | {"digests": digests}
         elif canvas and any(canvas.values()):
             envelope = envelope | {"canvas": json.dumps(canvas)}
         return {"args": args, "kwargs": kwargs, "celery": typed_json.dumps(envelope)}
+
+    def hiding_like(self, earlier: TaskMessage) -> TaskMessage:
+        """This retry of *earlier*, with the same arguments hidden. Celery forgets that in a retry."""
+        names = [name for name in earlier.hiding_headers if name not in self.hiding_headers]
+        headers = self.headers | {name: earlier.headers[name] for name in names}
+        return replace(self, headers=headers, hiding_headers=[*self.hiding_headers, *names])
 
     def _exact_body(self, data: bytes) -> dict[str, Any]:
         return {"bytes": base64.b64encode(data).decode(), "format": [self.content_type, self.encoding]}
@@ -157,6 +174,13 @@ class TaskMessage:
 def encode_stored_payload(payload: dict[str, Any]) -> str:
     """*payload* as the table has it. In base64, the largest body exceeds the limit of other payloads."""
     return seal(encode(payload, max_bytes=2 * bodies.MAX_BODY_BYTES))
+
+
+def _hides_arguments(parts: Any) -> bool:
+    """Whether a task in these *parts* of a body has `argsrepr` or `kwargsrepr`."""
+    if isinstance(parts, dict):
+        return bool(parts.get("argsrepr") or parts.get("kwargsrepr")) or _hides_arguments([*parts.values()])
+    return isinstance(parts, list) and any(map(_hides_arguments, parts))
 
 
 def _ids_in(signatures: Any) -> Iterator[str]:

@@ -26,7 +26,7 @@ from celery import states
 from celery.exceptions import NotRegistered, TimeLimitExceeded, WorkerLostError
 from kombu.exceptions import KombuError
 
-from supervisor.celery import control, database, internals, interrupting, sending, store
+from supervisor.celery import control, database, idle_tasks, internals, interrupting, sending, store
 from supervisor.celery.backend import Backend
 from supervisor.celery.message import TaskMessage, encode_stored_payload
 from supervisor.celery.sending import SentTask
@@ -78,7 +78,7 @@ class TaskRun:
             if state == states.REJECTED:
                 if task_error.requeue and task.acks_late:
                     self._requeue()
-                self._fail(task_error)
+                self._fail(task_error, has_run=True)
         if isinstance(task_error, Retry | Snooze | Unavailable):  # for Celery the task has failed
             raise Cancel(f"a Celery task cannot raise {type(task_error).__name__}: use self.retry")
         if state == states.FAILURE and not _is_expected(task, task_error):
@@ -117,8 +117,8 @@ class TaskRun:
             raise Cancel("the task was revoked, or has expired")
         raise Snooze(0)
 
-    def _fail(self, error: Exception) -> NoReturn:
-        internals.announce_failure(self._task, self._request, error)
+    def _fail(self, error: Exception, *, has_run: bool = False) -> NoReturn:
+        internals.announce_failure(self._task if has_run else idle_tasks.copy_of(self._task), self._request, error)
         raise error
 
     def _send(self, task: SentTask) -> None:
@@ -135,7 +135,7 @@ class TaskRun:
             (identifier for identifier in (headers["id"], headers["task"]) if identifier in self._successor_names), None
         )
         if is_retry and self._retry is None:
-            self._retry = task
+            self._retry = task._replace(message=task.message.hiding_like(self._message))
         elif database.caller_connection() is not None and self._is_awaited(task.message):
             with database.commit_with(None):  # `replace` raises Ignore, which rolls the task's transaction back
                 sending.enqueue_task(task)
@@ -201,7 +201,7 @@ def announce_dead_or_cancelled(app: Any, job: Job, ended: Ended) -> None:
     """Tell Celery that a job is dead or cancelled, unless its task has done that itself."""
     if ended.reason in (*_ANNOUNCED_REASONS, "payload"):
         return
-    task = app.tasks.get(ended.kind) or internals.unregistered_task(app, ended.kind)
+    task = idle_tasks.copy_of(app.tasks.get(ended.kind) or internals.unregistered_task(app, ended.kind))
     message = TaskMessage.of_job(ended.id, ended.kind, **ended.payload)
     request = _request_of(message, job.queue)
     error = ended.error or ended.reason

@@ -35,6 +35,8 @@ class SentTask(NamedTuple):
     priority: int
     sender_job_id: int | None = None
     """The job of the running task that it retries or replaces."""
+    ttl_s: float | None = None
+    """How long it may wait in its queue once it is due."""
 
 
 def rate_options(task: Any) -> dict[str, Any]:
@@ -57,6 +59,8 @@ def enqueue_task(task: SentTask) -> None:
     if expires is not None:
         now = datetime.now(UTC)
         options["start_within"] = min(max((expires - max(eta or now, now)).total_seconds(), 0.001), MAX_DELAY_S)
+    if task.ttl_s is not None:
+        options["start_within"] = min(task.ttl_s, options.get("start_within", MAX_DELAY_S))
     if limit := message.headers["timelimit"][0]:
         options["timeout"] = float(limit)
     options |= {"queue": task.queue, "priority": task.priority, "run_at": eta, "schema": database.schema()}

@@ -10,20 +10,19 @@ from celery import Task
 
 from supervisor.celery import internals
 from supervisor.model.annotations import inspect_signature
-from supervisor.model.hooks import StartHook, hooks
 from supervisor.model.job import Job
 from supervisor.model.signature import Mismatch
-from supervisor.model.task_parameters import TaskParameters
+from supervisor.model.task_parameters import ParameterList, TaskParameters
 from supervisor.model.task_signature import TaskSignature, call_in
 
 _SIGNALS_WITH_THE_CALL: Final = frozenset({"task_received", "task_prerun"})
-_START_SIGNALS: Final = frozenset({"celeryd_init", "worker_init", "celeryd_after_setup", "worker_process_init"})
-"""`check` does not send these, so it cannot see which receivers they connect in a worker."""
 
 
 @dataclass(frozen=True, slots=True)
 class _CelerySignature(TaskSignature):
     task: Any = None
+    checked: ParameterList | None = None
+    """The parameters with which `delay` compares each call, if it does."""
 
     def _mismatch_of(self, values: Mapping[str, Any], headers: str) -> Mismatch | None:
         """Compare only calls that the payload shows: message.py hides some, and arguments.py quotes some names."""
@@ -33,17 +32,16 @@ class _CelerySignature(TaskSignature):
         call = {"args": args, "kwargs": {name.strip("'"): value for name, value in kwargs.items()}}
         if any("\\" in name for name in kwargs):
             return None
-        mismatch = TaskSignature._mismatch_of(self, call, headers)
-        if mismatch and _may_have_receiver(self.task):
-            return mismatch._replace(effect="may_fail")
+        if (mismatch := TaskSignature._mismatch_of(self, call, headers)) is None:
+            return None
+        # No class or decorator can be meant to supply an argument that `delay` demands.
+        if mismatch.effect == "fails" or (self.checked is not None and self.checked.missing(*call_in(call))):
+            has_receiver = not _SIGNALS_WITH_THE_CALL.isdisjoint(internals.connected_signals(self.task))
+            return mismatch._replace(effect="likely_fails" if has_receiver else "fails")
+        # Decorators often supply arguments, but seldom remove any.
+        if reason := self.parameters.written.surplus(*call_in(call)):
+            return Mismatch("likely_fails", reason)
         return mismatch
-
-
-def _may_have_receiver(task: Any) -> bool:
-    """Whether a receiver could change a call of *task* in a worker, where a start hook may have connected it."""
-    return not (_SIGNALS_WITH_THE_CALL | _START_SIGNALS).isdisjoint(internals.connected_signals(task)) or any(
-        isinstance(hook, StartHook) and not hook.name.startswith("supervisor.") for hook in hooks().life
-    )
 
 
 def _envelope(
@@ -57,5 +55,9 @@ def signature_of(kind: str, task: Any) -> TaskSignature:
     is_called_directly = all(
         getattr(task.__class__, method, None) is getattr(Task, method) for method in ("__call__", "before_start")
     )
-    outermost = inspect_signature(checker) if checker is not None and is_called_directly else None
-    return replace(_CelerySignature.of(kind, _envelope, TaskParameters(task.run, outermost)), task=task)
+    header = None if checker is None else inspect_signature(checker)
+    outermost = header if is_called_directly else None
+    checked = None if header is None else ParameterList(header, 0)
+    return replace(
+        _CelerySignature.of(kind, _envelope, TaskParameters(task.run, outermost)), task=task, checked=checked
+    )

@@ -1,14 +1,14 @@
 """The transport of kombu: it turns each task that is published into a job.
 
-Always true: a task becomes a job, or goes to the old broker, or its sender gets an error. Nothing connects before the
-first message, so tests with `task_always_eager` need no database.
+Always true: a task becomes a job, or goes to the old broker, or its sender gets an error. The connections of
+Celery's pool do not connect before the first message, so tests with `task_always_eager` need no database.
 """
 
 from __future__ import annotations
 
 import warnings
 from contextlib import AbstractContextManager, nullcontext
-from functools import cached_property
+from functools import cache, cached_property
 from typing import Any, Final, NoReturn
 
 from amqp.protocol import queue_declare_ok_t
@@ -16,15 +16,27 @@ from kombu import Queue, uuid
 from kombu.transport import base, virtual
 from kombu.transport import memory as in_memory
 
-from supervisor.celery import database, inspection, internals, memory, queues, remote, send_errors, sending
+from supervisor.celery import (
+    beat_command,
+    database,
+    inspection,
+    internals,
+    memory,
+    queues,
+    remote,
+    send_errors,
+    sending,
+)
 from supervisor.celery.message import TaskMessage
 from supervisor.celery.old_broker import OldBroker
 from supervisor.celery.redis_client import LIST_TASKS_HINT, RedisStandIn
 from supervisor.errors import DatabaseUnavailable, InvalidJob
 from supervisor.model.options import MAX_PRIORITY, MIN_PRIORITY
+from supervisor.runtime import this_worker
 from supervisor.runtime.version import VERSION
 
 _CONTROL_SUFFIX: Final = ".pidbox"
+_MIN_TTL_S: Final = 1.0  # RabbitMQ delivers to an idle worker even with a TTL of 0
 
 
 def queues_on_our_transport(options: dict[str, Any]) -> list[str] | None:
@@ -43,6 +55,24 @@ def larger_priority_runs_first(url: str | None, has_max_priority: bool) -> bool:
     )
 
 
+def may_be_rabbitmq(url: str | None) -> bool:
+    """Whether the old broker may have applied the arguments of queues. Other brokers ignore them."""
+    return (url or "").partition("://")[0] in ("", "supervisor") or larger_priority_runs_first(url, False)
+
+
+@cache
+def _warn_of_events() -> None:
+    """Once in each process: Python repeats a warning whenever the filters have changed."""
+    warnings.warn("pg-supervisor drops Celery's events: use its dashboard", RuntimeWarning, stacklevel=1)
+
+
+def _ttl_s(arguments: dict[str, Any]) -> float | None:
+    """How long a task may wait in a queue with these *arguments*. A dead-letter exchange would have kept the task."""
+    if (ttl_ms := arguments.get("x-message-ttl")) is None or "x-dead-letter-exchange" in arguments:
+        return None
+    return max(float(ttl_ms) / 1000, _MIN_TTL_S)
+
+
 class JobChannel(virtual.Channel):
     """Publishes. Its queues and exchanges exist only in this process."""
 
@@ -52,7 +82,7 @@ class JobChannel(virtual.Channel):
             with database.translate_errors():
                 remote.handle_command(self.connection, message, exchange)
         elif "hostname" in message["headers"] and "task" not in message["headers"]:
-            warnings.warn("pg-supervisor drops Celery's events: use its dashboard", RuntimeWarning, stacklevel=1)
+            _warn_of_events()
         else:
             for number, queue in enumerate(self._bound_queues(exchange, routing_key) if exchange else [routing_key]):
                 try:
@@ -86,11 +116,13 @@ class JobChannel(virtual.Channel):
             return
         message["properties"]["delivery_info"] = route
         priority = int(message["properties"]["priority"] or 0)
-        max_priority = (declaration.get("arguments") or {}).get("x-max-priority")
+        arguments = declaration.get("arguments") or {}
+        max_priority = arguments.get("x-max-priority")
         if larger_priority_runs_first(transport.client.hostname, max_priority is not None):
             priority = -min(priority, int(max_priority or priority))  # RabbitMQ treats a higher one as the highest
         priority = max(MIN_PRIORITY, min(priority, MAX_PRIORITY))
-        sending.sender.get()(sending.SentTask(TaskMessage.from_kombu(message), queue, priority))
+        ttl_s = _ttl_s(arguments) if may_be_rabbitmq(transport.client.hostname) else None
+        sending.sender.get()(sending.SentTask(TaskMessage.from_kombu(message), queue, priority, ttl_s=ttl_s))
 
     def _declare_as_configured(self, name: str) -> None:
         if (queue := internals.declared_queues().get(name)) is not None:
@@ -198,6 +230,14 @@ class Transport(virtual.Transport):
         client.cycle = None  # after an error, kombu would switch to the next URL, and to the transport of its scheme
         self.moved = queues_on_our_transport(client.transport_options)
         self.queues: dict[str, dict[str, Any]] = {}
+
+    def establish_connection(self) -> Any:
+        """Reach the database, for `ensure_connection`. `delay` and workers choose their connections later."""
+        beat_command.on_connect()
+        if not (internals.is_pooled(self.client) or this_worker.facts is not None):
+            with send_errors.as_kombu_errors(in_transaction=False, may_retry=True):
+                database.ping()
+        return super().establish_connection()
 
     def driver_version(self) -> str:
         """The release of pg-supervisor."""

@@ -16,6 +16,7 @@ from typing import Any, Final, NoReturn
 from celery.utils.nodenames import default_nodename
 from celery.utils.timer2 import Timer
 
+from supervisor.celery import pool_size
 from supervisor.model.claims import ServedQueues
 from supervisor.runtime import this_worker
 
@@ -84,9 +85,9 @@ class WorkerStandIn:
         self.pid = os.getpid()
         self.controller = self.consumer = self
         self.startup_time = datetime.now(UTC)
-        self.concurrency = run_options.concurrency
+        self.concurrency = pool_size.in_this_supervisor(app) or run_options.concurrency
         self.loglevel = logging.getLevelNamesMapping()[run_options.log_level.upper()]
-        self.pool = _Pool(limit=run_options.concurrency, num_processes=run_options.concurrency)
+        self.pool = _Pool(limit=self.concurrency, num_processes=self.concurrency)
         self.options = _Options(
             hostname=self.hostname, concurrency=self.concurrency, loglevel=self.loglevel, pool=self.pool_cls,
             pool_cls=self.pool_cls,

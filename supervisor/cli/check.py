@@ -104,15 +104,18 @@ def check(
 
     Three warnings about Django and Celery tasks do not affect the exit code either. `surplus` means that a job would
     wait, because it has an argument that the task does not take. `call` means that a job's arguments do not fit, but
-    a decorator or a receiver of a Celery signal could change them. `schedule` means that a declared schedule does not
+    a decorator or the task's class could change them. `schedule` means that a declared schedule does not
     fit its task.
 
     Nor do the warnings `removed` and `required`, which compare the new code with the running supervisors: a parameter
     is gone, or is newly required. `shared_in_task` is `shared` for a task, and does not affect the exit code.
 
     For a Celery application, `refused` is a problem that prevents tasks from running. `ignored` is a warning about a
-    setting or option that has no effect. `differs` is a note about one that works differently or is no longer needed.
-    The warning `repeated` means that each new worker would send `worker_init` again. It does not affect the exit code.
+    setting or option whose effect is missing in a way that can harm tasks. `differs` is a note about a harmless
+    difference. The warning `changed_call` means that a queued call does not fit its task, unless a receiver of
+    `task_prerun` or `task_received`, the task's class or a decorator changes it. Three warnings do not affect the exit
+    code: `repeated` (each new worker would send `worker_init` again), `queues` (a supervisor needs --queues) and
+    `unmoved` (a Django project's tasks still go to the old broker).
     The problem `guess` means that tasks or schedules would not run until you name the application or its scheduler. The
     warning `module` reports a module of a Django app that cannot be imported. It does not affect the exit code.
 

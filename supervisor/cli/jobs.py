@@ -178,11 +178,13 @@ def _decrypt(row: dict[str, Any], steps: list[dict[str, Any]], mailbox: Mailbox)
     """Decrypt the values of a job. Raises CannotDecrypt."""
     import json
 
+    from supervisor.model.hidden_arguments import remove_hidden
     from supervisor.runtime.encryption import key_id_of, unseal
 
     for name in ("payload", "result"):
         if key_id_of(row[name]) is not None:
             row[name] = json.loads(unseal(json.dumps(row[name])))
+    remove_hidden(row["payload"])
     for step in steps:
         step["value"] = None if step["value"] is None else unseal(step["value"])
     mailbox.first[:] = [message._replace(value=unseal(message.value)) for message in mailbox.first]
@@ -262,6 +264,20 @@ def _json_lines(value: Any) -> list[str]:
     if (key_id := key_id_of(value)) is not None:
         return [f"encrypted with key {key_id} (--decrypt shows it)"]
     return json.dumps(value, ensure_ascii=False, indent=2).splitlines()
+
+
+def _celery_call(kind: str, payload: Any) -> str | None:
+    """The payload of a Celery task as a call with JSON values. None for any other payload."""
+    import json
+
+    match payload:
+        case {"args": [], "kwargs": dict(kwargs), "celery": str(text)} if not kwargs and '"bytes": ' in text:
+            return f"{kind}()" if '"digests": ' in text else f"{kind}(...), with encrypted or very large arguments"
+        case {"args": list(args), "kwargs": dict(kwargs), "celery": str()}:
+            encode = json.JSONEncoder(ensure_ascii=False).encode
+            arguments = [*map(encode, args), *(f"{name}={encode(value)}" for name, value in kwargs.items())]
+            return f"{kind}({', '.join(arguments)})"
+    return None
 
 
 def _is_internal(header: str) -> bool:
@@ -391,6 +407,8 @@ def _show(
     for name in ("payload", "headers"):
         if row[name] is None:
             grid.add_row(name, Text("not kept (SUPERVISOR_KEEP_PAYLOAD)", style="dim"))
+        elif name == "payload" and (call := _celery_call(row["kind"], row[name])) is not None:
+            grid.add_row("call", Text(output.clean(call)))
         elif row[name] or name == "payload":
             grid.add_row(name, Text("\n".join(map(output.clean, _json_lines(row[name])))))
     out.print(grid)

@@ -41,6 +41,7 @@ from supervisor.db.statements import queue_schema, render
 from supervisor.django.database import queue_alias, queue_connection
 from supervisor.django.models import Job, Queue, Schedule
 from supervisor.errors import InvalidJob, SupervisorError
+from supervisor.model import hidden_arguments
 from supervisor.model.outcome import COMMITTED, REJECTED
 from supervisor.runtime.encryption import key_id_of
 from supervisor.runtime.formatting import clean, first_line, format_duration, rate
@@ -508,6 +509,7 @@ def _format_json(job: Job, column: str) -> str:
         value = json.loads(text)
         if (key_id := key_id_of(value)) is not None:
             return f"encrypted with key {clean(key_id)}"
+        hidden_arguments.remove_hidden(value)
         if column == "headers" and isinstance(value, dict):
             value = {name: header for name, header in value.items() if not name.startswith("supervisor-")}
         text = json.dumps(value, indent=2, ensure_ascii=False, allow_nan=False)
@@ -515,6 +517,7 @@ def _format_json(job: Job, column: str) -> str:
         encrypted = _ENCRYPTED.match(text)
         if encrypted:
             return f"encrypted with key {clean(encrypted[1])}"
+        text = text.partition(hidden_arguments.MARK)[0]
         text = f"{text[:_MAX_JSON_BYTES]}... (more than {_MAX_JSON_BYTES} characters)"
     return format_html("<pre>{}</pre>", text)
 

@@ -6,6 +6,7 @@
     supervisor.E004   an option of a task backend does not exist or cannot be used
     supervisor.E005   django_tasks is not an installed app
     supervisor.E006   the aliases of tenants share one queue, and differ by search_path
+    supervisor.E007   the project has ATOMIC_REQUESTS, and has not said whether Celery's tasks join them
     supervisor.W002   a setting SUPERVISOR_... does not exist
     supervisor.W003   a schedule is in UTC by default, and the project has another TIME_ZONE
     supervisor.W004   SUPERVISOR_DATABASE_URL names another database than the project's
@@ -56,6 +57,7 @@ _ISOLATION_LEVELS: Final = {1: "READ UNCOMMITTED", 2: "READ COMMITTED", 3: "REPE
 def check_queue(app_configs: Any = None, **_: Any) -> list[CheckMessage]:
     """Check the settings and the tasks of the project."""
     messages = [*_check_database(), *_check_settings(), *_check_tasks(), *_check_zones(), *check_address()]
+    messages += _check_celery_requests()
     return [*messages, *_check_isolation_level(_configured_isolation_level()), *_check_driver(), *_check_sharing()]
 
 
@@ -82,6 +84,14 @@ def check_dashboard_site(app_configs: Any = None, **_: Any) -> list[CheckMessage
             id="supervisor.W009",
         )
     ]
+
+
+def _check_celery_requests() -> list[CheckMessage]:
+    from supervisor.django.celery_requests import REMEDY, unchosen_problem
+    from supervisor.django.discovery import sends_celery_tasks_here
+
+    problem = unchosen_problem()
+    return [Error(problem, hint=REMEDY, id="supervisor.E007")] if problem and sends_celery_tasks_here() else []
 
 
 def _check_sharing() -> list[CheckMessage]:

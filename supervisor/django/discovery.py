@@ -94,6 +94,12 @@ def _has_moved_celery() -> bool:
     return str(transport).removeprefix("pg_").startswith(("supervisor.celery", "supervisor://"))
 
 
+def sends_celery_tasks_here() -> bool:
+    """Whether the settings or an imported application tell Celery to send its tasks here."""
+    has_celery = getattr(sys.modules.get("celery"), "VERSION", ()) >= (5,)
+    return _has_moved_celery() or (has_celery and import_module("supervisor.celery.choosing").has_sending_application())
+
+
 def import_urls() -> None:
     """Import the URLs with their views, which may define tasks too."""
     if urls := getattr(settings, "ROOT_URLCONF", None):
@@ -140,6 +146,8 @@ def declare_celery_tasks() -> None:
                 _report_guess(_HIDDEN_APPLICATION.format(app.main))
         elif _has_moved_celery() and not choosing.has_sending_application():
             _report_guess(_NO_APPLICATION)
+        else:
+            settings_checks.append(lambda _: choosing.check_unmoved_applications())
     elif _has_moved_celery():
         _report_guess(_NO_APPLICATION)
 

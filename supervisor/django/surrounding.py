@@ -54,6 +54,11 @@ def note_request(signal: object, **_: Any) -> None:
     _thread_state.in_request = signal is request_started
 
 
+def may_be_in_request() -> bool:
+    """Whether this thread serves a request. Without the installed app, that is not known."""
+    return getattr(_thread_state, "in_request", not apps.is_installed("supervisor.django"))
+
+
 def enqueue_alias() -> str:
     """The alias of the database to which a task is added now. Raises InvalidJob."""
     usual_alias = queue_alias()
@@ -123,7 +128,7 @@ def _innermost_alias(atomic_aliases: list[str], on_commit_aliases: list[str], us
 def _open_transactions(committed_alias: str | None) -> tuple[list[str], list[str]]:
     """The aliases in a transaction that the application has begun, and those only in that of ATOMIC_REQUESTS."""
     atomic_aliases, request_aliases = [], []
-    in_request = getattr(_thread_state, "in_request", not apps.is_installed("supervisor.django"))
+    in_request = may_be_in_request()
     for connection in connections.all(initialized_only=True):
         blocks = sum(not is_test_block(block) for block in connection.atomic_blocks)
         if (

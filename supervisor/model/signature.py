@@ -79,7 +79,7 @@ SIGNATURE_ATTRIBUTE: Final = "_supervisor_signature"
 class Mismatch(NamedTuple):
     """A difference between a stored call and the parameters of its task, and what the job would do."""
 
-    effect: Literal["fails", "may_fail", "waits"]
+    effect: Literal["fails", "likely_fails", "may_fail", "waits"]
     reason: str
 
 

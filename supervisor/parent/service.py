@@ -76,6 +76,7 @@ class Parent:
         self._shutdown.on_drain.add(self._on_drain_requested)
         self._workers.fleet.on_ready.add(lambda *_: self._state_changed.set())
         self._workers.fleet.on_fatal.add(self._stop_for_failed_handlers)
+        self._workers.fleet.on_refused.add(self._stop_for_settings)
         self._workers.fleet.on_give_up.add(self._stop_without_workers)
         self._workers.fleet.on_spawner_lost.add(self._stop_for_failed_starts)
         self._minimums = self._workers.extras.minimums

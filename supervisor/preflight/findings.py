@@ -60,9 +60,15 @@ RULES: Final = {
     ),
     "call": Rule(
         "warning",
-        "would fail, unless a decorator, the task's class or a signal's receiver changes the arguments",
+        "would fail, unless a decorator or the task's class changes the arguments",
         "if you have changed the parameters, give new ones a default, and keep the old ones until these jobs are done",
         can_fail=False,
+    ),
+    "changed_call": Rule(
+        "warning",
+        "would fail, unless a signal's receiver, the task's class or a decorator changes the arguments",
+        "give new parameters a default, and keep the old ones until these jobs are done. If your code does change "
+        "these arguments, pass --ignore-kind",
     ),
     "removed": Rule(
         "warning",
@@ -138,6 +144,18 @@ RULES: Final = {
     "clock": Rule("warning", "may diverge in a replay", "change the workflow as described above", can_fail=False),
     "refused": Rule("problem", "of Celery would not work", "change it before you move the tasks"),
     "guess": Rule("problem", "of Celery would be guessed, so some tasks would not run", "add the setting named above"),
+    "queues": Rule(
+        "warning",
+        "of Celery would keep a supervisor without --queues from starting",
+        "nothing, if you pass --queues to each supervisor",
+        can_fail=False,
+    ),
+    "unmoved": Rule(
+        "warning",
+        "of Celery would keep the project's tasks on the old broker",
+        "nothing, if these tasks are meant to stay there",
+        can_fail=False,
+    ),
     "module": Rule(
         "warning", "would be skipped", "fix the import if the module has tasks that you need", can_fail=False
     ),

@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from supervisor.db.queries.preflight import StoredJob
 
 _CONCURRENT_REPLAYS: Final = 50
-_MISMATCH_RULES: Final = {"fails": "payload", "may_fail": "call", "waits": "surplus"}
+_MISMATCH_RULES: Final = {"fails": "payload", "may_fail": "call", "likely_fails": "changed_call", "waits": "surplus"}
 
 
 def main() -> None:
@@ -186,7 +186,10 @@ def _check_jobs(page: Sequence[StoredJob], runner: asyncio.Runner | None) -> Fin
     findings, replays = Findings(jobs=len(page)), []
     for job, steps, may_be_inferred in page:
         misfit = _check_payload(job.kind, job.payload, job.headers)
-        if misfit is not None and misfit.rule == "call":  # the job may run, so its steps are checked too
+        if misfit is not None and misfit.rule in (
+            "call",
+            "changed_call",
+        ):  # the job may run, so its steps are checked too
             findings.add("jobs", job.kind, misfit, [job.id])
             misfit = None
         handler = registry().get(job.kind)

@@ -297,6 +297,9 @@ class Source:
     async def renew_async(self) -> None:
         """Do what `renew` does, on an event loop."""
 
+    def note_failed_connection(self) -> None:
+        """Note that a connection has failed after `renew`."""
+
 
 SIGNERS_VARIABLE: Final = "_SUPERVISOR_DJANGO_SIGNERS"
 """Is set if a Django backend is the source of an address (address_setting.py)."""

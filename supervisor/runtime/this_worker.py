@@ -23,6 +23,7 @@ class RunOptions(NamedTuple):
     queues: Sequence[str] = ("*",)
     log_format: str = "auto"
     excluded_queues: Sequence[str] = ()
+    is_concurrency_set: bool = False
 
 
 class Integration(Protocol):
@@ -30,6 +31,12 @@ class Integration(Protocol):
 
     def prepare(self) -> None:
         """Called after the import of all handlers: before the first fork, or in each process that imports them."""
+
+    def processes(self) -> int | None:
+        """The number of worker processes that the application asks for, if it may and does."""
+
+    def refusals(self, settings: Any) -> list[str]:
+        """Why a supervisor with these settings must not run the application."""
 
     def run_companion(self, companion: Any, settings: Any) -> None:
         """The work of the companion process (celery_companion.py). It returns when the supervisor stops."""

@@ -27,6 +27,8 @@ from supervisor.runtime.log import LogThrottle, get_logger
 _FIRST_WAIT_S: Final = 15.0
 """A new process may have to import Django and a cloud's client, and the token that it was given may be old."""
 _WAIT_S: Final = 3.0
+_REUSE_S: Final = 3.0
+"""While connections fail, a token is reused for this long, so that an outage does not flood its provider."""
 _GIVE_UP_S: Final = 30.0
 """After this time, a fetch that hangs no longer keeps another from starting."""
 _MASKED_TOKENS: Final = 20  # each of them slows every line of the log down
@@ -42,7 +44,7 @@ class TokenSource(secrets.Source):
         self._alias = alias
         self._recent: deque[secrets.CheckedAddress] = deque()
         self._fetch: Future[None] | None = None
-        self._wait_until = 0.0
+        self._wait_until = self._fetched_at = self._reuse_until = 0.0
         self._log_throttle = LogThrottle(60.0)
 
     def read(self) -> secrets.CheckedAddress:
@@ -63,14 +65,18 @@ class TokenSource(secrets.Source):
                 await asyncio.wrap_future(fetch)
         self._warn_if_late(fetch)
 
+    def note_failed_connection(self) -> None:
+        """Let the next attempts use the same token."""
+        self._reuse_until = self._fetched_at + _REUSE_S
+
     def _begin_fetch(self) -> Future[None]:
         now, current = time.monotonic(), self._fetch
-        if current is not None and not current.done() and now < self._wait_until + _GIVE_UP_S:
+        if current is not None and now < (self._reuse_until if current.done() else self._wait_until + _GIVE_UP_S):
             return current
         fetch: Future[None] = Future()
         fetch.set_running_or_notify_cancel()  # a caller that stops waiting must not cancel it for the others
         self._wait_until = now + (_FIRST_WAIT_S if current is None else _WAIT_S)
-        self._fetch = fetch
+        self._fetch, self._fetched_at = fetch, now
         try:
             threading.Thread(target=self._run_fetch, args=(fetch,), name="supervisor-token", daemon=True).start()
         except (RuntimeError, MemoryError) as error:

@@ -14,7 +14,8 @@ and the numbers. Workers get a pickled copy of the settings.
     rules.py        the class Settings: checks the settings together, loads and shows them
     document.py     makes docs/reference/settings.md, which `python -m supervisor.settings` writes
 
-Always true: settings do not change after they are read, and no text made here contains a secret.
+Always true: settings do not change after they are read, except through `adopt_processes`. No text made here contains a
+secret.
 
 Elsewhere: reading and hiding addresses (runtime/secrets.py).
 """

@@ -43,6 +43,7 @@ PREFETCH: Final = 10
 #: The default maximum number of jobs that a worker claims in advance when its jobs are short.
 PREFETCH_SHORT: Final = 400
 #: The default size of a worker's pool for handlers, and its least size with `auto`.
+MAX_PROCESSES: Final = 1024
 POOL_SIZE: Final = 2
 
 SecondsSetting = Annotated[float, Field(ge=0.01, le=366 * 86400, allow_inf_nan=False)]
@@ -210,6 +211,12 @@ class Fields(BaseSettings):
         ge=1,
         le=1000,
     )
+    celery_in_requests: Literal["on_commit", "immediately"] | None = _setting(
+        "When `delay` sends a Celery task [during a request](../from-celery.md#with-atomic_requests) under Django's "
+        "`ATOMIC_REQUESTS`: `on_commit` or `immediately`. Such a project must set this.",
+        None,
+        default_text="none",
+    )
     patches_off: Annotated[tuple[str, ...], NoDecode, BeforeValidator(read_names)] = _setting(
         "Comma-separated [patches](patches.md) to disable, or `all`. A patch is a change that pg-supervisor makes to "
         "Python or to a library at run time.",
@@ -225,7 +232,11 @@ class Fields(BaseSettings):
         tuple[str, ...], NoDecode, BeforeValidator(read_names), AfterValidator(check_excluded_queues)
     ] = _setting("Queues that `*` in `SUPERVISOR_QUEUES` does not match: `video,reports`.", (), default_text="none")
     processes: int = _computed_setting(
-        "Number of worker processes.", usable_cpus, "the number of CPUs available to the process", ge=1, le=1024
+        "Number of worker processes.",
+        usable_cpus,
+        "Celery's `worker_concurrency` with its prefork pool; otherwise the number of CPUs available to the process",
+        ge=1,
+        le=MAX_PROCESSES,
     )
     concurrency: int = _setting("Number of jobs that each worker runs at the same time.", 10, ge=1, le=1000)
     prefetch: int | None = _setting(

@@ -268,6 +268,14 @@ class Settings(Fields):
             changes["listen_database_url"] = SecretStr(listen_url)
         return self.model_copy(update=changes)
 
+    def adopt_processes(self, count: int) -> None:
+        """Set `processes` as the application asks. Only the parent calls this, before any worker is ready."""
+        values = self.__dict__
+        values["processes"] = count
+        self.model_fields_set.add("processes")
+        for name in {"extra_workers", "isolated_workers"} - self.model_fields_set:
+            values[name] = type(self).model_fields[name].get_default(call_default_factory=True, validated_data=values)
+
     def require_one_database(self) -> None:
         """Raise SettingsInvalid if there is a list of databases, and none of them is chosen."""
         if names := self.database_names:

@@ -347,6 +347,19 @@ class Drained:
 
 
 @dataclass(frozen=True, slots=True)
+class SettingsUnfit:
+    """The application needs this many *processes*, or cannot run because of the *problems*. The worker then exits."""
+
+    processes: int
+    problems: tuple[str, ...] = ()
+    t: Literal["settings_unfit"] = "settings_unfit"
+
+    @property
+    def key(self) -> Hashable:
+        return self.t
+
+
+@dataclass(frozen=True, slots=True)
 class BootFailed:
     """The handlers cannot be imported, or a start hook has failed. Only the latter is worth retrying."""
 
@@ -362,7 +375,17 @@ class BootFailed:
 
 ToWorker = Wake | Lanes | Foreign | NeedStates | Slots | Isolate | HandBack | Drain | CancelJob | Fence | Stop
 ToParent = (
-    Starting | CompanionWanted | Ready | Hungry | More | Isolated | Lingering | LimitReached | Drained | BootFailed
+    Starting
+    | CompanionWanted
+    | Ready
+    | Hungry
+    | More
+    | Isolated
+    | Lingering
+    | LimitReached
+    | Drained
+    | SettingsUnfit
+    | BootFailed
 )
 Message = ToWorker | ToParent | HandOverMessage
 

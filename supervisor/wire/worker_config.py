@@ -37,6 +37,8 @@ class WorkerConfig:
     metrics_dir: str
     is_companion: bool = False
     """Whether it is the companion process (worker/lifecycle/celery_companion.py), which runs no jobs."""
+    is_first_start: bool = False
+    """Whether no worker has been ready yet, so that the application may still change or refuse the settings."""
     role: Role = Role.REGULAR
     alias: int | None = None
     """A number that no living worker has, if a retired worker still uses `number`."""

@@ -20,7 +20,7 @@ app = Celery("shop")
 app.conf.update(
     SETTINGS,
     task_routes={"mail": {"queue": "mail"}},
-    task_queues=[Queue("celery"), Queue("feeds", Exchange("news", "topic"), "feed.#")],
+    task_queues=[Queue("celery"), Queue("mail"), Queue("feeds", Exchange("news", "topic"), "feed.#")],
 )
 app.conf.update(json.loads(os.environ.get("SHOP_SETTINGS", "{}")))
 

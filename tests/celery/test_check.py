@@ -81,21 +81,20 @@ def test_an_application_that_uses_only_supported_features_has_no_findings(findin
 
 
 @pytest.mark.parametrize(
-    ("conf", "variable", "value"),
+    ("conf", "variable", "value", "level"),
     [
-        ({"worker_concurrency": 8}, "processes", 8),
-        ({"worker_pool": "solo"}, "processes", 1),
-        *(({"worker_pool": pool}, "celery_threads", 30) for pool in ("threads", "gevent", "eventlet")),
-        ({"worker_log_format": "%(message)s"}, "log_format", "json"),
-        ({"broker_transport_options": {"queue_order_strategy": "priority"}}, "queues", "urgent*10,celery"),
-        ({"broker_transport_options": {"global_keyprefix": "shop"}}, "schema", "shop"),
-        *if_known("worker_soft_shutdown_timeout", ({"worker_soft_shutdown_timeout": 9}, "drain_timeout_s", 9)),
+        ({"worker_concurrency": 8}, "processes", 8, NOTE),
+        *(({"worker_pool": pool}, "celery_threads", 30, WARNING) for pool in ("threads", "gevent", "eventlet")),
+        ({"worker_log_format": "%(message)s"}, "log_format", "json", NOTE),
+        ({"broker_transport_options": {"queue_order_strategy": "priority"}}, "queues", "urgent*10,celery", WARNING),
+        ({"broker_transport_options": {"global_keyprefix": "shop"}}, "schema", "shop", WARNING),
+        *if_known("worker_soft_shutdown_timeout", ({"worker_soft_shutdown_timeout": 9}, "drain_timeout_s", 9, NOTE)),
     ],
     ids=lambda one: " ".join(one) if isinstance(one, dict) else "",
 )
-def test_a_warning_ends_when_the_variable_that_it_names_is_set(findings, conf, variable, value):
+def test_a_finding_ends_when_the_variable_that_it_names_is_set(findings, conf, variable, value, level):
     rule, subject, advice = only(findings(conf))
-    assert (rule, subject.startswith(*conf)) == (WARNING, True)
+    assert (rule, subject.startswith(*conf)) == (level, True)
     assert f"SUPERVISOR_{variable.upper()}" in advice
     assert findings(conf, supervisor={variable: value}) == []
 
@@ -163,7 +162,7 @@ def test_a_task_option_is_reported_with_its_task(findings, task, rule):
 @pytest.mark.parametrize(
     ("options", "name", "on_rabbitmq"),
     [
-        ({"message_ttl": 60}, "message_ttl", WARNING),
+        ({"message_ttl": 60}, "message_ttl", NOTE),
         ({"max_length": 5}, "max_length", WARNING),
         ({"queue_arguments": {"x-dead-letter-exchange": "dead"}}, "x-dead-letter-exchange", WARNING),
         ({"queue_arguments": {"x-queue-mode": "lazy"}}, "x-queue-mode", WARNING),
@@ -182,6 +181,11 @@ def test_settings_of_the_old_broker_are_notes_that_show_no_password(findings):
     conf = {"broker_password": "open-sesame", "broker_use_ssl": {"password": "open-sesame"}, "broker_heartbeat": 5}
     assert only(findings(conf))[:2] == (NOTE, "broker_heartbeat = 5, broker_use_ssl, broker_password")
     assert findings({**conf, "broker_transport_options": {"queues": ["mail"], "visibility_timeout": 60}}) == []
+
+
+def test_settings_that_harm_no_task_are_notes(findings):
+    conf = {"worker_send_task_events": True, "task_send_sent_event": True, "beat_schedule_filename": "/var/beat"}
+    assert {rule for rule, _ in findings({**conf, "worker_state_db": "/var/state", "worker_pool": "solo"})} == {NOTE}
 
 
 def test_a_setting_is_named_as_the_application_writes_it(findings):
@@ -244,7 +248,8 @@ def test_queues_that_celery_worker_would_skip_are_named(findings, monkeypatch, c
     monkeypatch.setattr("supervisor.celery.check_queues.registry", dict)
     conf = {"task_queues": [Queue("celery"), Queue("mail")], **conf}
     rule, subject, advice = only(findings(conf, task))
-    assert (rule, subject, "`SUPERVISOR_QUEUES=celery,mail`" in advice) == (NOTE, "the queue 'gpu'", True)
+    assert (rule, subject, "`SUPERVISOR_QUEUES=celery,mail`" in advice) == ("queues", "the queue 'gpu'", True)
+    assert findings(conf, task, {"exclude_queues": "gpu"}) == findings(conf, task, {"queues": "*"}) == []
     assert findings(conf, task, {"queues": "celery,mail"}) == []
     assert findings({**conf, "task_queues": [Queue("celery"), Queue("gpu")]}, task) == []
 

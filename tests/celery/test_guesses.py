@@ -134,13 +134,18 @@ def test_an_application_that_only_sends_tasks_is_not_run(manage):
     ("source", "settings"),
     [
         (CLIENT.format("broker='supervisor://'") + APPLICATION, NOT_MOVED),
-        (CLIENT.format("") + READS.format("missing") + UNMOVED_APPLICATION, NOT_MOVED),
         (CLIENT.format("set_as_current=False") + READS.format("django.conf:settings") + UNMOVED_APPLICATION, ""),
     ],
-    ids=["created first", "workers lack its settings", "reads Django's settings"],
+    ids=["created first", "reads Django's settings"],
 )
 def test_a_client_is_neither_run_nor_reported(manage, source, settings):
     assert checked(manage, {"celery": source, "tasks/__init__": NAMESAKES}, settings) == (0, [])
+
+
+def test_a_client_whose_settings_workers_lack_is_not_reported_with_an_unmoved_project(manage):
+    source = CLIENT.format("") + READS.format("missing") + UNMOVED_APPLICATION
+    code, [found] = checked(manage, {"celery": source, "tasks/__init__": NAMESAKES}, NOT_MOVED)
+    assert (code, found.startswith("broker_transport: To move")) == (0, True)
 
 
 def test_the_application_that_reads_the_settings_is_chosen_among_clients(db, manage):

@@ -74,7 +74,7 @@ def test_the_check_names_unsupported_features(db):
         "task_reject_on_worker_lost": "warning",
         "result_backend_transport_options": "warning",
         "gevent": "warning",
-        "worker_lost_wait": "warning",
+        "worker_lost_wait": "note",
         "heartbeat_sent": "warning",
         "rate_limit": "note",
     }.items():

@@ -1,13 +1,14 @@
 """Reading a task's parameters changes nothing, and `check` is sure of a misfit only if nothing can change the call."""
 
+import functools
 import json
 
 import pytest
-from celery import Celery, signals
+from celery import Celery, Task, signals
 from django.utils.functional import SimpleLazyObject
 from flask import current_app
 
-from supervisor import enqueue, on_worker_start, on_worker_stop
+from supervisor import enqueue, on_worker_start
 from supervisor.celery.signature import signature_of
 from supervisor.model.hooks import hooks
 from supervisor.model.parameters import parameters_of
@@ -47,10 +48,10 @@ def test_the_defaults_of_a_task_are_left_alone(app):
 @pytest.mark.parametrize(
     ("signal", "sender", "effect"),
     [
-        ("task_prerun", None, "may_fail"),
-        ("task_prerun", "greet", "may_fail"),
-        ("task_received", None, "may_fail"),
-        ("worker_process_init", None, "may_fail"),
+        ("task_prerun", None, "likely_fails"),
+        ("task_prerun", "greet", "likely_fails"),
+        ("task_received", None, "likely_fails"),
+        ("worker_process_init", None, "fails"),
         ("after_setup_task_logger", None, "fails"),
         ("task_prerun", "other", "fails"),
         ("task_postrun", None, "fails"),
@@ -70,15 +71,30 @@ def test_a_call_may_fit_if_a_receiver_could_change_it(app, signal, sender, effec
     assert signature.mismatch('{"args": [7]}') is None
 
 
-@pytest.mark.parametrize(("hook", "effect"), [(on_worker_start, "may_fail"), (on_worker_stop, "fails")])
 @pytest.mark.usefixtures("no_receivers")
-def test_a_call_may_fit_if_a_start_hook_could_connect_a_receiver(app, hook, effect):
+def test_a_start_hook_is_no_excuse(app):
     @app.task(shared=False)
     def greet(user): ...
 
-    hook(lambda: None)
+    on_worker_start(lambda: None)
 
-    assert signature_of("greet", greet).mismatch(SURPLUS).effect == effect
+    assert signature_of("greet", greet).mismatch(SURPLUS).effect == "fails"
+
+
+@pytest.mark.usefixtures("no_receivers")
+def test_a_class_or_decorator_excuses_only_what_it_may_be_meant_to_change(app):
+    class InContext(Task):
+        def __call__(self, *args, **kwargs): ...
+
+    def greet(customer): ...
+
+    with_class = signature_of("class", app.task(name="class", base=InContext, shared=False)(greet))
+    wrapper = functools.wraps(greet)(lambda *args, **kwargs: None)
+    decorated = signature_of("decorated", app.task(name="decorated", shared=False)(wrapper))
+
+    calls = ('{"kwargs": {"user": 7}}', SURPLUS, "{}")
+    assert [with_class.mismatch(call).effect for call in calls] == ["fails", "likely_fails", "fails"]
+    assert [decorated.mismatch(call).effect for call in calls] == ["likely_fails", "likely_fails", "may_fail"]
 
 
 def test_check_compares_the_parameters_with_those_of_a_running_supervisor(app, db):
@@ -101,6 +117,7 @@ def test_check_only_warns_of_such_a_call(db):
 
     findings = [finding for finding in json.loads(done.stdout)["findings"] if finding["of"] == "jobs"]
     assert ([(finding["check"], finding["examples"]) for finding in findings], done.returncode) == (
-        [("call", [job])],
+        [("changed_call", [job])],
         0,
     )
+    assert command(db, "check", SHOP_SIGNALS="task_prerun").returncode == 3

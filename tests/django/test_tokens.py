@@ -5,11 +5,13 @@ import threading
 from itertools import count
 
 import httpx
+import psycopg
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
 from bench.tools.ports import free_port
 from supervisor.adapters.django import conninfo_of, may_sign_tokens, with_password_of
+from supervisor.db.connections import server_choice
 from supervisor.django import tokens as django_tokens
 from supervisor.runtime import secrets, tokens
 from tests.django.test_projects import ROOT, Project
@@ -170,3 +172,17 @@ def test_only_recent_tokens_are_kept_for_masking(monkeypatch):
 
     assert len(known) < 100
     assert secrets.mask("token-0999 token-0998 of-the-key") == "*** *** ***"
+
+
+def test_failing_connections_share_a_token_for_a_few_seconds(monkeypatch):
+    fetches = []
+    address = f"postgresql://app:first@127.0.0.1:{free_port()}/none"
+    monkeypatch.setattr("supervisor.django.tokens.with_new_token", lambda *_: fetches.append(1) or address)
+    source = tokens.TokenSource("default", address)
+    monkeypatch.setattr(server_choice, "_source_of", lambda _: source)
+    for reuse_s, total in ((0, 5), (3600, 6)):
+        monkeypatch.setattr(tokens, "_REUSE_S", reuse_s)
+        for _ in range(5):
+            with pytest.raises(psycopg.OperationalError):
+                server_choice.ServerConnection.connect(address)
+        assert len(fetches) == total

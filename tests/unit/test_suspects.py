@@ -34,7 +34,7 @@ class World:
         self.lacks = None
         self.has_quarantine_workers = False
         this: Any = self
-        self.turns = SuspectTurns(this, this, SimpleNamespace(count=slots), len(loads))
+        self.turns = SuspectTurns(this, this, SimpleNamespace(count=slots), lambda: len(loads))
 
     def ready(self):
         return self.workers

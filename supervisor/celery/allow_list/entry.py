@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
-# The rules of preflight/findings.py, by their levels.
+# The rules of preflight/findings.py, by their levels. A difference is a warning only if it can harm a task, or keep the
+# application's own code from running.
 PROBLEM: Final = "refused"
 WARNING: Final = "ignored"
 NOTE: Final = "differs"

@@ -13,7 +13,10 @@ from supervisor.celery.allow_list.entry import (
 )
 
 EXCHANGE_TYPES: Final = ("direct", "topic", "fanout")
-_TTL: Final = "Tasks do not expire because of their queue. Give the tasks the option `expires` instead."
+_TTL: Final = different(
+    "A task that has been due for this long, and for at least a second, is cancelled. This has no effect if the queue "
+    "has a dead-letter exchange, or if `broker_url` names another broker than RabbitMQ."
+)
 _LENGTH: Final = "A queue has no maximum length, so no task is dropped or rejected."
 
 QUEUE_OPTIONS: Final = build_allow_list(
@@ -28,7 +31,7 @@ QUEUE_OPTIONS: Final = build_allow_list(
     ("durable exclusive auto_delete expires", unsupported(
         "Every queue is durable and shared, and keeps its jobs while no worker runs.", NOTE
     )),
-    ("message_ttl", unsupported(_TTL)),
+    ("message_ttl", _TTL),
     ("max_length max_length_bytes", unsupported(_LENGTH)),
     ("no_ack binding_arguments consumer_arguments", unsupported("These options of RabbitMQ have no effect.", NOTE)),
 )  # fmt: skip
@@ -36,7 +39,7 @@ QUEUE_OPTIONS: Final = build_allow_list(
 QUEUE_ARGUMENTS: Final = build_allow_list(
     ("x-max-priority", supported()),
     ("x-queue-type", unsupported("Every queue is as durable as the database.", None)),
-    ("x-message-ttl", unsupported(_TTL)),
+    ("x-message-ttl", _TTL),
     ("x-max-length x-max-length-bytes x-overflow", unsupported(_LENGTH)),
     ("x-dead-letter-exchange x-dead-letter-routing-key", unsupported(
         "A task that fails stays in the database as a dead job. `supervisor jobs retry` runs it again."

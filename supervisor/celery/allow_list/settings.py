@@ -4,6 +4,7 @@ from typing import Any, Final
 
 from celery import signals
 
+from supervisor.celery import pool_size
 from supervisor.celery.allow_list.entry import (
     NOTE,
     PROBLEM,
@@ -93,9 +94,9 @@ _TASKS: Final = (
     (_prefixed("task", "default_queue default_exchange default_exchange_type default_routing_key create_missing_queues "
                "create_missing_queue_exchange_type queue_max_priority inherit_parent_priority"), supported()),
     ("task_queues task_routes", different(
-        "A supervisor works on all queues, whereas `celery worker` without `-Q` works only on those in `task_queues`. "
-        "The check names the other queues that it finds. To choose queues, set `SUPERVISOR_QUEUES`.",
-        when=checked_separately,
+        "`celery worker` without `-Q` works only on the queues in `task_queues`. If tasks are routed to other queues, "
+        "a supervisor refuses to start until `SUPERVISOR_QUEUES` says which queues are meant for it.",
+        WARNING, when=checked_separately,
     )),
     ("task_always_eager", different("Tasks run in their callers, as in Celery, so the supervisor gets no jobs.")),
     *((setting, TASK_OPTIONS[option]) for setting, option in TASK_DEFAULTS.items()),
@@ -114,17 +115,16 @@ _WORKERS: Final = (
     ("worker_hijack_root_logger", different(
         "The handlers of the root logger are replaced only if the application connects a logging signal.", None
     )),
-    ("worker_concurrency worker_autoscaler", unsupported(
-        "A supervisor runs a fixed number of worker processes, by default one for each processor. Set "
-        "`SUPERVISOR_PROCESSES`.",
-        unless_set="processes",
+    ("worker_concurrency", different(
+        "With the `prefork` pool, this is the number of worker processes, unless `SUPERVISOR_PROCESSES` or "
+        "`SUPERVISOR_CELERY_THREADS` is set. If you chose another pool on the command line, set one of them.",
+        when=pool_size.of_settings, unless_set="processes",
     )),
-    ("worker_pool", unsupported(
-        "By default each worker process runs one task at a time, as with `prefork`. If you chose a pool to run many "
-        "tasks in one process, set `SUPERVISOR_CELERY_THREADS` to their number. For `solo`, set "
-        "`SUPERVISOR_PROCESSES=1`.",
-        when=lambda app: "prefork" not in str(app.conf.worker_pool),
-        unless_set="celery_threads",
+    ("worker_autoscaler", unsupported("A supervisor runs a fixed number of worker processes.", NOTE)),
+    ("worker_pool", different(
+        "`prefork` and `solo` work. With another pool, each worker process runs one task at a time, and there is one "
+        "for each CPU. To run many tasks in one process, set `SUPERVISOR_CELERY_THREADS` to their number.",
+        WARNING, when=lambda app: not pool_size.has_processes(app), unless_set="celery_threads",
     )),
     ("worker_prefetch_multiplier worker_disable_prefetch", different(
         "Workers prefetch only tasks that take a few milliseconds. A multiplier of 1 or `worker_disable_prefetch` "
@@ -139,24 +139,25 @@ _WORKERS: Final = (
     (_prefixed("worker", "log_format log_datefmt task_log_format task_log_datefmt"), different(
         "Celery's log formats apply only if the application connects a logging signal, such as `after_setup_logger`. "
         "Otherwise the supervisor formats the log: set `SUPERVISOR_LOG_FORMAT`.",
-        WARNING, when=lambda _: not _has_logging_signal(), unless_set="log_format",
+        when=lambda _: not _has_logging_signal(), unless_set="log_format",
     )),
     ("worker_log_color", unsupported("To choose the style of the log, set `SUPERVISOR_LOG_FORMAT`.",
-                                     unless_set="log_format")),
+                                     NOTE, unless_set="log_format")),
     ("worker_direct", unsupported(
         "Workers have no queues of their own. Give each supervisor its own queue with `SUPERVISOR_QUEUES`."
     )),
-    ("worker_state_db", unsupported("Revoked tasks are stored in the database, so no file is needed.")),
-    ("worker_eta_task_limit", unsupported("Tasks with an ETA wait in the database, not in a worker's memory.")),
+    ("worker_state_db", unsupported("Revoked tasks are stored in the database, so no file is needed.", NOTE)),
+    ("worker_eta_task_limit", unsupported("Tasks with an ETA wait in the database, not in a worker's memory.", NOTE)),
     ("worker_enable_remote_control", unsupported(
-        "`revoke` and `inspect` use the database, so this setting cannot turn them off."
+        "`revoke` and `inspect` use the database, so this setting cannot turn them off.", NOTE
     )),
-    (_prefixed("worker", "agent consumer timer timer_precision lost_wait proc_alive_timeout pool_putlocks "
+    (_prefixed("worker", "timer timer_precision lost_wait proc_alive_timeout pool_putlocks "
                "pool_restarts pool_start_method enable_prefetch_count_reduction "
                "cancel_long_running_tasks_on_connection_loss detect_quorum_queues"),
-     unsupported("The supervisor does not use Celery's consumer, timer or pool, so this has no effect.")),
+     unsupported("The supervisor does not use Celery's consumer, timer or pool, so this has no effect.", NOTE)),
+    ("worker_agent worker_consumer", unsupported("These classes of your own do not run.")),
     ("worker_send_task_events task_send_sent_event",
-     unsupported("No events are sent, so Flower shows nothing. Use `supervisor dashboard`.")),
+     unsupported("No events are sent, so Flower shows nothing. Use `supervisor dashboard`.", NOTE)),
     (_prefixed("event", "queue_expires queue_ttl queue_prefix queue_exclusive queue_durable serializer exchange"),
      unsupported("No events are sent.", NOTE)),
     (_prefixed("control", "queue_ttl queue_expires queue_exclusive queue_durable exchange"),
@@ -166,7 +167,8 @@ _WORKERS: Final = (
 _BEAT: Final = (
     ("beat_schedule beat_scheduler beat_max_loop_interval beat_cron_starting_deadline", supported()),
     ("beat_sync_every", different("The scheduler saves its state after every task that it sends.")),
-    ("beat_schedule_filename", unsupported("The times of the last runs are stored in the database, not in a file.")),
+    ("beat_schedule_filename",
+     unsupported("The times of the last runs are stored in the database, not in a file.", NOTE)),
     ("beat_enable_remote_control beat_remote_control_max_tick_age",
      unsupported("Beat does not answer `ping`. `supervisor doctor` reports a beat that fails.", NOTE)),
 )  # fmt: skip
@@ -231,14 +233,14 @@ TRANSPORT_OPTIONS: Final = build_allow_list(
     ("queues", supported("The queues that have moved. Tasks of other queues go to `broker_url`.")),
     ("beat", supported("Whether supervisors run beat. By default they do, unless `queues` is set.")),
     ("max_retries interval_start interval_step interval_max connect_retries_timeout errback callback",
-     unsupported("The database connection ignores these. To retry sends, set `task_publish_retry_policy`.")),
+     unsupported("The database connection ignores these. To retry sends, set `task_publish_retry_policy`.", NOTE)),
     ("visibility_timeout", unsupported(
         "A task is never delivered again because it runs long or has a distant ETA, so this option is not needed.", NOTE
     )),
     ("queue_order_strategy", unsupported(
         "To prefer a queue, give it a weight in `SUPERVISOR_QUEUES`, as in `urgent*10,celery`.", unless_set="queues"
     )),
-    ("priority_steps", unsupported("Each priority is a step of its own.")),
+    ("priority_steps", unsupported("Each priority is a step of its own.", NOTE)),
     ("global_keyprefix queue_name_prefix", unsupported(
         "Queue names get no prefix, so applications that share a database would take each other's tasks. Give each "
         "application its own `SUPERVISOR_SCHEMA`.",

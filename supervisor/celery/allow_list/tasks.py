@@ -103,8 +103,8 @@ CALL_OPTIONS: Final = build_allow_list(
         "A send is not retried if its commit may have succeeded, because the task could then run twice.", None
     )),
     ("argsrepr kwargsrepr", different(
-        "These do not hide the arguments in the database or the dashboard. To encrypt arguments, set "
-        "`SUPERVISOR_PAYLOAD_KEYS`.",
+        "These hide the arguments in the dashboard, the admin and the commands. The database still has them: to "
+        "encrypt them there, set `SUPERVISOR_PAYLOAD_KEYS`.",
         None,
     )),
     ("connection producer publisher", different(

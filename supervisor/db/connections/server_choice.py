@@ -85,6 +85,8 @@ class ServerConnection(Connection[tuple[Any, ...]]):
             else:
                 _failed_at.pop(_endpoint(attempt), None)
                 return conn
+        if source is not None:
+            source.note_failed_connection()
         raise _combine_errors(errors)
 
 
@@ -120,6 +122,8 @@ class AsyncServerConnection(AsyncConnection[tuple[Any, ...]]):
             else:
                 _failed_at.pop(_endpoint(attempt), None)
                 return conn
+        if source is not None:
+            source.note_failed_connection()
         raise _combine_errors(errors)
 
     if DRIVER_LOSES_CANCELLATIONS:

@@ -27,6 +27,7 @@ from supervisor.db.queries.lookups import adapt_to_privileges
 from supervisor.db.schema import naming
 from supervisor.db.statements import statement
 from supervisor.errors import DatabaseUnavailable, SchemaMissing, SupervisorError
+from supervisor.model.hidden_arguments import remove_hidden
 
 
 class StatementRefused(SupervisorError):
@@ -98,11 +99,13 @@ def show_job(conn: Connection, schema: str, job_id: int, *, max_bytes: int | Non
     """Everything that is known about one job, with the column names of the view `jobs`. None if there is no such job.
 
     `payload_bytes` and `headers_bytes` are the sizes in storage. If one is above *max_bytes*, that payload or headers
-    are None.
+    are None. The payload lacks the arguments that a Celery task hides.
     """
     with conn.cursor(row_factory=dict_row) as cur:
         set_json_loads(read_json, cur)
-        return cur.execute(_lookup(conn, schema, "show_job"), {"id": job_id, "most": max_bytes}).fetchone()
+        row = cur.execute(_lookup(conn, schema, "show_job"), {"id": job_id, "most": max_bytes}).fetchone()
+    remove_hidden(row and row["payload"])
+    return row
 
 
 def job_kinds_and_statuses(conn: Connection, schema: str, ids: Iterable[int]) -> dict[int, dict[str, Any]]:

@@ -38,6 +38,7 @@ def log_banner(settings: Settings, fleet: Fleet, health_port: int | None) -> Non
         _log_line("metrics", f"port {health_port}")
     if settings.dashboard_port is None:
         _log_line("dashboard", "off (`supervisor dashboard` serves it)")
+    fleet.on_resized.add(lambda: _log_line("workers", f"{settings.processes}, as Celery's settings say"))
     handlers_logged = False
 
     def worker_ready(_: object, message: Ready) -> None:

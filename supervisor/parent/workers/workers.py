@@ -78,6 +78,7 @@ class Workers:
                 [queue.name for queue in settings.queues],
                 settings.log_format,
                 settings.exclude_queues,
+                "processes" in settings.model_fields_set or settings.celery_threads is not None,
             ),
         )
         self.fleet = Fleet(
@@ -102,7 +103,7 @@ class Workers:
         self.extras = ExtraWorkers(settings, self.fleet, room, self.slots, self.waiting_line)
         IsolatedExitWatcher(self.fleet, self.extras.processes, common.metrics_dir)
         self.quarantines = SharedQuarantine(common, self.extras.quarantine, applies=lambda: room.limit > 0)
-        self.suspects = SuspectTurns(self.fleet, self.extras, self.slots, settings.processes)
+        self.suspects = SuspectTurns(self.fleet, self.extras, self.slots, lambda: settings.processes)
         self.extras.on_suspects_turn.add(self.suspects.note_skipped_due)
         self.fleet.on_ready.add(self._on_worker_ready)
         self.fleet.make_room_to_retire = self._make_room_to_retire
@@ -112,7 +113,12 @@ class Workers:
         self.lost_claims = LostClaims(common.lease_link, settings, common.id)
         self.dashboard, self.outbox_processes = side_processes(settings, common.database_url, str(common.metrics_dir))
         self._companion = CompanionProcess(spawner, self.fleet.board_entries, common.health)
-        self._companion_imports = settings.celery is not None and isinstance(spawner, SpareSpawner)
+        # Its number follows those of the workers, so their count must be final.
+        self._companion_imports = (
+            settings.celery is not None
+            and "processes" in settings.model_fields_set
+            and isinstance(spawner, SpareSpawner)
+        )
         self.fleet.on_companion_wanted.add(self._start_companion)
         self.fleet.on_gone.add(self._on_worker_exit)
 

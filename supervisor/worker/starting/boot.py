@@ -32,6 +32,7 @@ from supervisor.wire.channel import send_blocking
 from supervisor.wire.lifeline import hold_lock
 from supervisor.wire.messages import (
     BootFailed,
+    SettingsUnfit,
 )
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
 from supervisor.wire.worker_config import COMPANION, WorkerConfig
@@ -87,7 +88,21 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, sta
         if companion is not None:
             celery_companion.run(companion, settings)
             _exit(exit_codes.OK)
+        if config.is_first_start and (unfit := _unfit_settings(config)) is not None:
+            board.set_header(state=WorkerState.DRAINED)
+            send_blocking(sock, unfit, timeout=2.0)
+            _exit(exit_codes.OK)
         _run_loop(config, sock, board, stack_socket, registry())
+
+
+def _unfit_settings(config: WorkerConfig) -> SettingsUnfit | None:
+    """The parent imports no application, so its first workers tell it what a Celery application needs."""
+    if (integration := this_worker.integration) is None:
+        return None
+    settings = config.settings
+    wanted = None if "processes" in settings.model_fields_set else integration.processes()
+    unfit = SettingsUnfit(wanted or settings.processes, tuple(integration.refusals(settings)))
+    return None if unfit == SettingsUnfit(settings.processes) else unfit
 
 
 @contextmanager

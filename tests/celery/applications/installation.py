@@ -59,6 +59,7 @@ class Installation:
             "TEST_DATABASE": json.dumps({"ENGINE": "django.db.backends.postgresql", "NAME": db.name, **database}),
             "SUPERVISOR_HEALTH_PORT": "0",
             "SUPERVISOR_PROCESSES": "2",
+            "SUPERVISOR_QUEUES": "*",  # several of them route tasks to queues outside of task_queues
             "SUPERVISOR_LOG_FORMAT": "json",
             "SUPERVISOR_RUN_DIR": str(place / "run"),
             **env,

@@ -40,14 +40,13 @@ log = get_logger("fleet")
 
 
 class SuspectTurns:
-    """Decides which worker claims the next suspect. *processes* is the number of regular workers."""
+    """Decides which worker claims the next suspect. *processes* returns the number of regular workers."""
 
-    def __init__(self, fleet: Fleet, extras: ExtraWorkers, slots: WorkerSlots, processes: int) -> None:
+    def __init__(self, fleet: Fleet, extras: ExtraWorkers, slots: WorkerSlots, processes: Callable[[], int]) -> None:
         self._fleet = fleet
         self._extras = extras
         self._slots = slots
-        self._max_emptied_workers = max(1, processes // 2)
-        self._max_at_risk = max(1, processes // 4)
+        self._processes = processes
         self._max_starting = usable_cpus()
         self._obstacle = ""
         self._reported_at = float("-inf")
@@ -114,7 +113,7 @@ class SuspectTurns:
             return
         if any(now - sent_at < _ANSWER_TIMEOUT_S for _, sent_at in self._pending_requests.values()):
             return
-        if self._at_risk and extras.loans.suspect_slots + len(self._pending_requests) >= self._max_at_risk:
+        if self._at_risk and extras.loans.suspect_slots + len(self._pending_requests) >= max(1, self._processes() // 4):
             self._obstacle = "they take turns, because the loss of another machine would make one of them dead"
             return
         running, slots = extras.count(Role.SUSPECT), self._slots.count
@@ -131,7 +130,7 @@ class SuspectTurns:
             return
         in_regular_worker = slots == 1 or shortage is not None
         emptied_workers = sum(request.here for request, _ in self._pending_requests.values())
-        if in_regular_worker and emptied_workers >= self._max_emptied_workers:
+        if in_regular_worker and emptied_workers >= max(1, self._processes() // 2):
             return
         max_suspects = slots if extras.suspects_are_long else suspects_allowed(slots)
         candidates = [

@@ -30,8 +30,6 @@ class ExtraRoom:
 
     def __init__(self, settings: Settings, fleet: Fleet, parent_connections: Callable[[], int]) -> None:
         self._settings = settings
-        self.limit = settings.extra_workers
-        """The maximum number of automatic extra workers."""
         self._fleet = fleet
         self._parent_connections = parent_connections
         self.failures = ExtraFailures()
@@ -87,6 +85,11 @@ class ExtraRoom:
         isolated = [worker for worker in self._fleet.live_workers() if worker.role is Role.ISOLATED]
         freed = sum(self.worker_bytes([worker]) + max(0.0, worker.rss_growth_mb) * _MIB for worker in isolated)
         return bool(isolated) and self.free_bytes() + freed >= self.worker_bytes()
+
+    @property
+    def limit(self) -> int:
+        """The maximum number of automatic extra workers."""
+        return self._settings.extra_workers
 
     @property
     def has_memory_limit(self) -> bool:

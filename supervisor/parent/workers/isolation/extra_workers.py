@@ -69,7 +69,7 @@ class ExtraWorkers:
     def __init__(
         self, settings: Settings, fleet: Fleet, room: ExtraRoom, slots: WorkerSlots, line: WaitingLine
     ) -> None:
-        self._regular_count = settings.processes
+        self._settings = settings
         self._fleet = fleet
         self._room = room
         self._slots = slots
@@ -203,7 +203,7 @@ class ExtraWorkers:
             self.on_suspects_turn()
 
     def _place(self) -> dict[Request, bool]:
-        slots = self._regular_count * self._slots.count
+        slots = self._settings.processes * self._slots.count
         busy = sum(worker.load + self.loans.slots_lent_by(worker.number) for worker in self._fleet.ready())
         return self.placement.place(
             self._waiting_requests,

@@ -24,13 +24,14 @@ import itertools
 import logging
 import signal
 import time
+from collections import defaultdict
 from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
 from supervisor.db.connections.shared_links import AnyLink
-from supervisor.errors import HandlersFailed
+from supervisor.errors import HandlersFailed, SettingsInvalid
 from supervisor.metrics import clear_gauges, metrics, register_labels
 from supervisor.model.batch import MAX_BATCH
 from supervisor.parent.workers.processes.drain_deadlines import DrainDeadlines
@@ -62,6 +63,7 @@ from supervisor.wire.messages import (
     Message,
     More,
     Ready,
+    SettingsUnfit,
     Slots,
     Starting,
 )
@@ -111,7 +113,7 @@ class Fleet(FleetEvents):
         self._last_exit = ""
         self._stuck_workers = StuckWorkers(settings)
         self._forking_since: float | None = None
-        self._restart_budgets = [RestartBudget(settings) for _ in range(settings.processes)]
+        self._restart_budgets = defaultdict[int, RestartBudget](lambda: RestartBudget(settings))
         self._tasks: set[asyncio.Task[None]] = set()
         self.stopping = False
         self.recycling = Recycling(settings, self._retire)
@@ -198,7 +200,7 @@ class Fleet(FleetEvents):
             self._workers_changed.set()
 
     async def _start_worker(self, number: int) -> None:
-        while not self.stopping:
+        while not self.stopping and number < self._settings.processes:
             try:
                 await self._fork(self._reserve_config(number, Role.REGULAR), self.board_entries)
             except SpawnFailed as error:
@@ -246,7 +248,13 @@ class Fleet(FleetEvents):
             if candidate not in taken
         )
         self._forking[identity] = role
-        return replace(self._config(identity if number is None else number), role=role, alias=identity)
+        return replace(
+            self._config(identity if number is None else number),
+            settings=self._settings.model_copy(),  # another thread pickles them
+            is_first_start=not self._failed_starts.succeeded,
+            role=role,
+            alias=identity,
+        )
 
     async def _fork(self, config: WorkerConfig, entries: int, **log_fields: str) -> WorkerProcess:
         counted_runs = self._recovery.runs_counted_by(config.identity)
@@ -390,10 +398,26 @@ class Fleet(FleetEvents):
                     released=message.released,
                     interrupted=message.interrupted,
                 )
+            case SettingsUnfit():
+                worker.has_unfit_settings = True
+                self._adopt_or_refuse(message)
             case BootFailed():
                 worker.boot_failure = message
             case _:
                 pass
+
+    def _adopt_or_refuse(self, unfit: SettingsUnfit) -> None:
+        """Each worker that was started with the old number of processes reports this too, and exits."""
+        if unfit.problems:
+            self.stopping = True
+            self.on_refused(SettingsInvalid(list(unfit.problems)))
+        elif "processes" not in self._settings.model_fields_set:
+            missing_numbers = range(self._settings.processes, unfit.processes)
+            self._settings.adopt_processes(unfit.processes)
+            log.info("workers.resized", processes=unfit.processes, reason="the Celery application's settings")
+            self.on_resized()
+            for number in missing_numbers:
+                self._start_task(self._spawn(number, 0.0))
 
     def _warn_of_odd_limits(self, worker: WorkerProcess) -> None:
         if not self._limits_checked:
@@ -453,6 +477,9 @@ class Fleet(FleetEvents):
             metrics().restarts.labels(death.stop_reason or "crash").inc()
 
     def _restart(self, worker: WorkerProcess, code: int | None, death: Death, orderly: bool) -> None:
+        if worker.has_unfit_settings:
+            self._start_task(self._spawn(worker.number, 0.0))
+            return
         action = restart(code, death.stop_reason, orderly=orderly)
         trace = death.trace
         failure = worker.boot_failure.traceback if worker.boot_failure is not None else ""

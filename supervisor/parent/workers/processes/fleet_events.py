@@ -1,6 +1,6 @@
 """What the fleet reports to the other components of the parent. The fleet itself knows none of them."""
 
-from supervisor.errors import HandlersFailed
+from supervisor.errors import HandlersFailed, SettingsInvalid
 from supervisor.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.wire.hand_over_messages import HandOverMessage
@@ -43,6 +43,10 @@ class FleetEvents:
         """Called when the jobs of a dead worker have been recovered."""
         self.on_fatal: Callbacks[[HandlersFailed]] = Callbacks()
         """Called when the handlers cannot be imported, so that no worker can run."""
+        self.on_refused: Callbacks[[SettingsInvalid]] = Callbacks()
+        """Called when the application cannot run with the supervisor's settings."""
+        self.on_resized: Callbacks[[]] = Callbacks()
+        """Called when the application has chosen the number of workers, before any of them is ready."""
         self.on_give_up: Callbacks[[str]] = Callbacks()
         """Called with the reason if no worker has ever become ready and the fleet gives up."""
         self.on_spawner_lost: Callbacks[[str]] = Callbacks()

@@ -101,6 +101,8 @@ class WorkerProcess:
         self.starved_since_ns = 0
         """When it last started a job, if it was reported as starved after that; else 0."""
         self.boot_failure: BootFailed | None = None
+        self.has_unfit_settings = False
+        """Whether it exits before its start hooks, because the application needs other settings."""
         self.start_hook: Starting | None = None
         """The start hook that it calls now; None before the first one. After the last one, its `hook` is None."""
         self.eager_hooks_s: dict[str, float] = {}

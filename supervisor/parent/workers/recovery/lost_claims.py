@@ -39,14 +39,17 @@ class LostClaims:
         self._link = link
         self._schema = settings.schema_
         self._parent_id = parent
-        # An upper bound on the jobs that the workers of a few supervisors may have released to the head of a lane.
-        self._scan_limit = max(
-            _MIN_SCAN_LIMIT, 4 * settings.processes * (settings.most_slots + settings.most_prefetched)
-        )
+        self._settings = settings
         self._older_marks: dict[Lane, Mark] = {}
         self._newer_marks: dict[Lane, Mark] = {}
         self._rotate_at = 0.0
         self._unsure_until = 0.0
+
+    @property
+    def _scan_limit(self) -> int:
+        """An upper bound on the jobs that the workers of a few supervisors may have released to the head of a lane."""
+        settings = self._settings
+        return max(_MIN_SCAN_LIMIT, 4 * settings.processes * (settings.most_slots + settings.most_prefetched))
 
     @property
     def unsure(self) -> bool:

@@ -1,0 +1,42 @@
+"""Stops `celery beat` if supervisors send the same periodic tasks.
+
+The two schedulers keep the times of the last runs in different places, so they could not even take turns safely.
+"""
+
+from __future__ import annotations
+
+import sys
+from typing import Any, Final
+
+from supervisor.errors import SettingsInvalid
+from supervisor.runtime import this_worker
+
+_REFUSAL: Final = (
+    "Supervisors send the periodic tasks of this application, so `celery beat` would send each of them twice. Stop "
+    'running it. To use it instead of the supervisors\' beat, set broker_transport_options = {"beat": False} everywhere'
+)
+
+
+def on_beat_init(sender: Any, **_: Any) -> None:
+    """A receiver of `beat_init`."""
+    if _is_second_beat(sender.app):
+        sender.scheduler.close()  # frees RedBeat's lock
+        raise SystemExit(_REFUSAL)  # a signal only logs other exceptions
+
+
+def on_connect() -> None:
+    """With `--quiet`, `celery beat` may import this package only after `beat_init`, to connect."""
+    click = sys.modules.get("click")
+    context = click and click.get_current_context(silent=True)
+    is_beat = context and context.command is getattr(sys.modules.get("celery.bin.beat"), "beat", None)
+    if context and is_beat and _is_second_beat(context.obj.app):
+        raise SettingsInvalid([_REFUSAL])  # beat's loop would take SystemExit for a normal stop
+
+
+def _is_second_beat(app: Any) -> bool:
+    from supervisor.celery import beat
+    from supervisor.settings import Settings
+
+    if this_worker.facts is not None or not beat.runs_in_supervisors(app):
+        return False
+    return beat.scheduler_of(app) is not None and Settings.load().fire_schedules
