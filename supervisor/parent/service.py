@@ -36,6 +36,7 @@ from supervisor.parent.schema_check import log_pooler_rule, wait_for_schema
 from supervisor.parent.shutdown_cleanup import ShutdownCleanup
 from supervisor.parent.shutdown_signals import ShutdownSignals
 from supervisor.parent.until_idle import UntilIdle
+from supervisor.parent.workers.processes.drain_deadlines import DrainDeadlines
 from supervisor.parent.workers.workers import Workers
 from supervisor.runtime import exit_codes, stop_budget
 from supervisor.runtime.callbacks import Callbacks
@@ -71,6 +72,8 @@ class Parent:
         self._groups_started = False
         self._background = BackgroundTasks()
         self._shutdown = ShutdownSignals(settings.drain_timeout_s)
+        self._deadlines = DrainDeadlines()
+        self._shutdown.on_hurry.add(self._deadlines.hurry)
         self._cleanup = ShutdownCleanup(settings.lease_s)
         self._state_changed = asyncio.Event()
         self._shutdown.on_drain.add(self._on_drain_requested)
@@ -100,7 +103,7 @@ class Parent:
     @property
     def is_drain_extended(self) -> bool:
         """Whether the drain continues beyond its timeout, for a job that cannot be repeated."""
-        return self._shutdown.deadlines.is_extended
+        return self._deadlines.is_extended
 
     def request_shutdown(self, reason: str, *, hurry: bool = False) -> None:
         """Drain, then exit, as after SIGTERM. With *hurry*, act as after a second SIGINT."""
@@ -210,8 +213,8 @@ class Parent:
     async def _drain(self) -> None:
         self._reporting.publish_state(ServiceState.DRAINING)
         started_at = time.monotonic()
-        await self._workers.drain(self._shutdown.deadlines)
-        self._cleanup.begin(min(time.monotonic(), self._shutdown.deadlines.last()))
+        await self._workers.drain(self._deadlines)
+        self._cleanup.begin(min(time.monotonic(), self._deadlines.last()))
         await self._workers.fleet.wait_for_recoveries(self._cleanup.left_s)
         self._reporting.publish_drained()
         log.info(
@@ -253,6 +256,7 @@ class Parent:
         await self._features.after_deregistration()
 
     def _on_drain_requested(self) -> None:
+        self._deadlines.common = time.monotonic() + self._settings.drain_timeout_s
         self._reporting.publish_state(ServiceState.DRAINING)  # at once, so that readiness checks fail
         self._common.kinds.stop_declaring()
         self._features.begin_drain()

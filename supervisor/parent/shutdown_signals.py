@@ -14,9 +14,7 @@ Elsewhere: which SIGINT is only a copy of the first (runtime/stop_signals.py).
 import asyncio
 import os
 import signal
-import time
 
-from supervisor.parent.workers.processes.drain_deadlines import DrainDeadlines
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.stop_signals import StopSignals
@@ -37,11 +35,12 @@ class ShutdownSignals:
         self._log_throttle = LogThrottle()
         self.drain = asyncio.Event()
         self.exit = asyncio.Event()
-        self.deadlines = DrainDeadlines()
         self.failure_exit_code: int | None = None
         """The exit code if no worker can run here; else None."""
         self.on_drain: Callbacks[[]] = Callbacks()
         """Called once, when a drain is first requested."""
+        self.on_hurry: Callbacks[[]] = Callbacks()
+        """Called when the drain must stop waiting for running jobs."""
 
     def listen(self) -> None:
         """Handle signals from now on."""
@@ -61,7 +60,7 @@ class ShutdownSignals:
     def hurry(self, **cause: str) -> None:
         """Stop waiting for running jobs. The drain must have begun."""
         log.warning("supervisor.hurried", **cause, did="moved the drain deadline to now")
-        self.deadlines.hurry()
+        self.on_hurry()
 
     def fail(self, code: int) -> None:
         """Exit with *code*, because no worker can run here."""
@@ -100,6 +99,5 @@ class ShutdownSignals:
 
     def _begin_drain(self) -> None:
         if not self.drain.is_set():
-            self.deadlines.common = time.monotonic() + self._drain_timeout_s
             self.drain.set()
             self.on_drain()
