@@ -50,8 +50,9 @@ def skip(
 ) -> None:
     """List and skip the runs that are due up to a given time, so that they enqueue no jobs.
 
-    Use this after you have restored a backup, before you start a supervisor. Later runs still fire, as far as the
-    schedule's `missed` option allows. The entries of Celery's `beat_schedule` are named `beat:APP:ENTRY`.
+    After you have restored a backup, use this for the schedules whose runs are not safe to repeat, before you start a
+    supervisor. Later runs still fire, as far as the schedule's `missed` option allows. The entries of Celery's
+    `beat_schedule` are named `beat:APP:ENTRY`.
     """
     from supervisor.cli import output
     from supervisor.db.queries import status as status_sql

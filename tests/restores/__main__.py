@@ -33,6 +33,7 @@ def main() -> int:
     )
     words.add_argument("--seed", type=int, default=SystemRandom().randrange(10**6), help="default: random")
     words.add_argument("--procedure", choices=PROCEDURES, default="manual")
+    words.add_argument("--underived-keys", action="store_true", help="give new jobs the keys of release 0.10")
     words.add_argument("--pg", default="18")
     asked = words.parse_args()
     logging.disable()  # jobs fail on purpose
@@ -46,6 +47,8 @@ def main() -> int:
         )
         import_handlers([f"celery:{_CELERY_APP}"])
         operator = PROCEDURES[asked.procedure](logins.as_login(db, db.conninfo, "operator"))
+        if asked.underived_keys:
+            db.rows("select from supervisor.prepare_rollback()")
         world = World(db, Backups(psycopg.connect(db.server.superuser_conninfo(db.name), autocommit=True)))
         for number in count(asked.first):
             if not (wanted := min(_BACKUPS_PER_RUN, asked.backups - totals["backups"])):
@@ -62,7 +65,7 @@ def main() -> int:
         servers.close()
     totals["violations"] = sorts.total()
     for name, figure in {**totals, **sorts}.items():
-        print(f"{name:<32}  {figure}")
+        print(f"{name:<36}  {figure}")
     print(f"took {time.monotonic() - began:.0f} s, of which Python used {time.process_time():.0f} s")
     return int(bool(sorts))
 

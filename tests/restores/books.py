@@ -10,7 +10,7 @@ from supervisor.schedules import next_ticks, schedules
 from tests.restores import shop
 from tests.restores.procedures import ByTheManual, Incident, Seen, subject_of
 from tests.restores.shop import provider
-from tests.restores.world import ROUND, Run, World
+from tests.restores.world import ROUND, SAGAS, Run, World
 
 Violation = tuple[str, str]
 """Its sort, and its subject."""
@@ -34,6 +34,12 @@ class Restore:
 
     def check(self, operator: ByTheManual) -> Iterator[Violation]:
         seen = self._play(operator, only_look=True)
+        yield from self._new_keys()
+        self.totals.update(
+            f"{sort.replace(' ', '_')}s_with_the_same_key"
+            for made in provider.dropped
+            if (sort := shop.sort_of(made)) and made.key != f"{made.action} {made.subject}"
+        )
         for subject in _repeated():
             self.totals["repeated_if_only_listed"] += 1
             if not self._is_announced(subject, seen):
@@ -41,13 +47,14 @@ class Restore:
         at_risk = {*_repeated(), *_shipped_and_refunded()}
 
         seen = self._play(operator, only_look=False)
+        yield from self._new_keys()
         yield from (("repeated", subject) for subject in _repeated())
         yield from (("shipped and refunded", subject) for subject in _shipped_and_refunded())
         yield from (("missed run did not fire", subject) for subject in self._missed_runs() - _subjects())
         yield from (("left unfinished", str(job_id)) for job_id in self._world.unfinished())
         for job in (self._jobs[job_id] for job_id in seen.cancelled):
             subject = subject_of(job)
-            is_sound = job["kind"] == "restores.order" and subject.startswith("order") and job["finish_by"] is None
+            is_sound = job["kind"] in SAGAS and job["finish_by"] is None
             if is_sound and subject not in at_risk and subject not in _subjects("refund"):
                 yield "sound saga cancelled", subject
         self.totals.update(
@@ -60,14 +67,21 @@ class Restore:
             missed_runs=len(self._missed_runs()),
         )
 
+    def _new_keys(self) -> Iterator[Violation]:
+        """The effects that a job which the queue has created has repeated under another key."""
+        first_keys: dict[tuple[str, str], str] = {}
+        for made in provider.calls:
+            if first_keys.setdefault(made[:2], made.key) != made.key and (sort := shop.sort_of(made)):
+                yield f"{sort} with a new key", f"{made.action} {made.subject}"
+
     def _play(self, operator: ByTheManual, *, only_look: bool) -> Seen:
         world = self._world
-        provider.now, provider.calls = self._restarted_at, list(self._calls)
+        provider.now, provider.calls, provider.dropped = self._restarted_at, list(self._calls), []
         world.restore(self._run.backups[self._taken], deadlines_pass=self._deadlines_pass)
         self._jobs = dict(world.db.rows("select id, to_jsonb(job) from supervisor.job"))
         self._beat_entries = {key for [key] in world.db.rows("select key from supervisor.celery_state")}
         seen = operator.follow(self._incident, only_look=only_look)
-        for moment, job_id in self._run.cancellations:  # step 4 of the manual
+        for moment, job_id in self._run.cancellations:  # step 3 of the manual
             if self._taken < moment <= self._lost and job_id in self._jobs.keys() - seen.cancelled:
                 cancel_jobs(world.conn, job_id)
         for subject in self._run.sagas:

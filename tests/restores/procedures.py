@@ -70,23 +70,16 @@ class ByTheManual:
         return seen
 
     def cancels(self, job: dict[str, Any], incident: Incident) -> bool:
-        """Steps 2 and 3 of the manual."""
-        if job["kind"] not in (*SAGAS, "restores.invoice", "restores.collect", "restores.fail"):
-            return False  # it enqueues nothing
+        """Step 2 of the manual."""
+        if job["kind"] not in (*SAGAS, "restores.invoice"):
+            return False
         shown = self._type(f"supervisor jobs show {job['id']}")
         if job["kind"] == "restores.order" and shown["payload"]["subject"].startswith("trip"):
             return False  # a child job: its workflow decides
         actions = [call.action for call in incident.calls if call.subject == subject_of(shown)]
-        is_complete = subject_of(shown) in incident.shipped
-        return (bool(actions) and self._may_enqueue(shown)) or self._is_unsafe_saga(shown, actions, is_complete)
-
-    def _may_enqueue(self, job: dict[str, Any]) -> bool:
-        """Whether it may still enqueue a job that uses `step_key`."""
-        if job["payload"].get("business_key") or job["kind"] == "restores.order":
-            return False
-        if job["kind"] == "restores.trip":
-            return len(self._type(f"supervisor jobs list --parent {job['id']}")["jobs"]) < shop.CHILDREN_OF_A_TRIP
-        return True
+        if job["kind"] == "restores.invoice":  # it enqueues a job, which may use `step_key`
+            return bool(actions) and not shown["payload"]["business_key"]
+        return self._is_unsafe_saga(shown, actions, subject_of(shown) in incident.shipped)
 
     def _is_unsafe_saga(self, job: dict[str, Any], actions: list[str], is_complete: bool) -> bool:
         is_late = job["finish_by"] is not None and datetime.fromisoformat(job["finish_by"]) <= datetime.now(UTC)

@@ -29,10 +29,22 @@ class Provider:
     def __init__(self) -> None:
         self.now = START
         self.calls: list[Call] = []
+        self.dropped: list[Call] = []  # the calls that it has recognized by their keys
         self.watch: Callable[[], None] = lambda: None
 
 
 provider = Provider()
+
+
+def sort_of(made: Call) -> str | None:
+    """The sort of job that the queue has created for this call. None if the application has enqueued the job."""
+    if made.action.startswith("refund"):
+        return "compensation"
+    if made.action in ("apologize", "alert"):
+        return "failure handler"
+    if made.action in ("report", "bill", "audit"):
+        return "scheduled run"
+    return "child job" if made.subject.startswith("trip") or made.action.startswith("payout") else None
 
 
 def call(job: Job, action: str, subject: str, business_key: bool = False) -> str:
@@ -43,6 +55,8 @@ def _record(action: str, subject: str, key: str) -> str:
     provider.watch()
     if (made := Call(action, subject, key)) not in provider.calls:
         provider.calls.append(made)
+    else:
+        provider.dropped.append(made)
     provider.watch()
     return action
 
@@ -73,10 +87,22 @@ def invoice(job: Job, subject: str, business_key: bool) -> None:
 
 @handler("restores.apologize")
 def apologize(job: Job, ended: Ended) -> None:
-    call(job, "apologize", ended.payload["subject"], ended.payload["business_key"])
+    _follow_up(job, "apologize", ended)
 
 
-@handler("restores.fail", when_dead=apologize)
+@handler("restores.alert")
+def alert(job: Job, ended: Ended) -> None:
+    _follow_up(job, "alert", ended)
+
+
+def _follow_up(job: Job, action: str, ended: Ended) -> None:
+    if "subject" in ended.payload:
+        call(job, action, ended.payload["subject"], ended.payload["business_key"])
+    else:
+        call(job, action, ended.error.partition("<")[2].partition(">")[0])
+
+
+@handler("restores.fail", when_dead=apologize, on_failure=alert)
 def fail(job: Job, subject: str, business_key: bool) -> None:
     call(job, "attempt", subject, business_key)
     raise Cancel("it is out of stock")
@@ -111,9 +137,6 @@ def trip(job: SyncJob, subject: str, business_key: bool, is_rejected: bool) -> N
     job.gather("order", [order.new_job(subject, business_key, is_rejected)])
 
 
-CHILDREN_OF_A_TRIP = 3
-
-
 @handler("restores.report", cron=[Cron("0 * * * *", name="once"), Cron("30 * * * *", name="all", missed=100)])
 def report(job: Job) -> None:
     call(job, "report", _run_of_job(job))
@@ -127,7 +150,18 @@ def bill(job: Job) -> None:
 @handler("restores.collect")
 def collect(job: Job) -> None:
     with job.transaction() as conn:
-        pay.enqueue(conn, subject=_run_of_job(job), business_key=False)
+        pay.enqueue(conn, subject=_run_of_job(job), business_key=True)  # an enqueued job has new keys
+
+
+@workflow("restores.payout")
+def payout(job: SyncJob) -> None:
+    job.gather("payouts", [leg.new_job(f"payout {number}", _run_of_job(job), False) for number in range(2)])
+
+
+@handler("restores.audit", when_dead=apologize, on_failure=alert)
+def audit(job: Job) -> None:
+    call(job, "audit", _run_of_job(job))
+    raise Cancel(f"the books of <{_run_of_job(job)}> are wrong")
 
 
 def _now() -> datetime:

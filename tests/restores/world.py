@@ -27,6 +27,7 @@ ROUND = timedelta(minutes=30)
 SAGAS = ("restores.order", "restores.trip")
 _ROUNDS = 8
 _KINDS = ("restores.pay", "restores.invoice", "restores.fail", *SAGAS, *SAGAS)
+_SCHEDULED_KINDS = ("restores.bill", "restores.collect", "restores.payout", "restores.audit")
 _TIMINGS = (
     {"cron": "0 * * * *"},
     {"cron": "30 2 * * *", "tz": "Europe/Paris"},
@@ -127,7 +128,7 @@ class World:
 
     def _change_schedules(self, rng: Random, number: int) -> None:
         if number < 4:
-            name, kind = f"customer:{number}", rng.choice(("restores.bill", "restores.collect"))
+            name, kind = f"customer:{number}", rng.choice(_SCHEDULED_KINDS)
             add_schedule(self.conn, name, kind, missed=rng.choice(("once", "skip", 100)), **rng.choice(_TIMINGS))
             self.conn.execute("update supervisor.schedule set plan_from = %s where name = %s", [provider.now, name])
         elif number == 5:
