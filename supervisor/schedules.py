@@ -1,6 +1,6 @@
 """Add, list, change, pause and remove schedules at run time, without restarting a supervisor.
 
-This is the public import path. The implementation is in features/cron/api.py.
+This is the public import path. The implementation is in features/cron/api.py and backfill.py.
 """
 
 from supervisor.features.cron.api import (
@@ -15,14 +15,18 @@ from supervisor.features.cron.api import (
     set_schedule,
     unset_schedule,
 )
+from supervisor.features.cron.backfill import Backfill, BackfillRun, backfill_schedule
 from supervisor.features.cron.queries import Schedule
 from supervisor.model.options import ScheduledOptions
 
 __all__ = [
     "Added",
+    "Backfill",
+    "BackfillRun",
     "Schedule",
     "ScheduledOptions",
     "add_schedule",
+    "backfill_schedule",
     "next_ticks",
     "pause_schedule",
     "remove_schedule",

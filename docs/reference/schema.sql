@@ -187,6 +187,15 @@ create unlogged table awaited (
 );
 create index awaited_until on awaited (until);
 
+-- A row is a run of a backfill that waits for its schedule's unique key.
+create table backfill_turn (
+    job_id     bigint not null,
+    unique_key text not null,
+    tick       timestamptz not null,
+    primary key (job_id)
+);
+create index backfill_turn_order on backfill_turn (unique_key, tick, job_id);
+
 -- A row is why a job exists, if a schedule or another job has created it.
 create table cause (
     job_id   bigint not null,

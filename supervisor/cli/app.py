@@ -17,7 +17,7 @@ from supervisor.cli import limits as limit_commands
 from supervisor.cli import needs as need_commands
 from supervisor.cli import outbox as outbox_commands
 from supervisor.cli import paused_kinds as kind_commands
-from supervisor.cli import quarantine, root, schedule_skip
+from supervisor.cli import quarantine, root, schedule_backfill, schedule_skip
 from supervisor.cli import schedules as schedule_commands
 from supervisor.cli.addresses import move_urls_to_environment
 from supervisor.cli.bulk_command import build_bulk_command
@@ -93,6 +93,7 @@ for _command in (schedule_commands.add, schedule_commands.remove):
     schedules.command()(_command)
 for _command in (schedule_commands.pause, schedule_commands.resume, schedule_commands.run, schedule_commands.unset):
     schedules.command()(_command)
+schedules.command()(schedule_backfill.backfill)
 schedules.command()(schedule_skip.skip)
 app.add_typer(schedules)
 queues.command("list")(list_queues)

@@ -51,6 +51,7 @@ EXAMPLES: Final = {
     "queues set": ("mail --max-running 20", "mail --rate 100/min"),
     "queues pause": ("mail",),
     "schedules add": ("report:42 report.daily --cron '0 8 * * *' --tz Asia/Tokyo", "sync sync.all --every 90m"),
+    "schedules backfill": ("usage.bill 2030-02", "report.daily 2030-02-10 2030-02-14 --dry-run"),
     "schedules skip": ("--until 2030-01-31T09:00:00Z --dry-run", "--until now --prefix report:"),
     "schedules set": ("report.daily --cron '0 4 * * *'",),
 }

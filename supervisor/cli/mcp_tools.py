@@ -33,7 +33,7 @@ READ_COMMANDS: Final = (
 WRITE_COMMANDS: Final = (
     *(f"jobs {command.name}" for command in COMMANDS),
     "queues pause", "queues resume", "queues set", "queues unset",
-    "schedules pause", "schedules resume", "schedules run", "schedules set", "schedules unset",
+    "schedules pause", "schedules resume", "schedules run", "schedules backfill", "schedules set", "schedules unset",
     "needs close", "needs open", "outbox replay", "outbox drop",
 )  # fmt: skip
 _MAX_CHARS: Final = 10_000

@@ -325,7 +325,7 @@ def _run_and_report(
         return
     text = f"schedule {output.clean(name)} {changed_text if changed else unchanged_text}"
     if current or ticks:
-        times = ", ".join(map(_format_tick, ticks)) or "never"
+        times = ", ".join(map(format_tick, ticks)) or "never"
         paused = current is not None and current.state == "paused"
         text += f"; next: none until it is resumed (otherwise {times})" if paused else f"; next: {times}"
     if current and current.jitter_s:
@@ -370,10 +370,11 @@ def _document(schedule: Schedule, runs: int) -> dict[str, Any]:
 def _format_next_runs(schedule: Schedule, runs: int) -> str | None:
     from supervisor.features.cron.api import next_runs
 
-    return "\n".join(map(_format_tick, next_runs(schedule, runs))) or None
+    return "\n".join(map(format_tick, next_runs(schedule, runs))) or None
 
 
-def _format_tick(tick: datetime) -> str:
+def format_tick(tick: datetime) -> str:
+    """A scheduled time, with its UTC offset."""
     return f"{tick:%Y-%m-%d %H:%M:%S %z}"
 
 

@@ -31,6 +31,7 @@ from supervisor.inline import own_loop
 from supervisor.inline.job_services import ConnectionStore, services_on_connection
 from supervisor.inline.perform import InlineRun
 from supervisor.inline.ran import Ran
+from supervisor.inline.timeline import ScheduleChoice, Timeline, chosen_names
 from supervisor.model.backoff import Backoff
 from supervisor.model.claims import SettledJob
 from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
@@ -101,6 +102,7 @@ def drain(
     *,
     queue: str | None = None,
     ahead: timedelta | float = 0,
+    schedules: ScheduleChoice = False,
     limit: int = 1000,
     schema: str | None = None,
 ) -> list[Ran] | Coroutine[Any, Any, list[Ran]]:
@@ -142,6 +144,11 @@ def drain(
             this call still wait for their retry. While a dependency (`needs=`) counts as unavailable, each call runs
             one of its jobs as a probe. Call `open_need` to release them all. After about 100 probes, one call makes
             none, so that a loop such as `while drain(...)` ends.
+        schedules: Also enqueue and run the jobs of schedules whose times fall within `ahead`. Pass True for all
+            schedules, or a list of handlers, kinds and schedule names. This covers the schedules of imported handlers
+            and those from `add_schedule`, unless they are paused, but not Celery's beat. All jobs then run in the order
+            of their due times, including jobs that handlers enqueue for later. A time that already has a job is left
+            out.
         limit: The maximum number of runs.
 
     Returns:
@@ -157,7 +164,9 @@ def drain(
         check_name("queue", queue)
     seconds = check_seconds("ahead", ahead, MAX_DELAY_S, allow_zero=True)
     check_int("limit", limit, 1, 1_000_000)
-    ran = carry_out(adapter, _drain_actions(Runs(conn, adapter, schema_name, queue), seconds, limit))
+    names = chosen_names(schedules)
+    timeline = None if names == frozenset() else Timeline(schema_name, queue, seconds, names, limit)
+    ran = carry_out(adapter, _drain_actions(Runs(conn, adapter, schema_name, queue), seconds, limit, timeline))
     if isinstance(ran, list) and (other_conn := adapter.diverted_to()) is not None:
         ran += drain(other_conn, queue=queue, ahead=ahead, limit=limit, schema=schema)
     return ran
@@ -172,21 +181,30 @@ def carry_out(adapter: SyncAdapter | AsyncAdapter, actions: Actions[T]) -> T | C
     )
 
 
-def _drain_actions(runs: Runs, ahead_s: float, limit: int) -> Actions[list[Ran]]:
+def _drain_actions(runs: Runs, ahead_s: float, limit: int, timeline: Timeline | None) -> Actions[list[Ran]]:
     ran: list[Ran] = []
     yield from runs.start()
     yield from runs.declare_follow_ups()
     if ahead_s:
         is_long_outage: bool = yield testing_sql.recount_long_outages(runs.schema, MAX_OUTAGE_RUNS)
         yield testing_sql.age_outages(runs.schema, ahead_s)
-        yield testing_sql.bring_forward(runs.schema, ahead_s, runs.queue, in_outages=not is_long_outage)
+        if timeline is None:
+            yield testing_sql.bring_forward(runs.schema, ahead_s, runs.queue, in_outages=not is_long_outage)
+        else:
+            yield testing_sql.bring_timers_forward(runs.schema, ahead_s, in_outages=not is_long_outage)
+    if timeline is not None:
+        yield timeline.start()
     skips_time = bool(ahead_s)
     unavailable_ids: list[int] = []
     while len(ran) < limit:
         if unavailable_ids:  # neither the skipped time nor a slow handler may end their pauses in this call
             yield testing_sql.restart_outage_pauses(runs.schema, unavailable_ids)
         result = yield from runs.next()
-        if result is None and ahead_s:
+        if result is None and timeline is not None:
+            if (yield timeline.advance({run.id for run in ran})):
+                continue
+            result = yield from runs.next()  # a job may have become due by itself since the last claim
+        elif result is None and ahead_s:
             passed_s: float = yield testing_sql.pass_time(runs.schema, ahead_s, runs.queue)
             if passed_s:
                 ahead_s -= passed_s
@@ -200,6 +218,11 @@ def _drain_actions(runs: Runs, ahead_s: float, limit: int) -> Actions[list[Ran]]
     yield from runs.end()
     if len(ran) == limit:
         yield from runs.check_none_left(ran)
+        while timeline is not None and (yield timeline.advance({run.id for run in ran})):
+            yield testing_sql.let_in(runs.schema)
+            yield from runs.check_none_left(ran)
+    if timeline is not None:
+        timeline.check_names()
     return ran
 
 

@@ -53,6 +53,7 @@ from supervisor.needs import close_need, needs, open_need
 from supervisor.queues import pause_queue, queue_settings, resume_queue, set_queue, unset_queue
 from supervisor.schedules import (
     add_schedule,
+    backfill_schedule,
     pause_schedule,
     remove_schedule,
     resume_schedule,
@@ -104,6 +105,10 @@ def entries(conn: Any, _: Write) -> Script:
     assert (yield resume_schedule(conn, "nightly")) is True
     assert (yield unset_schedule(conn, "nightly")) is True
     assert (yield run_schedule(conn, "nightly")).created
+    assert [run.job is None for run in (yield backfill_schedule(conn, "nightly", "2026-02-01", dry_run=True)).runs] == [
+        True
+    ]
+    assert len({run.job for run in (yield backfill_schedule(conn, "nightly", "2026-02", by="ann")).new_runs}) == 28
     with pytest.raises(InvalidSchedule, match="cron"):
         yield set_schedule(conn, "nightly", cron="never")
     given = {"cron": "0 8 * * *", "tz": "Asia/Tokyo", "ordering_key": "a,b"}
@@ -191,7 +196,7 @@ def providers(conn: Any, _: Write) -> Script:
 SCRIPTS = {
     providers: ("select array_agg(payload ->> 'text' order by id) from supervisor.job", (["100% 'änn' \\", None],)),
     queues: ("select paused_at is null, max_running, rate_limit from supervisor.queue", (True, 4, None)),
-    entries: ("select count(*)::int from supervisor.job", (1,)),
+    entries: ("select count(*)::int from supervisor.job", (29,)),
     commands: ("select count(*)::int, count(distinct unique_key)::int from supervisor.job", (5, 5)),
     steps: (
         "select g.value ->> 'by', s.name || s.number || s.state, s.value ->> 'id', m.topic, m.value ->> 'by'"

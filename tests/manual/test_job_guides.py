@@ -3,7 +3,7 @@
 import re
 from datetime import UTC, datetime, timedelta
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import ANY, Mock
 
 import psycopg
 import pytest
@@ -51,11 +51,11 @@ def test_the_alert_is_sent_once_after_the_last_attempt(db: Database) -> None:
     assert call.args[0].startswith(f"Job {job.id} (prices.fetch) failed: ConnectionError: no route")
 
 
-def test_a_periodic_job_makes_its_key_from_the_customer_and_the_scheduled_time() -> None:
+def test_a_periodic_job_bills_up_to_its_scheduled_time() -> None:
     payments = Mock()
     bill = declared("cron.md", payments=payments)["bill_usage"]
     assert run(bill.at(headers={"tick": "2030-02-01T00:00:00Z"}), customer_id=42).status == "done"
-    payments.charge.assert_called_once_with(42, idempotency_key="usage:42:2030-02-01T00:00:00Z")
+    payments.charge.assert_called_once_with(42, until="2030-02-01T00:00:00Z", idempotency_key=ANY)
 
 
 @pytest.mark.parametrize(("missed", "hours"), [("once", [11]), ("skip", []), (24, [9, 10, 11])])

@@ -18,7 +18,8 @@ Elsewhere: running the operations (supervisor/adapters); running handlers (super
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+import json
+from typing import TYPE_CHECKING, Any, Final
 
 from supervisor.adapters.operation import Statement
 from supervisor.db.arrays import numbers
@@ -29,7 +30,7 @@ from supervisor.durable.queries.steps import EndOfJob, store_steps_parameters, w
 from supervisor.model.claims import EPOCH, ClaimedJob, Lane, SettledJob
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
 
     from supervisor.adapters import Adapter
     from supervisor.adapters.operation import Operation, Rows
@@ -54,27 +55,56 @@ update {schema}.job j
    set run_at = clock_timestamp(), finish_by = j.finish_by - (j.run_at - clock_timestamp())
  where j.lease is null and j.run_at > clock_timestamp()
    and j.run_at <= clock_timestamp() + make_interval(secs => %s::float8)
-   and (%s::text is null or j.queue = %s::text)
+   and (%s::text is null or j.queue = %s::text) and (j.id = any (%s::bigint[])) is not false
    and not exists (select from {schema}.step s where s.job_id = j.id
                       and (s.state = 'waiting' and s.until > clock_timestamp() and s.until <= j.run_at
                            or s.state = 'begun' and s.until > clock_timestamp()))
 """
 
 _ADVANCE_GATES: Final = """
-with due as (
-    update {schema}.gated g
-       set due_at = clock_timestamp()
-     where g.gate in ({gates}) and g.due_at > clock_timestamp()
-       and g.due_at <= clock_timestamp() + make_interval(secs => %s::float8)
-       and not exists (select from {schema}.step s where s.job_id = g.job_id
-                          and (s.state = 'waiting' and s.until > clock_timestamp() and s.until <= g.due_at
-                               or s.state = 'begun' and s.until > clock_timestamp())))
+update {schema}.gated g
+   set due_at = clock_timestamp()
+ where g.gate in ({gates}) and g.due_at > clock_timestamp()
+   and g.due_at <= clock_timestamp() + make_interval(secs => %s::float8)
+   and (g.job_id = any (%s::bigint[])) is not false
+   and not exists (select from {schema}.step s where s.job_id = g.job_id
+                      and (s.state = 'waiting' and s.until > clock_timestamp() and s.until <= g.due_at
+                           or s.state = 'begun' and s.until > clock_timestamp()))
+"""
+
+_ADVANCE_TIMERS: Final = """
 update {schema}.gate_note n
    set at = clock_timestamp()
  where n.at > clock_timestamp() and n.at <= clock_timestamp() + make_interval(secs => %s::float8)
 """
 
-# noted_at follows its timer, which _ADVANCE_GATES has moved. Otherwise pass_need would not add the next timer. A time
+_LATER_JOBS: Final = """
+select extract(epoch from c.now)::float8, d.id, extract(epoch from d.at)::float8
+  from (select clock_timestamp() as now) c
+  left join (select j.id, j.queue, case when g.gate is null then j.run_at else g.due_at end as at
+               from {schema}.job j left join {schema}.gated g on g.job_id = j.id where j.lease is null) d
+    on d.at > c.now and d.at <= c.now + make_interval(secs => %s::float8) and (d.queue = %s::text) is not false
+"""
+
+# A key that an earlier run of this kind keeps through unique_for has expired by the time of the tick.
+_EXPIRE_HOLDS: Final = """
+update {schema}.unique_hold h set until = clock_timestamp()
+ where h.kind = %s::text and h.until > clock_timestamp() and h.until <= to_timestamp(%s::float8)
+"""
+
+# No supervisor has stored what the handlers declare, so the row is completed here.
+_FIRE_TICK: Final = """
+select ({schema}.fire_tick(r.schedule, to_timestamp(%s::float8),
+                           clock_timestamp() + {schema}.jitter_delay(r.schedule))).id
+  from (select %s::text, %s::jsonb, %s::jsonb) as given (name, entry, declared)
+  left join {schema}.schedule s on s.name = given.name
+ cross join lateral (select jsonb_populate_record(s, coalesce(given.entry, case when given.declared is not null then
+           jsonb_build_object('options', {schema}.completed({schema}.schedule_job(s, '{}'), given.declared, '')
+                                         || '{"as_given": true}') end, '{}')) offset 0) as r (schedule)
+ where (coalesce({schema}.schedule_job(r.schedule, '{}') ->> 'queue', (r.schedule).queue) = %s::text) is not false
+"""
+
+# noted_at follows its timer, which _ADVANCE_TIMERS has moved. Otherwise pass_need would not add the next timer. A time
 # that is long past stays where it is, because `survives` skips years again and again.
 _ADVANCE_NEEDS: Final = """
 with d as (select make_interval(secs => %s::float8) as time, make_interval(secs => %s::float8) as timers,
@@ -226,13 +256,53 @@ def close_session(schema: str, session: int) -> Operation[None]:
 
 def bring_forward(schema: str, seconds: float, queue: str | None, *, in_outages: bool = True) -> Operation[None]:
     """Make jobs due now that would be due within *seconds*. Without *in_outages*, the pauses of outages stay."""
+    yield from send(schema, _ADVANCE_JOBS, seconds, queue, queue, None)
+    yield from send(schema, _ADVANCE_GATES, seconds, None)
+    yield from bring_timers_forward(schema, seconds, in_outages=in_outages)
+
+
+def bring_timers_forward(schema: str, seconds: float, *, in_outages: bool) -> Operation[None]:
+    """Do what `bring_forward` does, but leave the due times of jobs as they are."""
     outage_s = seconds if in_outages else 0.0
-    yield from send(schema, _ADVANCE_JOBS, seconds, queue, queue)
-    yield from send(schema, _ADVANCE_GATES, seconds, seconds)
+    yield from send(schema, _ADVANCE_TIMERS, seconds)
     needs = yield from send(schema, _ADVANCE_NEEDS, outage_s, seconds)
     if available := [name for name, state in needs if state != "closed"]:
         yield from let_in(schema)  # this may find that a dependency is unavailable
         yield from send(schema, _ADVANCE_FIRST_PROBE, outage_s, array(available))
+
+
+def later_jobs(schema: str, seconds: float, queue: str | None) -> Operation[tuple[float, list[tuple[int, float]]]]:
+    """The database's clock, and the id and due time of each job that becomes due within *seconds*."""
+    rows = yield from send(schema, _LATER_JOBS, seconds, queue)
+    return rows[0][0], [(row[1], row[2]) for row in rows if row[1] is not None]
+
+
+def make_due(schema: str, ids: Sequence[int], seconds: float) -> Operation[None]:
+    """Make these jobs due now, which would be due within *seconds*."""
+    yield from send(schema, _ADVANCE_JOBS, seconds, None, None, numbers(ids))
+    yield from send(schema, _ADVANCE_GATES, seconds, numbers(ids))
+    yield from send(schema, "select {schema}.add_gate_timers(%s::bigint[]) is null", numbers(ids))
+
+
+def fire_tick(
+    schema: str,
+    name: str,
+    kind: str,
+    tick: float,
+    *,
+    entry: Mapping[str, Any] | None,
+    declared: Mapping[str, Any] | None,
+    queue: str | None,
+) -> Operation[None]:
+    """Enqueue the job of the schedule *name* as if it were the time *tick*, unless it is for another *queue*.
+
+    Args:
+        entry: The schedule's definition, if a handler declares it.
+        declared: The handler's options, if the schedule was added at run time.
+    """
+    yield from send(schema, _EXPIRE_HOLDS, kind, tick)
+    entry_json, declared_json = (json.dumps(document) if document else None for document in (entry, declared))
+    yield from send(schema, _FIRE_TICK, tick, name, entry_json, declared_json, queue)
 
 
 def age_outages(schema: str, seconds: float) -> Operation[None]:
@@ -266,9 +336,14 @@ def pass_time(schema: str, seconds: float, queue: str | None) -> Operation[float
     skipped_s = yield from next_wait(schema, queue)
     if skipped_s is None or skipped_s > seconds:
         return 0.0
-    yield from send(schema, _LATER, skipped_s, queue, queue)
-    yield from send(schema, _ADVANCE_DEADLINES, skipped_s, queue, queue)
+    yield from shorten_waits(schema, skipped_s, queue)
     return skipped_s
+
+
+def shorten_waits(schema: str, seconds: float, queue: str | None) -> Operation[None]:
+    """Let *seconds* pass for the waits in steps, and for the deadlines of their jobs."""
+    yield from send(schema, _LATER, seconds, queue, queue)
+    yield from send(schema, _ADVANCE_DEADLINES, seconds, queue, queue)
 
 
 def let_in(schema: str) -> Operation[None]:

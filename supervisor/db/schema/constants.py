@@ -58,6 +58,8 @@ from supervisor.runtime.tracebacks import KEPT_START_CHARS
 PARKED_AT: Final = "9999-12-31 00:00:00.000000+00"
 """The latest possible run_at. Jobs that wait at a gate have it, so claims never reach them."""
 
+MAX_BACKFILL_TICKS: Final = 1000
+
 GATES: Final = {"parents": 1, "order": 2, "concurrency": 3, "rate": 4}
 """The gates in the order in which a job passes them, each with its number in `gated.gate`."""
 
@@ -203,6 +205,7 @@ PLACEHOLDERS: Final = {
     "max_step_bytes": str(MAX_STEP_BYTES),
     "max_messages": str(MAX_MESSAGES),
     "streams_kept": f"interval '{STREAM_RETENTION_HOURS} hours'",
+    "max_backfill_ticks": str(MAX_BACKFILL_TICKS),
     "max_depth": str(MAX_DEPTH),
     "small_json": str(7 * MAX_DEPTH),  # each level takes 8 bytes of jsonb or more
     "too_deep": f"""'strict $.**{{{MAX_DEPTH}}} ? (@.type() == "array" || @.type() == "object")'""",

@@ -71,6 +71,7 @@ TABLES: Final[dict[str, Access]] = {
     "inbox_parked": Access(worker="select, insert", viewer="select"),
     "subscription": Access(worker="select", viewer="select"),
     "schedule": Access(worker="select, insert, update, delete", viewer="select"),
+    "backfill_turn": Access(worker="select", viewer="select"),
     "schedule_version": Access(worker="select, insert, update, delete", viewer="select"),
     "handler_version": Access(worker="select, insert, update, delete", viewer="select"),
     "handler_parameters": Access(worker="select, insert, update, delete", viewer="select"),

@@ -4,8 +4,8 @@
     2. Each supervisor computes the next tick of the schedules.                  timetable.py, intervals.py
     3. When a tick is due, one of the supervisors enqueues its job.              parent.py, sql/
 
-pitfalls.py warns about valid schedules that are probably mistakes. skipping.py skips due runs after a restore. api.py
-is public as `supervisor.schedules`.
+pitfalls.py warns about valid schedules that are probably mistakes. skipping.py skips due runs after a restore, and
+backfill.py enqueues runs for past ticks. api.py and backfill.py are public as `supervisor.schedules`.
 
 Always true: one statement enqueues the job and advances the schedule, so a tick fires at most once. There is no leader,
 and only the database's clock decides whether a tick is due.

@@ -25,7 +25,7 @@ from supervisor.errors import InvalidSchedule, SchemaMissing
 from supervisor.model.cron import CronEntry, DueTicks
 
 if TYPE_CHECKING:
-    from supervisor.adapters.operation import Operation, Row
+    from supervisor.adapters.operation import Operation, Row, Rows
     from supervisor.model.connections import SyncConn
 
 
@@ -176,11 +176,12 @@ async def declare(
 
 
 def _entries_json(entries: Iterable[CronEntry]) -> str:
-    documents = [
-        {**entry._asdict(), "payload": json.loads(entry.payload), "options": json.loads(entry.options)}
-        for entry in entries
-    ]
-    return json.dumps(documents)
+    return json.dumps([entry_document(entry) for entry in entries])
+
+
+def entry_document(entry: CronEntry) -> dict[str, Any]:
+    """A handler's schedule as the columns of its row."""
+    return {**entry._asdict(), "payload": json.loads(entry.payload), "options": json.loads(entry.options)}
 
 
 async def withdraw(conn: AsyncConnection, schema: str, kinds: Sequence[str]) -> None:
@@ -352,13 +353,19 @@ def skip_beat_runs(conn: SyncConn, schema: str, skips: Sequence[Mapping[str, Any
 
 
 def command(schema: str, name: str, /, **arguments: object) -> Operation[Row]:
-    """Send the command *name*, such as `pause_schedule`, and return its row.
+    """Send the command *name*, such as `pause_schedule`, and return its row. Raises as `command_rows` does."""
+    [row] = yield from command_rows(schema, name, **arguments)
+    return row
+
+
+def command_rows(schema: str, name: str, /, **arguments: object) -> Operation[Rows]:
+    """Send the command *name*, and return its rows.
 
     Raises:
         InvalidSchedule: The database rejected the command, which aborted the transaction.
     """
     try:
-        [row] = yield from ask(schema, name, **arguments)
+        return (yield from ask(schema, name, **arguments))
     except SchemaMissing:
         raise
     except Exception as error:
@@ -367,4 +374,3 @@ def command(schema: str, name: str, /, **arguments: object) -> Operation[Row]:
         # The message of the SQL function begins with the name of the field.
         field, _, reason = database_message(error).partition(" ")
         raise InvalidSchedule(field.rstrip(":"), reason) from None
-    return row

@@ -123,7 +123,7 @@ class Timetable:
 
     def _ticks_by_wall_clock(self, last: datetime) -> Iterator[datetime]:
         for wall_time in CronSim(self._six_fields, _naive(last.astimezone(self._zone))):
-            tick = self._wall_time_to_utc(wall_time)
+            tick = self.wall_time_to_utc(wall_time)
             if tick > last:
                 last = tick
                 yield tick
@@ -193,7 +193,7 @@ class Timetable:
                 ticks.append(tick)
             lookback *= 2
 
-    def _wall_time_to_utc(self, wall_time: datetime) -> datetime:
+    def wall_time_to_utc(self, wall_time: datetime) -> datetime:
         """Return when the local clock first shows *wall_time*, or would have shown it."""
         first = wall_time.replace(tzinfo=self._zone, fold=0)
         moment = first.astimezone(UTC)

@@ -156,6 +156,7 @@ class Heartbeat:
                         "has_room": has_room,
                         **self._celery_beat_fields(),
                         "fires_schedules": settings.fire_schedules,
+                        "history_kept_s": settings.kept_s["done"],
                         "processes": settings.processes,
                         "slots": self._slots.count,
                         "slots_set": self._slots_set,

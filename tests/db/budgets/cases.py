@@ -331,6 +331,12 @@ CASES = [
     case("select enqueue('k', jsonb_build_object('a', 1), tags => array['{a}'])"),
     case("unfilled_schedules", after="", name=None, grows=ROWS),  # the same
     case("schedule_job_options"),
+    # The horizon lists the days. Runs from before causes were recorded are searched for by kind, in each day.
+    case("backfill_ticks", cron="0 0 * * *", ticks="{2020-01-01,2020-01-02}", dry_run=False, grows=ALL),
+    case("select add_schedule('turns', 'k', '0 1 * * *', options => '{\"unique_key\": \"turns\"}')",
+         "insert into backfill_turn select id, 'turns', now() from enqueue('k', headers => '{\"backfill\": true}')",
+         "select await_turns(array[currval('job_id_seq')])", *_GATES,
+         "select fire_tick(s, '2020-02-01', null) from schedule s where s.name = 'turns'"),
     case("due_schedules", prefix="", until="2020-01-01", grows=ROWS),  # it is about all schedules
     *each("schedule_clock beat_last_runs", prefix=""),
     case("skip_ticks", skips='[{"name": "daily", "revision": 1, "ticks": 1}]', until="2020-01-01"),

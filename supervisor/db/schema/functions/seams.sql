@@ -394,6 +394,7 @@ if $gated is not null then
 end if;
 perform {schema}.limit_finish($ids);
 if $gated is not null then
+    perform {schema}.await_turns($gated);
     perform {schema}.apply_cancellations($gated);
 end if;
 
@@ -526,6 +527,7 @@ perform {schema}.prune_gates($ids, 0);  -- steps, links and keys
 {durable.erase($ids)}
 {job_logs.erase($ids)}
 {stacks.erase($ids)}
+{cron.erase($ids)}
 {causes.erase($ids)}
 {needs.forget_jobs($ids)}
 
@@ -544,6 +546,7 @@ $links := {schema}.cancel_waiting($ids, $limit);
 
 -- pruned_dead(ids): retention has deleted these dead or cancelled jobs.
 {durable.pruned_dead($ids)}
+{cron.erase($ids)}
 perform {schema}.prune_gates($ids, 0);
 
 

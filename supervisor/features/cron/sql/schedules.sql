@@ -174,6 +174,18 @@ language sql security definer set search_path = pg_catalog, pg_temp {pinned_join
       from {schema}.job j where h.job_id = p_id and j.id = p_id and j.created_at >= transaction_timestamp()
 $fn$;
 
+-- tick_header: a tick as the header `tick` has it. Internal; inlined.
+create or replace function {schema}.tick_header(p_tick timestamptz) returns text
+language sql stable as $fn$
+    select to_char(p_tick at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS"Z"')
+$fn$;
+
+-- jitter_delay: a fixed fraction of a schedule's jitter, derived from its name; null without jitter. Internal; inlined.
+create or replace function {schema}.jitter_delay(p_row {schema}.schedule) returns interval
+language sql immutable as $fn$
+    select make_interval(secs => nullif(coalesce(p_row.set_jitter, p_row.jitter), 0) * (hashtextextended(p_row.name, 0) & 1048575) / 1048576)
+$fn$;
+
 -- enqueue_tick: enqueue a schedule's job for one of its times. Internal; the caller has locked the schedule's row.
 --
 -- Params   p_options: added to the job, in the format of enqueue_many.
@@ -183,9 +195,34 @@ language plpgsql as $fn$
 begin
     select e.id, e.created into id, created
       from {schema}.enqueue_many(jsonb_build_array({schema}.schedule_job(p_row, jsonb_build_object(
-               'schedule', p_row.name, 'tick', to_char(p_tick at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS"Z"'))) || p_options)) e;
+               'schedule', p_row.name, 'tick', {schema}.tick_header(p_tick))) || p_options)) e;
     if created then
         perform {schema}.record_causes('schedule', p_row.name, p_tick, array[id], null, null, array[{schema}.tick_seed(p_row.name, p_tick)]);
+    end if;
+end
+$fn$;
+
+-- fire_tick: enqueue the regular run for one tick. Internal; called by fire_ticks and by the test helper `drain`.
+--
+-- Params   p_run_at: when the job is due; null: now.
+-- Returns  as enqueue. created is null if the tick already has a job.
+create or replace function {schema}.fire_tick(p_row {schema}.schedule, p_tick timestamptz, p_run_at timestamptz, out id bigint, out created boolean)
+language plpgsql as $fn$
+declare
+    c_options   constant jsonb := jsonb_strip_nulls(jsonb_build_object('run_at', p_run_at));
+    v_successor bigint;
+begin
+    if {schema}.job_of_tick(p_row.name, p_tick) is not null then
+        return;
+    end if;
+    select e.id, e.created into id, created from {schema}.enqueue_tick(p_row, p_tick, c_options) e;
+    if not created then
+        v_successor := {schema}.enqueue_behind_backfill(p_row, p_tick, c_options);
+        id := coalesce(v_successor, id);
+        created := v_successor is not null;
+    end if;
+    if created and exists (select from {schema}.unique_hold h where h.job_id = id) then
+        perform {schema}.hold_from_tick(id, p_tick);
     end if;
 end
 $fn$;
@@ -198,8 +235,8 @@ $fn$;
 -- Returns  one row: the last job, how many seconds late its tick was, and how many ticks were skipped because the
 --          unique key was taken. No row if another supervisor fired the ticks, or the schedule was changed, paused or
 --          retired, or is not due yet by the database's clock.
--- Jitter   Each job is delayed by a fixed fraction of the jitter, derived from the schedule's name. For a tick that is
---          over a minute late, the delay counts from now, so that jobs are also spread out after an outage.
+-- Jitter   For a tick that is over a minute late, the delay counts from now, so that jobs are also spread out after an
+--          outage.
 -- Locks    the schedule's row, with SKIP LOCKED, since the lock holder fires it. With a unique_key, also those of
 --          enqueue.
 create or replace function {schema}.fire_ticks(
@@ -207,13 +244,12 @@ create or replace function {schema}.fire_ticks(
 ) returns table (job bigint, late_s float8, held bigint)
 language plpgsql as $fn$
 declare
-    v_row          {schema}.schedule;
-    v_now          timestamptz := clock_timestamp();
-    v_tick         timestamptz;
-    v_last_fired   timestamptz;  -- the last tick that added a job
-    v_created      boolean;
-    v_known        integer := 0;  -- ticks that already have a job
-    v_jitter_delay interval;
+    v_row        {schema}.schedule;
+    v_now        timestamptz := clock_timestamp();
+    v_tick       timestamptz;
+    v_last_fired timestamptz;  -- the last tick that added a job
+    v_fired      integer := 0;
+    v_run        record;
 begin
     select s.* into v_row from {schema}.schedule s
      where s.name = p_name and s.revision = p_revision and s.next_at = p_at and p_at <= v_now
@@ -225,26 +261,19 @@ begin
     end if;
     job := v_row.last_job;
     held := 0;
-    v_jitter_delay := make_interval(secs => nullif(coalesce(v_row.set_jitter, v_row.jitter), 0) * (hashtextextended(p_name, 0) & 1048575) / 1048576);
     foreach v_tick in array p_ticks loop
-        if {schema}.job_of_tick(p_name, v_tick) is not null then
-            v_known := v_known + 1;
-            continue;
-        end if;
-        select e.id, e.created into job, v_created
-          from {schema}.enqueue_tick(v_row, v_tick, jsonb_strip_nulls(jsonb_build_object(
-                   'run_at', v_jitter_delay + case when v_tick < v_now - interval '1 minute' then v_now else v_tick end))) e;
-        if v_created then
+        v_run := {schema}.fire_tick(v_row, v_tick, {schema}.jitter_delay(v_row)
+                                                   + case when v_tick < v_now - interval '1 minute' then v_now else v_tick end);
+        job := coalesce(v_run.id, job);
+        if v_run.created then
             v_last_fired := v_tick;
-            if exists (select from {schema}.unique_hold h where h.job_id = job) then
-                perform {schema}.hold_from_tick(job, v_tick);
-            end if;
-        else
+            v_fired := v_fired + 1;
+        elsif not v_run.created then
             held := held + 1;
         end if;
     end loop;
     update {schema}.schedule s
-       set next_at = p_following, fired = s.fired + cardinality(p_ticks) - held - v_known, skipped = s.skipped + p_skipped + held,
+       set next_at = p_following, fired = s.fired + v_fired, skipped = s.skipped + p_skipped + held,
            problem = null, last_tick = coalesce(v_last_fired, s.last_tick), last_job = job, updated_at = v_now,
            last_at = case when v_last_fired is null then s.last_at else v_now end
      where s.name = p_name;
@@ -303,6 +332,28 @@ begin
 end
 $fn$;
 
+-- manual_job: a schedule's job with its templates filled in. Raises an error if an operator cannot enqueue it. Internal.
+create or replace function {schema}.manual_job(p_row {schema}.schedule) returns jsonb
+language plpgsql as $fn$
+declare
+    v_constraint text;
+begin
+    if p_row.retired_at is not null then
+        raise exception 'name: schedule % is retired: no running supervisor has its handler', quote_literal(p_row.name)
+            using errcode = '22023';
+    end if;
+    return {schema}.completed_one({schema}.schedule_job(p_row, '{}'), '');
+exception when invalid_parameter_value then
+    get stacked diagnostics v_constraint = constraint_name;
+    if v_constraint = {encrypted_code} then
+        raise exception 'name: schedule % is encrypted, and the keys that its handler declares now are not filled for it. %',
+            quote_literal(p_row.name), 'A supervisor that can decrypt it fills them within a minute, if the payload has their arguments'
+            using errcode = '22023', hint = 'start a supervisor and try again, or add the schedule again';
+    end if;
+    raise;
+end
+$fn$;
+
 -- run_schedule: enqueue a schedule's job now, even if the schedule is paused. Its scheduled times do not change. The
 -- job's `tick` header is the current time, and it always gets new idempotency keys.
 --
@@ -311,29 +362,17 @@ create or replace function {schema}.run_schedule(name text, by text default null
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 #variable_conflict use_column
 declare
-    v_row        {schema}.schedule := {schema}.check_schedule(run_schedule.name, run_schedule.by);
-    v_now        constant timestamptz := clock_timestamp();
-    v_constraint text;
+    v_row {schema}.schedule := {schema}.check_schedule(run_schedule.name, run_schedule.by);
+    v_now constant timestamptz := clock_timestamp();
 begin
-    if v_row.retired_at is not null then
-        raise exception 'name: schedule % is retired: no running supervisor has its handler', quote_literal(v_row.name)
-            using errcode = '22023';
-    end if;
+    perform {schema}.manual_job(v_row);
     select e.id, e.created into id, created from {schema}.enqueue_many(jsonb_build_array({schema}.schedule_job(
-        v_row, jsonb_build_object('schedule', v_row.name, 'tick', to_char(v_now at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS"Z"'))
+        v_row, jsonb_build_object('schedule', v_row.name, 'tick', {schema}.tick_header(v_now))
                || coalesce(jsonb_build_object('run_by', run_schedule.by), '{}')))) e;
     if created then
         perform {schema}.record_causes('manual_run', v_row.name, v_now, array[id], null, null, null);
     end if;
     return next;
-exception when invalid_parameter_value then
-    get stacked diagnostics v_constraint = constraint_name;
-    if v_constraint = {encrypted_code} then
-        raise exception 'name: schedule % is encrypted, and the keys that its handler declares now are not filled for it. %',
-            quote_literal(v_row.name), 'A supervisor that can decrypt it fills them within a minute, if the payload has their arguments'
-            using errcode = '22023', hint = 'start a supervisor and try again, or add the schedule again';
-    end if;
-    raise;
 end
 $fn$;
 

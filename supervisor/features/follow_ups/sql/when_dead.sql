@@ -43,6 +43,8 @@ begin
         if not {schema}.take_unique_key(p_id, v_job.key) then
             return false;
         end if;
+    elsif v_job.key is null and exists (select from {schema}.backfill_turn t where t.job_id = p_id) then
+        return {schema}.take_backfill_turn(p_id);
     end if;
     v_failed_id := case when v_job.claims = 0 then {follow_ups.ended_of(v_job)} end;
     if v_failed_id is null then

@@ -1,0 +1,10 @@
+-- 0063_backfill: the runs of a backfill that wait for their schedule's unique key.
+--
+-- Placeholders  {schema} is the quoted schema name; nothing else is replaced.
+
+create table {schema}.backfill_turn (
+    job_id     bigint primary key,
+    unique_key text collate "C" not null,
+    tick       timestamptz not null
+);
+create index backfill_turn_order on {schema}.backfill_turn (unique_key, tick, job_id);
