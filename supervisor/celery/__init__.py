@@ -19,10 +19,11 @@ from celery import signals
 from supervisor.celery import beat_command, hiding, internals
 from supervisor.celery.backend import Backend
 from supervisor.celery.database import commit_with
-from supervisor.celery.transport import Transport
+from supervisor.celery.transport import Transport, before_connect
 
 __all__ = ["Backend", "Transport", "commit_with"]
 
 internals.register_transport("supervisor", "supervisor.celery:Transport")
 internals.connect_first(signals.before_task_publish, hiding.note_arguments)
 signals.beat_init.connect(beat_command.on_beat_init)
+before_connect.add(beat_command.on_connect)

@@ -17,7 +17,6 @@ from kombu.transport import base, virtual
 from kombu.transport import memory as in_memory
 
 from supervisor.celery import (
-    beat_command,
     database,
     inspection,
     internals,
@@ -33,10 +32,14 @@ from supervisor.celery.redis_client import LIST_TASKS_HINT, RedisStandIn
 from supervisor.errors import DatabaseUnavailable, InvalidJob
 from supervisor.model.options import MAX_PRIORITY, MIN_PRIORITY
 from supervisor.runtime import this_worker
+from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.version import VERSION
 
 _CONTROL_SUFFIX: Final = ".pidbox"
 _MIN_TTL_S: Final = 1.0  # RabbitMQ delivers to an idle worker even with a TTL of 0
+
+before_connect: Final[Callbacks[[]]] = Callbacks()
+"""Called before a connection of kombu opens."""
 
 
 def queues_on_our_transport(options: dict[str, Any]) -> list[str] | None:
@@ -233,7 +236,7 @@ class Transport(virtual.Transport):
 
     def establish_connection(self) -> Any:
         """Reach the database, for `ensure_connection`. `delay` and workers choose their connections later."""
-        beat_command.on_connect()
+        before_connect()
         if not (internals.is_pooled(self.client) or this_worker.facts is not None):
             with send_errors.as_kombu_errors(in_transaction=False, may_retry=True):
                 database.ping()

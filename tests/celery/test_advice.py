@@ -26,8 +26,8 @@ def checked(db, **env):
 
 def test_a_supervisor_logs_the_findings_and_runs_an_application_that_has_followed_them(db, service):
     code, found = checked(db)
-    [queues] = re.findall(r"the queue 'gpu'.*`SUPERVISOR_QUEUES=([^`]+)`", "\n".join(text for _, text in found))
-    assert (code, queues) == (3, "celery,first,second")
+    [queues] = re.findall(r"the queue 'gpu'.*?`SUPERVISOR_QUEUES=([^`]+)`", "\n".join(text for _, text in found))
+    assert (code, queues) == (0, "celery,first,second")
     [limit] = re.findall(r"`supervisor (.*)`", QUEUE_ARGUMENTS["x-single-active-consumer"].text)
     assert command(db, *limit.replace("NAME", "first").split()).returncode == 0
     advised.render.delay()
