@@ -1,8 +1,9 @@
 """Ordinary workloads: computing, waiting for HTTP, transactions, a mix, and ORM queries, beside other Python queues.
 
-The supervisor has one configuration for all of them. Each other queue is set up for the workload: one job at a time on
-each core for computing, and as many slots as the supervisor has for the others. The clock runs from the call that
-enqueues the backlog to the end of its last job. Meanwhile, some workloads get an urgent job every 100 ms.
+The supervisor has one configuration for all of them, and also runs without settings. Each other queue is set up for the
+workload: one job at a time on each core for computing, and as many slots as the supervisor has for the others. The
+clock runs from the call that enqueues the backlog to the end of its last job. Meanwhile, some workloads get an urgent
+job every 100 ms.
 
 Each queue first gets a burst of a few seconds, which includes opening its connections, and then a sustained backlog.
 
@@ -48,6 +49,7 @@ HELP: Final = (
     "computing, HTTP calls, transactions and ORM queries, against Celery, Dramatiq, procrastinate and pgqueuer"
 )
 OURS: Final = "pg-supervisor"
+_DEFAULTS: Final = "pg-supervisor without settings"
 _OTHERS: Final = ("celery", "dramatiq", "procrastinate", "pgqueuer")
 _ON_REDIS: Final = {name for name in _OTHERS if PEERS[name].redis}
 _SUSTAINED_S: Final = 10.0
@@ -150,7 +152,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
     if shutil.which("pgbouncer") is None and (pooled := [name for name in names if LOADS[name].is_pooled]):
         say(f"left out: {' and '.join(pooled)}, because pgbouncer is not on the path: apt install pgbouncer")
         names = [name for name in names if name not in pooled]
-    pythons = {OURS: sys.executable} | {name: one.command[0] for name, one in others.items()}
+    pythons = dict.fromkeys((OURS, _DEFAULTS), sys.executable) | {name: one.command[0] for name, one in others.items()}
     with opened(options, say) as ground, slow_server() as port:
 
         def one(load: Load, delay_ms: float, who: str, number: int) -> Result:
@@ -259,7 +261,8 @@ def started(
         def distant(url: str) -> str:
             return stack.enter_context(Distance(urlsplit(url).port or 0, delay_ms)).url(url) if delay_ms else url
 
-        direct = stack.enter_context(ground.database("ordinary", schema=who == OURS))
+        is_ours = who in (OURS, _DEFAULTS)
+        direct = stack.enter_context(ground.database("ordinary", schema=is_ours))
         with psycopg.connect(direct) as conn:
             conn.execute(EFFECTS)
             conn.execute("create table account as select id, md5(id::text) as name from generate_series(1, 100) id")
@@ -276,12 +279,14 @@ def started(
             "BENCH_POOLED": "1" if load.is_pooled else "", "BENCH_SEPARATELY": "1" if load.commits_separately else "",
             "BENCH_HTTP_PORT": str(http_port), "BENCH_NOTES": str(place / "notes"),
         }  # fmt: skip
-        module = f"bench.peers.ordinary.{'own' if who == OURS else who}"
+        module = f"bench.peers.ordinary.{'own' if is_ours else who}"
         producer = stack.enter_context(_program([python, "-m", module, "produce"], env, place / "log"))
         queue = _Queue(producer, place / "notes", direct, place / "log")
         queue.answer()
-        if who == OURS:
-            settings = {"processes": cores, "concurrency": _SLOTS, "pool_size": "auto", "listen_database_url": broker}
+        if is_ours:
+            settings: dict[str, object] = {"processes": cores, "listen_database_url": broker}
+            if who == OURS:
+                settings |= {"concurrency": _SLOTS, "pool_size": "auto"}
             stack.enter_context(BenchService(url, env, handlers=module, pooler_cleanup=load.pooler_cleanup, **settings))
         else:
             words = [python, "-m", module, "work", str(load.slots)]
@@ -334,7 +339,7 @@ def _report(
                 shown.append(Shown(f"{key}-urgent", what, f"<= {_URGENT_WITHIN_MS} ms", f"{waited} ms", reached))
         if max(map(max, rates.values())) >= _NEAR_LIMIT * load.limit(cores):
             rows.append(("", "limit of slots and cores", readable(load.limit(cores)), "", "", ""))
-        if others := {who: each for who, each in rates.items() if who != OURS}:
+        if others := {who: each for who, each in rates.items() if who not in (OURS, _DEFAULTS)}:
             compared = Comparison.of_rates(title, rates[OURS], others)
             if load.target:
                 shown.append(Shown.at_least(key, title, load.target, compared.other, compared.speed))

@@ -59,6 +59,23 @@ async def test_a_regular_sweep_reads_neither_scheduled_jobs_nor_paused_queues(db
         assert 0 < await entries_read(db, sweeper) - before < WAITING / 10
 
 
+async def test_a_due_backlog_is_read_again_only_after_a_session_has_closed(db):
+    insert_at(db, "1 min", WAITING)
+    async with tending(db) as sweeper:
+        await full_sweep(sweeper)
+        before = await entries_read(db, sweeper)
+        for _ in range(3):
+            await full_sweep(sweeper)
+        assert await entries_read(db, sweeper) - before < WAITING / 10
+        holder = Holder(db)
+        db.execute(
+            "update supervisor.job set lease = %s, attempts = 1 where id = (select max(id) from supervisor.job)",
+            [holder.session],
+        )
+        close_session(holder.conn, holder.session)
+        assert await full_sweep(sweeper) == 1
+
+
 @pytest.mark.parametrize("event", ["clock", "session's times", "reap", "reap by another", "restore", "hour"])
 async def test_a_lost_job_that_lies_in_the_future_is_recovered(db, event, monkeypatch):
     monkeypatch.setattr(sweep_passes, "_MAX_PIECE_JOBS", 20)

@@ -213,10 +213,10 @@ async def lane_pieces(
     ]
 
 
-async def sweep_state(conn: AsyncConnection, schema: str) -> tuple[float, str]:
-    """The database's clock in epoch seconds, and a text that changes when earlier sweeps become unreliable."""
-    [(database_now, fingerprint)] = await rows(conn, schema, "sweep_state")
-    return database_now, fingerprint
+async def sweep_state(conn: AsyncConnection, schema: str) -> tuple[float, str, float]:
+    """The database's clock, a text that changes when earlier sweeps become unreliable, and a session's last end."""
+    [(database_now, fingerprint, closed_at)] = await rows(conn, schema, "sweep_state")
+    return database_now, fingerprint, closed_at
 
 
 async def settled_pauses(conn: AsyncConnection, schema: str) -> dict[str, float]:

@@ -118,13 +118,15 @@ select ord, to_char(claimed_at at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS.US"+00
 -- sweep_state: read the clock, and a fingerprint of the events after which any job may be held by a closed session.
 --
 -- Returns  epoch seconds, and a text. The text changes with the server, with the file of the table job, when a session
---          is reaped, and when the times of a closed session show that the clock was set back.
+--          is reaped, and when the times of a closed session show that the clock was set back. Last, when a session
+--          was last closed, or 0.
 -- Locks    none.
 select extract(epoch from clock_timestamp())::float8,
        concat_ws(' ', extract(epoch from pg_catalog.pg_postmaster_start_time()), pg_catalog.pg_relation_filenode('{schema}.job'),
-                 extract(epoch from max(s.closed_at)))
+                 extract(epoch from max(s.closed_at) filter (
+                     where s.closed_as = 'reaped' or s.closed_at not between s.opened_at and clock_timestamp()))),
+       coalesce(extract(epoch from max(s.closed_at))::float8, 0)
   from {schema}.session s
- where s.closed_as = 'reaped' or s.closed_at not between s.opened_at and clock_timestamp()
 
 
 -- settled_pauses: list the paused queues, except those in which a claim from before the pause may be about to commit.

@@ -457,7 +457,7 @@ class Conductor:
             if call.cancelled_at is not None:
                 continue
             if isinstance(call, Hold):
-                pending.held.append(call)
+                pending.hold(call)
             elif call.step is not None or self.journal.claim(call):
                 pending.add_by_state(call, self.journal)
             elif isinstance(call, Timer):

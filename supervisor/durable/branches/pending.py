@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import math
 from collections import deque
+from heapq import heappop, heappush
+from itertools import count
 from typing import TYPE_CHECKING
 
 from supervisor.durable.branches.interruptions import Interruptions
@@ -34,8 +36,10 @@ class Pending:
         """Finished, but without a sequence number yet."""
         self.fresh: deque[Call] = deque()
         """Finished and sequenced in this run, and awaiting delivery."""
-        self.held: list[Hold] = []
-        """Waiting for branches to finish."""
+        self.held: dict[Hold, int] = {}
+        """Waiting for branches to finish, each with its position."""
+        self._resumable: list[tuple[int, Hold]] = []  # a heap of the held calls that may be ready
+        self._next_position = count().__next__
         self.interruptions = Interruptions()
         self.has_cancelled_calls = False
         """Whether any call has been cancelled since the last `remove_cancelled`."""
@@ -53,11 +57,34 @@ class Pending:
         )
         return any(calls) or bool(self.interruptions)
 
+    def hold(self, call: Hold) -> None:
+        """Keep *call* until it may continue."""
+        self.held[call] = self._next_position()
+        if call.is_polled or call.ready_at < math.inf:
+            self._note_ready(call)
+        else:
+            call.on_ready = self._note_ready
+
+    def _note_ready(self, call: Hold) -> None:
+        call.on_ready = None
+        if call in self.held:
+            heappush(self._resumable, (self.held[call], call))
+
     def pop_resumable(self) -> Hold | None:
-        """Remove and return a paused call that may now continue."""
-        if (call := next((call for call in self.held if call.ready_at < math.inf), None)) is not None:
-            self.held.remove(call)
-        return call
+        """Remove and return the first held call that may now continue."""
+        found, polled = None, []
+        while self._resumable and found is None:
+            _, call = heappop(self._resumable)
+            if call not in self.held:
+                continue
+            if call.ready_at < math.inf:
+                del self.held[call]
+                found = call
+            else:
+                polled.append(call)
+        for call in polled:
+            self._note_ready(call)
+        return found
 
     def add_by_state(self, call: Call, journal: Journal) -> None:
         """Put *call* into the queue that matches the state of its recorded step."""
@@ -92,5 +119,5 @@ class Pending:
             self.has_cancelled_calls = False
             for calls in (self.loose, self.ready, self.retry_candidates, self.dropped, self.ended):
                 calls[:] = [call for call in calls if call.cancelled_at is None]
-            self.held = [call for call in self.held if call.cancelled_at is None]
+            self.held = {call: position for call, position in self.held.items() if call.cancelled_at is None}
             self.fresh = deque(call for call in self.fresh if call.cancelled_at is None)

@@ -70,6 +70,7 @@ class _AllOrNewRequest(WaitAllWithErrors):
     """A wait for branches that ends early if the library makes another request with an item."""
 
     requests: list[_Request]
+    is_polled = True
 
     @property
     def ready_at(self) -> float:

@@ -74,6 +74,7 @@ class SpawnedBranch:
         self._context = copy_context()
         self._context.run(current_branch.set, branch)
         self._is_task = spawns.steps.is_on_loop()
+        self.waiting_joins: dict[_Join, None] = {}
 
     def __repr__(self) -> str:
         return f"<branch {self.name!r}>"
@@ -175,11 +176,16 @@ class SpawnedBranch:
 
     def _on_end_delivered(self) -> None:
         self.ended_at = self.spawns.steps.conductor.pending.interruptions.next_tick()
+        for join in [*self.waiting_joins]:
+            join.count_end(self)
         self.spawns.make_room(self)
 
 
 class _Join(Hold):
     """A wait for the result of one branch. Its subclasses wait for several *members*."""
+
+    _unfinished: set[SpawnedBranch] | None = None
+    _ready_at = math.inf
 
     def __init__(self, branch: Branch, members: list[SpawnedBranch]) -> None:
         super().__init__(branch)
@@ -187,11 +193,32 @@ class _Join(Hold):
 
     @property
     def ready_at(self) -> float:
-        """The tick at which the first member failed, or else at which the last one finished."""
-        last_ended_at = max((member.ended_at for member in self.members), default=0)
-        return min(
-            [last_ended_at, *(member.ended_at for member in self.members if self._should_raise(member.branch.error))]
-        )
+        """The tick at which a member ended the wait early, or else at which the last one finished."""
+        if self._unfinished is None:  # not in __init__, which a thread may call
+            self._unfinished = set(self.members)
+            self._ready_at = math.inf if self.members else 0
+            for member in self.members:
+                member.waiting_joins[self] = None
+            ended = (member for member in self._unfinished if member.ended_at < math.inf)
+            for member in sorted(ended, key=lambda member: member.ended_at):
+                self.count_end(member)
+        return self._ready_at
+
+    def count_end(self, member: SpawnedBranch) -> None:
+        """Note that the end of *member* was delivered."""
+        if not self._unfinished:
+            return
+        self._unfinished.remove(member)
+        del member.waiting_joins[self]
+        if not self._unfinished or self._ends_early(member):
+            self._ready_at = member.ended_at
+            while self._unfinished:
+                del self._unfinished.pop().waiting_joins[self]
+            if self.on_ready is not None:
+                self.on_ready(self)
+
+    def _ends_early(self, member: SpawnedBranch) -> bool:
+        return self._should_raise(member.branch.error)
 
     def _should_raise(self, error: BaseException | None) -> bool:
         return error is not None
@@ -230,10 +257,8 @@ class WaitAllWithErrors(WaitAll):
 class WaitFirst(_Join):
     """`wait_first`."""
 
-    @property
-    def ready_at(self) -> float:
-        """The tick at which the first member finished."""
-        return self.outcome().ended_at
+    def _ends_early(self, member: SpawnedBranch) -> bool:
+        return True
 
     def outcome(self) -> SpawnedBranch:
         """Return the member that finished first."""

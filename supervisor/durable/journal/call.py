@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
@@ -258,6 +258,10 @@ class Timer(OrderedEvent):
 
 class Hold(Call):
     """A pause in which a branch waits for permission to continue. It is never recorded."""
+
+    is_polled = False
+    """Whether it can become ready without calling `on_ready`."""
+    on_ready: Callable[[Hold], None] | None = None
 
     @property
     def ready_at(self) -> float:

@@ -1,7 +1,8 @@
 """Decides what a full sweep reads above the lanes' marks, where it looks only for jobs that closed sessions hold.
 
 A *pass* reads the lanes one piece per tick. Only a due job of a queue that is not paused can be claimed, so a regular
-pass reads no other job, except up to where the previous pass could not rule out a claimed one.
+pass reads no other job, except up to where the previous pass could not rule out a claimed one. While no session
+is closed, a pass can find nothing, so a backlog is then read only once a minute.
 
 A job that was due when it was claimed lies in the future after the clock was set back. So a *complete* pass also reads
 the scheduled jobs and the paused queues. It is made whenever what the previous pass found may no longer be true:
@@ -28,6 +29,8 @@ from supervisor.db.schema.constants import PARKED_AT
 from supervisor.model.claims import Lane, Mark, mark_at
 
 _COMPLETE_EVERY_S: Final = 3600.0
+_QUIET_EVERY_S: Final = 60.0
+_LATE_COMMIT_S: Final = 10.0  # of a claim or of the end of a session
 _CLOCK_TOLERANCE_S: Final = 1.0
 _MAX_PIECE_JOBS: Final = 50_000
 """The maximum number of jobs that a tick reads, over all lanes."""
@@ -46,6 +49,7 @@ class SweepPasses:
         # As of the start of the pass:
         self._pauses: dict[str, float] = {}
         self._fingerprint = ""
+        self._began_at = 0.0  # by the database's clock
         self._min_clock_offset_s = 0.0
 
     @property
@@ -58,14 +62,16 @@ class SweepPasses:
         self._unread, self._next_complete = {}, 0.0
 
     async def begin(self, conn: Connection, marks: Mapping[Lane, Mark]) -> None:
-        """Begin a pass at the low-water *marks*."""
+        """Begin a pass at the low-water *marks*, if one is needed."""
         pauses = await parent_sql.settled_pauses(conn, self._schema)
         asked_at = time.monotonic()
-        database_now, fingerprint = await parent_sql.sweep_state(conn, self._schema)
+        database_now, fingerprint, closed_at = await parent_sql.sweep_state(conn, self._schema)
         was_set_back = database_now - asked_at < self._min_clock_offset_s - _CLOCK_TOLERANCE_S
         is_complete = was_set_back or fingerprint != self._fingerprint or asked_at >= self._next_complete
         if is_complete:
             self._next_complete = asked_at + _COMPLETE_EVERY_S
+        elif closed_at < self._began_at - _LATE_COMMIT_S and database_now < self._began_at + _QUIET_EVERY_S:
+            return
         due_below = Mark(mark_at(round(database_now * 1e6) + 1), 0)
         still_paused = {queue for queue, _ in pauses.items() & self._pauses.items()}
         for lane, start in marks.items():
@@ -78,7 +84,7 @@ class SweepPasses:
                 self._unread[lane] = parent_sql.SweepRange(lane, start, end, None)
         # Any job below a mark may be claimed, and the mark falls below it if an earlier job is released.
         self._claimed_below = dict(marks)
-        self._pauses, self._fingerprint = pauses, fingerprint
+        self._pauses, self._fingerprint, self._began_at = pauses, fingerprint, database_now
         self._min_clock_offset_s = database_now - time.monotonic()
 
     async def read_piece(self, conn: Connection) -> list[parent_sql.SweepRange]:
