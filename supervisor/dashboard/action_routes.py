@@ -22,6 +22,7 @@ from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.pages import (
     all_jobs,
     all_queues,
+    backfill,
     confirmation,
     failures,
     job,
@@ -155,6 +156,11 @@ ACTIONS: Final[Mapping[str, ActionRoute]] = {
         "schedules",
         lambda form, _: schedule.preview_or_save(form),
         lambda form, view: schedule.page(view.answers, form.params),
+    ),
+    "/schedules/backfill": ActionRoute(
+        "schedules",
+        lambda form, _: backfill.preview_or_enqueue(form),
+        lambda form, view: backfill.page(view.answers, form.params),
     ),
     "/outbox/order": ActionRoute(
         "outbox",

@@ -33,6 +33,8 @@ TYPED_FIELDS: Final = {
     "kind": "kind",
     "cron": "cron expression or interval",
     "tz": "time zone",
+    "first": "first",
+    "last": "last (optional)",
 }
 """The label of each field that users fill in. All other fields are sent again unseen."""
 _VERBS: Final = {"correct": "edit", "rehearse": "dry run", "open_need": "resume the jobs that need", "unset": "reset"}

@@ -16,6 +16,7 @@ POST  /jobs/order                                  order=retry|cancel|force|comp
 POST  /failures/order                              order=retry|rehearse|canary|stop, failure=..., ask=1 as above
 POST  /queues/order, /schedules/order, /needs/order          order=..., and the name of the queue, the entry or the need
 GET, POST  /schedules/edit?name=...                order=set, cron=..., tz=..., or order=unset; ask=1 only previews
+GET, POST  /schedules/backfill?name=...            order=backfill, first=..., last=...; ask=1 only previews
 POST  /kinds/order                                           order=pause_kind or resume_kind, and kind
 POST  /outbox/order                                order=replay|drop, id=...
 GET, POST  /login, POST /logout                    if a token is set
@@ -46,6 +47,7 @@ from supervisor.dashboard.navigation import database_path
 from supervisor.dashboard.pages import (
     all_jobs,
     all_queues,
+    backfill,
     charts,
     database_health,
     databases,
@@ -155,6 +157,12 @@ def _database_routes(dashboard: DashboardProtocol, view: DatabaseView) -> list[B
             "/schedules/edit",
             "/schedules/edit.json",
             lambda request: schedule.page(answers, request.query_params),
+        ),
+        (
+            "schedules",
+            "/schedules/backfill",
+            "/schedules/backfill.json",
+            lambda request: backfill.page(answers, request.query_params),
         ),
         ("outbox", "/outbox", "/outbox.json", lambda request: outbox.page(answers, request.query_params)),
         ("health", "/health", "/health.json", lambda _: database_health.page(answers, settings)),

@@ -42,12 +42,14 @@ class _Forms(HTMLParser):
         given: dict[str, Any] = dict(attrs)
         if tag == "form" and given["method"] == "post":
             self._form = self.by_id[given.get("id")] = Form(given["action"], [], set())
+        owner = self.by_id.get(given["form"]) if "form" in given else self._form
+        if tag == "button" and owner is not None:
+            self._text = []
+            self.buttons.append((owner, given, self._text))
         if self._form is None:
             return
-        if tag in ("button", "textarea", "select"):
+        if tag in ("textarea", "select"):
             self._text, self._name = [], given.get("name", "")
-        if tag == "button":
-            self.buttons.append((self.by_id[given["form"]] if "form" in given else self._form, given, self._text))
         elif tag == "option" and ("selected" in given or self._name not in dict(self._form.items)):
             self._form.items[:] = [item for item in self._form.items if item[0] != self._name]
             self._form.items.append((self._name, given.get("value", "min")))
