@@ -28,14 +28,14 @@ _FORMS: Final = "a month (2030-02), a day (2030-02-14), a time (2030-02-14T03:00
 _YEARS: Final = range(1970, 9999)
 
 
-class Period(NamedTuple):
+class NamedPeriod(NamedTuple):
     """The first and the last moment of a month, a day or a single time, in UTC."""
 
     first: datetime
     last: datetime
 
 
-def read_period(field: str, when: object, timetable: Timetable, now: datetime) -> Period:
+def read_period(field: str, when: object, timetable: Timetable, now: datetime) -> NamedPeriod:
     """The period that *when* names. Raises InvalidSchedule for *field*."""
     try:
         start, end = _local_bounds(when, now)
@@ -44,7 +44,7 @@ def read_period(field: str, when: object, timetable: Timetable, now: datetime) -
     if start.year not in _YEARS:
         raise InvalidSchedule(field, f"has the year {start.year}, must be {_YEARS[0]} to {_YEARS[-1]}")
     first = start.astimezone(UTC) if start.tzinfo else timetable.wall_time_to_utc(start)
-    return Period(first, first if end is None else timetable.wall_time_to_utc(end) - timedelta(seconds=1))
+    return NamedPeriod(first, first if end is None else timetable.wall_time_to_utc(end) - timedelta(seconds=1))
 
 
 def _local_bounds(when: object, now: datetime) -> tuple[datetime, datetime | None]:

@@ -81,7 +81,7 @@ begin
        or exists (select from {schema}.job j where j.unique_key = c_key and j.headers -> 'backfill' is distinct from 'true') then
         return null;
     end if;
-    v_states := (select array_agg(s) || case when not bool_or(s = 'queued') then '{queued}'::text[] end
+    v_states := (select array_agg(s) || case when not bool_or(s = 'queued') then array['queued'] end
                    from jsonb_array_elements_text(nullif(c_job -> 'unique_states', 'null')) s);
     v_id := ({schema}.enqueue_tick(p_row, p_tick, {schema}.without_unique_key(c_job) || p_options)).id;
     if not {schema}.hold_key(c_key, v_id, p_row.kind, (select j.created_at from {schema}.job j where j.id = v_id),
