@@ -237,7 +237,8 @@ class Transport(virtual.Transport):
     def establish_connection(self) -> Any:
         """Reach the database, for `ensure_connection`. `delay` and workers choose their connections later."""
         before_connect()
-        if not (internals.is_pooled(self.client) or this_worker.facts is not None):
+        # An import that waits for the broker would wait for ever in `supervisor check`.
+        if not (internals.is_pooled(self.client) or this_worker.facts is not None or this_worker.is_offline):
             with send_errors.as_kombu_errors(in_transaction=False, may_retry=True):
                 database.ping()
         return super().establish_connection()

@@ -14,6 +14,7 @@ import sys
 from typing import Any, Final
 
 from supervisor.errors import SupervisorError
+from supervisor.runtime import this_worker
 from supervisor.runtime.causes import with_causes
 from supervisor.runtime.platform import sandbox
 
@@ -38,6 +39,7 @@ def refuse_outside_calls(remedy: str = "Use --rehearse on Linux, or retry with -
     if (obstacle := sandbox.refuse_connections()) is not None:
         raise CannotRefuse(obstacle, remedy)
     sys.addaudithook(_record_address)
+    this_worker.is_offline = True
 
 
 def is_blocked_network_error(error: str) -> bool:

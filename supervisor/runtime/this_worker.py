@@ -46,5 +46,7 @@ integration: Integration | None = None
 run_options = RunOptions()
 imports_handlers = False
 """Whether this process imports the handlers for workers, and not for a command or a test."""
+is_offline = False
+"""Whether this process cannot open connections, because it runs a check or a dry run."""
 facts: WorkerFacts | None = None
 """None outside of workers."""

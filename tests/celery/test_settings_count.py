@@ -133,6 +133,12 @@ def test_ensure_connection_needs_a_database(monkeypatch):
     assert len(failures) == 2
 
 
+def test_the_check_gets_past_an_import_that_waits_for_the_broker(db, tmp_path):
+    (tmp_path / "waiting.py").write_text("from tests.celery.shop import app\napp.connection().ensure_connection()")
+    done = command(db, "check", "--celery", "waiting:app", "--time-limit", "60", PYTHONPATH=f"{ROOT}:{tmp_path}")
+    assert done.returncode == 0, done
+
+
 def test_dropped_events_are_reported_once():
     transport._warn_of_events.cache_clear()
     with warnings.catch_warnings(record=True) as caught, shop.app.events.default_dispatcher() as dispatcher:

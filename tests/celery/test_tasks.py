@@ -299,7 +299,7 @@ def test_check_reports_calls_that_do_not_fit_and_a_worker_still_makes_them(db):
     assert {finding["examples"][0]: finding["check"] for finding in findings} == {
         jobs[0]: "payload",
         jobs[1]: "payload",
-        jobs[2]: "call",
+        jobs[2]: "changed_call",
     }
     assert done.returncode == 4
     delete_jobs(db.connect(), jobs)
