@@ -89,7 +89,7 @@ def check_choices(app: Any, settings: Settings) -> Iterator[tuple[str, str]]:
     """Yield a finding for each choice that the user has yet to make. A supervisor does not start until then."""
     if settings.model_fields_set.isdisjoint(("queues", "exclude_queues")):
         yield from check_queues.check_skipped_queues(app)
-    if (problem := database.unchosen_request_transactions()) is not None:
+    if settings.celery_in_requests is None and (problem := database.unchosen_request_transactions()) is not None:
         yield PROBLEM, problem
 
 

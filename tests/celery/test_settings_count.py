@@ -10,13 +10,14 @@ from datetime import date
 
 import pytest
 from celery import Celery
+from cryptography.fernet import Fernet
 from kombu import Queue
 from kombu.exceptions import OperationalError
 
 from bench.tools.ports import free_port
 from supervisor import correct_job
 from supervisor.celery import pool_size, transport
-from supervisor.runtime import exit_codes
+from supervisor.runtime import encryption, exit_codes
 from supervisor.runtime.platform.cgroup import usable_cpus
 from tests.celery import shop, stateful
 from tests.celery.helpers import APP, PATIENCE_S, command, job_of, noted
@@ -198,6 +199,15 @@ def test_hidden_arguments_reach_only_the_task_even_after_a_retry(db, service, op
     text, shown_payload = shown(db, job_id)
     assert shown_payload == payload
     assert SECRET not in text + str(running.log) + str(db.rows("select payload from supervisor.jobs"))
+
+
+def test_decrypting_a_job_does_not_reveal_hidden_arguments(db, monkeypatch):
+    key = Fernet.generate_key().decode()
+    monkeypatch.setattr(encryption, "keyring", lambda: encryption.Keyring(key))
+    stateful.log_in.apply_async(["ann", SECRET], argsrepr="...")
+    job_id = str(db.value("select id from supervisor.job"))
+    done = command(db, "jobs", "show", job_id, "--decrypt", "--json", SUPERVISOR_PAYLOAD_KEYS=key)
+    assert json.loads(done.stdout)["payload"] == {"args": ["...", "..."], "kwargs": {}}
 
 
 def test_an_edit_keeps_the_other_hidden_arguments(db, service):

@@ -1,6 +1,7 @@
 """Jobs, queues and schedules in Django's admin: who may do what, commands, and texts that stay texts."""
 
 import html
+import json
 from typing import Any
 
 import pytest
@@ -135,6 +136,17 @@ def test_the_search_finds_a_part_of_a_kind_and_a_key_of_digits(browser: Any) -> 
     ):  # fmt: skip
         page = reader.get("/admin/supervisor/job/", {"q": term})
         assert [job.pk for job in page.context["cl"].result_list] == found, term
+
+
+@pytest.mark.parametrize("size", [1, 100_000])
+def test_a_page_leaves_out_the_message_of_a_celery_task_with_hidden_arguments(
+    browser: Any, db: Database, size: int
+) -> None:
+    message = json.dumps({"hides_arguments": ["argsrepr"], "bytes": "c2VjcmV0" * size})
+    payload = json.dumps({"args": ["***"], "kwargs": {}, "celery": message})
+    job_id = db.value("select id from supervisor.enqueue('log_in', %s::jsonb)", [payload])
+    page = browser("view_job").get(f"/admin/supervisor/job/{job_id}/change/").content.decode()
+    assert ("***" in page, "c2VjcmV0" in page) == (True, False)
 
 
 def test_no_job_that_sql_accepts_breaks_a_page(browser: Any, db: Database) -> None:
