@@ -74,6 +74,21 @@ def may_sign_tokens(wrapper: Any) -> bool:
     return not is_djangos or any(password is not None and type(password) is not str for password in passwords)
 
 
+def logs_in_only_through_django(wrapper: Any) -> bool:
+    """Whether the backend of *wrapper* completes its login in `get_new_connection`, where only Django gets it."""
+    classes = (cls for cls in type(wrapper).__mro__ if not cls.__module__.startswith("django."))
+    if not any("get_new_connection" in vars(cls) for cls in classes):
+        return False
+    try:
+        Connection.connect(conninfo_of(wrapper), connect_timeout=5).close()
+    except OperationalError as error:
+        if not (error.pgconn and (error.pgconn.needs_password or error.pgconn.used_password)):
+            return False  # the server is unreachable, which the caller reports
+        with suppress(DatabaseError), wrapper.temporary_connection():
+            return True
+    return False
+
+
 def without_password(conninfo: str) -> str:
     """Return the connection string *conninfo* without its password."""
     others = {name: value for name, value in conninfo_to_dict(conninfo).items() if name != "password"}

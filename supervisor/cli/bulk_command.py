@@ -32,7 +32,7 @@ from supervisor.cli.matching_jobs import (
     print_consequences,
     without_orphans,
 )
-from supervisor.cli.options import DatabaseUrl, DryRun, Json, Plan, Schema, Yes, check_ids
+from supervisor.cli.options import DatabaseUrl, DryRun, Json, Plan, Schema, Yes, check_ids, parse_job_id
 from supervisor.cli.selection import as_usage_error, filter_options, option_of, selection_from_options
 from supervisor.control.commands import JobCommand
 from supervisor.control.job_commands import DeleteJobs
@@ -43,7 +43,11 @@ _MAX_IDS_SHOWN = 10
 _IDS = Annotated[
     list[int] | None,
     typer.Argument(
-        metavar="[ID]...", callback=check_ids, help="Job ids. Give either ids or filter options.", show_default=False
+        metavar="[ID]...",
+        parser=parse_job_id,
+        callback=check_ids,
+        help="Job ids. Give either ids or filter options.",
+        show_default=False,
     ),
 ]
 

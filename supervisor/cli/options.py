@@ -4,6 +4,8 @@ from typing import Annotated, Any
 
 import typer
 
+from supervisor.model.result_ids import ResultId
+
 DatabaseUrl = Annotated[
     str | None,
     typer.Option(
@@ -52,7 +54,19 @@ def check_ids(given: Any) -> Any:
     return given
 
 
-JobId = Annotated[int, typer.Argument(metavar="ID", callback=check_ids, help="The job id.", show_default=False)]
+def parse_job_id(text: str) -> int:
+    """The parser of a parameter that takes a job's id. The id of a Django task's result stands for its job."""
+    if (parts := ResultId.parse(text)) is None:
+        return int(text)
+    if parts.database is not None:
+        in_database = parts._replace(database=None)
+        raise typer.BadParameter(f"write {in_database}, and choose its database with --database {parts.database}")
+    return parts.job_id
+
+
+JobId = Annotated[
+    int, typer.Argument(metavar="ID", parser=parse_job_id, callback=check_ids, help="The job id.", show_default=False)
+]
 Decrypt = Annotated[
     bool, typer.Option("--decrypt", help="Decrypt encrypted values with the keys in SUPERVISOR_PAYLOAD_KEYS.")
 ]

@@ -11,7 +11,7 @@ import typer
 
 from supervisor.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.cli.error_report import print_notice, usage_error
-from supervisor.cli.options import JobId, Json, check_ids
+from supervisor.cli.options import JobId, Json, check_ids, parse_job_id
 from supervisor.runtime import exit_codes
 
 
@@ -97,7 +97,14 @@ def hand_on(
     db: DatabaseOptions,
     job_id: JobId,
     to: Annotated[
-        int, typer.Argument(metavar="OTHER-ID", callback=check_ids, help="The job to move them to.", show_default=False)
+        int,
+        typer.Argument(
+            metavar="OTHER-ID",
+            parser=parse_job_id,
+            callback=check_ids,
+            help="The job to move them to.",
+            show_default=False,
+        ),
     ],
     as_json: Json = False,
 ) -> None:
@@ -173,7 +180,10 @@ def discard(
 @with_database_options
 def answer(
     db: DatabaseOptions,
-    job_id: Annotated[int, typer.Argument(metavar="ID", callback=check_ids, help="The dead job.", show_default=False)],
+    job_id: Annotated[
+        int,
+        typer.Argument(metavar="ID", parser=parse_job_id, callback=check_ids, help="The dead job.", show_default=False),
+    ],
     step: Annotated[
         str, typer.Argument(help="The step's name. For a repeated step, add its number: ship#2.", show_default=False)
     ],

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlencode
 
 from django.contrib import admin, messages
+from django.contrib.admin import helpers
 from django.core.exceptions import PermissionDenied
 from django.core.paginator import Paginator
 from django.db.models import Model, QuerySet, TextField
@@ -84,9 +85,18 @@ class LimitedPaginator(Paginator):  # type: ignore[type-arg]  # Django's own cla
         return self._probed_count > MOST_COUNTED
 
 
+class ThemedActionForm(helpers.ActionForm):
+    """django-unfold shows the button of a list's actions only once its script has seen an action chosen."""
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self.fields["action"].widget.attrs["x-model"] = "action"
+
+
 class QueueAdminBase(Base):
     """What the pages have in common."""
 
+    action_form = ThemedActionForm
     show_full_result_count = False
     show_facets = admin.ShowFacets.NEVER  # they count everything
     paginator = LimitedPaginator
@@ -134,6 +144,7 @@ class JobListFilter(admin.ListFilter):
     """A field for each condition of the filter. The list has the latest MOST_COUNTED jobs that match."""
 
     title = "conditions"
+    parameter_name = "conditions"  # django-unfold looks up its options for a filter by this name
     template = "admin/supervisor/job/filter.html"
 
     def __init__(self, request: HttpRequest, params: dict[str, Any], model: Any, model_admin: Any) -> None:

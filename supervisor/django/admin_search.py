@@ -17,6 +17,7 @@ from supervisor.control import filter_choices, paging
 from supervisor.control.selection import STATUSES, Selection
 from supervisor.db.statements import queue_schema, render
 from supervisor.django.database import queue_connection
+from supervisor.model.result_ids import ResultId
 
 _HIGHEST_ID: Final = 2**63 - 1
 WINDOW: Final = 10_000
@@ -62,4 +63,4 @@ def candidates(jobs: QuerySet[Any], term: str, limit: int) -> list[int]:
 
 
 def _as_ids(term: str) -> list[int]:
-    return [int(term)] if term.isascii() and term.isdecimal() and len(term) < 20 and int(term) <= _HIGHEST_ID else []
+    return [] if (parts := ResultId.parse(term)) is None or parts.database is not None else [parts.job_id]

@@ -21,6 +21,7 @@ from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
 from functools import cache
+from secrets import token_hex
 from typing import Any
 
 from django.conf import settings
@@ -42,15 +43,16 @@ from supervisor.django.interface import (
 )
 from supervisor.django.interface import Task as AnyTask
 from supervisor.django.one_database import check_task_database
-from supervisor.django.results import jobs_of, new_result, read, result_id, task_of
+from supervisor.django.results import databases_of, is_readable, new_result, read, result_id, task_of
 from supervisor.django.surrounding import enqueue_alias
 from supervisor.errors import InvalidJob
-from supervisor.model.inherited import OWN_MARK, UNFIT_CALL_HEADER
+from supervisor.model.inherited import OWN_MARK, RESULT_ID_HEADER, UNFIT_CALL_HEADER, OwnMark
 from supervisor.model.job_timeout import COPIED_TIMEOUT_HEADERS
 from supervisor.model.keys import fill_keys, key_templates
 from supervisor.model.new_job import NewJob, job_options
 from supervisor.model.options import merge_handler_and_job_options
 from supervisor.model.payload import encode
+from supervisor.model.result_ids import SECRET_BYTES, ResultId, job_id_of
 
 
 class Backend(BaseTaskBackend):
@@ -95,9 +97,9 @@ class Backend(BaseTaskBackend):
         that you enqueue in `on_commit` goes to the database that just committed.
         """
         payload, options, marks = self._describe_job(task, args, kwargs)
-        if marks:
-            options["headers"] = _with_marks(options.get("headers"), marks)
+        marks[RESULT_ID_HEADER] = OwnMark(token_hex(SECRET_BYTES))
         try:
+            options["headers"] = _with_marks(options.get("headers"), marks)
             database = enqueue_alias()
             check_task_database(database)
             _check_parents(task, database)
@@ -107,8 +109,9 @@ class Backend(BaseTaskBackend):
         if not job.created:
             return self._fetch_result(database, job.id)
         stored = json.loads(encode(payload))  # as `get_result` reads it
+        secret, created_at = options["headers"].get(RESULT_ID_HEADER), _created_at(database, job.id)
         result = new_result(
-            task, database, job.id, stored["args"], stored["kwargs"], enqueued_at=_created_at(database, job.id)
+            task, database, job.id, stored["args"], stored["kwargs"], secret=secret, enqueued_at=created_at
         )
         if result.backend != self.alias:
             result = replace(result, backend=self.alias)
@@ -156,14 +159,15 @@ class Backend(BaseTaskBackend):
         """Fetch the result of a task, as seen by your current transaction.
 
         Raises:
-            TaskResultDoesNotExist: The job does not exist, is no longer in the history, or is not a Django task. Also
-                raised if the id is a plain number that matches a task in both the router's database and the default
-                database.
+            TaskResultDoesNotExist: No task has this id, its result has expired, or its job is no longer in the
+                history. Also raised if the id is a plain number that matches a task in both the router's database and
+                the default database.
         """
         results = {}
-        for database, job_id in jobs_of(result_id):
-            with suppress(TaskResultDoesNotExist):
-                results[f"{database}:{job_id}"] = self._fetch_result(database, job_id)
+        if (asked := ResultId.parse(result_id)) is not None:
+            for database in databases_of(asked):
+                with suppress(TaskResultDoesNotExist):
+                    results[str(asked._replace(database=database))] = self._fetch_result(database, asked.job_id, asked)
         if len(results) > 1:
             alternatives = " or ".join(map(repr, results))
             raise backport.error(
@@ -179,10 +183,10 @@ class Backend(BaseTaskBackend):
 
         return check_backend(self.alias, self.options)
 
-    def _fetch_result(self, database: str, job_id: int) -> TaskResult[..., Any]:
+    def _fetch_result(self, database: str, job_id: int, asked: ResultId | None = None) -> TaskResult[..., Any]:
         job: Any = adapters.of(connections[database]).run(tasks_sql.job(queue_schema(None), job_id))
         task = task_of(job["kind"]) or _renamed_task(job["kind"]) if job else None
-        if job is None or task is None:
+        if job is None or task is None or (asked is not None and not is_readable(job, asked)):
             raise backport.error(TaskResultDoesNotExist, str(job_id))
         return read(job, task, self.alias, database)
 
@@ -191,7 +195,7 @@ class Backend(BaseTaskBackend):
         options = {name: value for name, value in options_of(task).items() if name in JOB_OPTIONS and value is not None}
         if "after" in options:
             options["after"] = [
-                _job_id(parent) if isinstance(parent, TaskResult) else parent for parent in options["after"]
+                job_id_of(parent.id) if isinstance(parent, TaskResult) else parent for parent in options["after"]
             ]
         run_at = task.run_after
         if run_at is not None and not settings.USE_TZ and timezone.is_naive(run_at):
@@ -227,14 +231,11 @@ def _renamed_task(kind: str) -> AnyTask[..., Any] | None:
     return next((task for task in find_tasks() if kind in getattr(task, "options", {}).get("aliases", ())), None)
 
 
-def _job_id(result: TaskResult[..., Any]) -> int:
-    return int(result.id.rpartition(":")[2])
-
-
 def _check_parents(task: AnyTask[..., Any], database: str) -> None:
     """Raise InvalidJob if *task* is to run after one of another database."""
     for parent in options_of(task).get("after") or ():
-        if isinstance(parent, TaskResult) and parent.id != result_id(database, _job_id(parent)):
+        parts = ResultId.parse(parent.id) if isinstance(parent, TaskResult) else None
+        if parts is not None and parent.id != result_id(database, parts.job_id, parts.secret):
             raise InvalidJob("after", f"refers to the task {parent.id}, which is not in the database {database!r}")
 
 

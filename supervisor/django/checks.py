@@ -13,8 +13,6 @@
     supervisor.W005   job_atomic is used at another isolation level than READ COMMITTED
     supervisor.W006   psycopg2 is installed, but Django uses psycopg 3
     supervisor.W007   the same as E006, if the router does not follow worker_database()
-    supervisor.W008   a `tasks` module of a project that uses Celery cannot be imported
-    supervisor.W009   the dashboard was given no site, and cannot tell which one replaces `admin.site`
     supervisor.W001   the schema is older than this release     (checks of the database: check --database default)
 
 Always true: without --database only W004 connects, and only if the two addresses name different hosts or ports.
@@ -33,7 +31,7 @@ from zoneinfo import ZoneInfo
 
 from django.apps import apps
 from django.conf import settings as project
-from django.core.checks import CheckMessage, Error, Info, Warning
+from django.core.checks import CheckMessage, Error, Warning
 from django.db import connections
 
 from supervisor.adapters.django import compare_databases
@@ -59,31 +57,6 @@ def check_queue(app_configs: Any = None, **_: Any) -> list[CheckMessage]:
     messages = [*_check_database(), *_check_settings(), *_check_tasks(), *_check_zones(), *check_address()]
     messages += _check_celery_requests()
     return [*messages, *_check_isolation_level(_configured_isolation_level()), *_check_driver(), *_check_sharing()]
-
-
-def check_dashboard_site(app_configs: Any = None, **_: Any) -> list[CheckMessage]:
-    """Check that the dashboard can tell which admin site guards it."""
-    if not getattr(project, "ROOT_URLCONF", None) or not apps.is_installed("django.contrib.admin"):
-        return []
-    from django.contrib import admin
-
-    from supervisor.django.admin_sites import has_dashboard_without_site, sites_instead_of
-    from supervisor.django.url_configurations import may_serve_other_urls
-
-    if not has_dashboard_without_site() or not (sites := sites_instead_of(admin.site)):
-        return []
-    is_unknown = may_serve_other_urls()  # another host may serve admin.site, and then all is well
-    if len(sites) == 1 and not is_unknown:
-        return []
-    return [
-        (Info if is_unknown else Warning)(
-            "The dashboard admits the users of admin.site, which ROOT_URLCONF does not serve. It may admit users whom "
-            f"these admin sites refuse: {', '.join(repr(site.name) for site in sites)}.",
-            hint='Pass the site that should guard the dashboard: path("jobs/", include("supervisor.django.urls"), '
-            '{"site": my_site}).',
-            id="supervisor.W009",
-        )
-    ]
 
 
 def _check_celery_requests() -> list[CheckMessage]:
@@ -168,18 +141,14 @@ def _check_tasks() -> list[CheckMessage]:
     from supervisor.django.discovery import declare_tasks, import_tasks, import_urls
 
     try:
-        failures = import_tasks()
+        import_tasks()
         import_urls()
         declare_tasks()
     except HandlersFailed as error:
         return [Error(str(error), hint=error.traceback_text, id="supervisor.E003")]
     except SupervisorError as error:
         return [Error(str(error), hint="Change the options of the task.", id="supervisor.E003")]
-    hint = "Workers skip this module, unless Celery imports it. Fix the import if it has tasks that you need."
-    return [
-        Warning(f"{failure.module} cannot be imported: {failure.__cause__!r}", hint=hint, id="supervisor.W008")
-        for failure in failures
-    ]
+    return []
 
 
 def _check_zones() -> list[CheckMessage]:

@@ -2,9 +2,9 @@
 
     request --> the admin's login --> the user's permissions --> dashboard_bridge.py --> the dashboard's own pages
 
-Always true: the admin site checks every request, also those for static files. If no site is given, and the project
-serves exactly one other site instead of `admin.site`, that one checks too. The dashboard is imported at the first
-request, because workers and management commands import the project's URLs too.
+Always true: the admin site checks every request, also those for static files. If no site is given, `admin.site`
+and every other site that the URLs serve must admit the user. The dashboard is imported at the first request, because
+workers and management commands import the project's URLs too.
 
 Elsewhere: which permission a page needs (dashboard/permissions.py); forged forms (dashboard/csrf.py).
 """
@@ -25,9 +25,8 @@ from django.utils.encoding import escape_uri_path
 from django.views.decorators.csrf import csrf_exempt
 
 from supervisor.dashboard import require_packages
-from supervisor.django.admin_sites import sites_instead_of
+from supervisor.django.admin_sites import served_sites
 from supervisor.django.database import LABEL, queue_alias
-from supervisor.django.url_configurations import may_serve_other_urls
 from supervisor.errors import SettingsInvalid
 
 _DEFAULT_SITE: Final = admin.site
@@ -63,11 +62,11 @@ def _serve(request: HttpRequest, path: str, database: str | None, site: admin.Ad
     if _is_embedded_in_another_site(request):
         raise PermissionDenied("Another site can link to the dashboard, but cannot load it.")
     if site is None:
-        others = sites_instead_of(_DEFAULT_SITE, getattr(request, "urlconf", None))
-        is_replaced = len(others) == 1 and not may_serve_other_urls()
-        site = others[0] if is_replaced else _DEFAULT_SITE
-        if site is not _DEFAULT_SITE and not _admits(site, request):
-            return _refusal(site)
+        served = served_sites(getattr(request, "urlconf", None))
+        others = [other for other in served if other != _DEFAULT_SITE]  # `admin.site` is a proxy, and has been asked
+        if (refusing := next((other for other in others if not _admits(other, request)), None)) is not None:
+            return _refusal(refusing)
+        site = others[0] if others and len(others) == len(served) else _DEFAULT_SITE
     try:
         require_packages(server=False)
         _require_real_threads()

@@ -4,9 +4,9 @@
                                                        --> each @task is found in the imported modules
     a job whose kind is the path of another task       --> its module is imported then
 
-Always true: a `tasks` module of the project that cannot be imported stops the service with the traceback. One of an
-installed package is skipped with a warning: packages bring such modules along for queues that are not installed here.
-So is one of a project that uses Celery, which may never have imported that module, unless it declares handlers.
+Always true: a `tasks` module that cannot be imported stops the service with the traceback. Only one of an installed
+package that fails to import another package is skipped, with a warning: packages bring such modules along for queues
+that are not installed here, and their users cannot change them.
 A kind leads to an import only if the source of that module defines a function of this name and speaks of tasks.
 
 Elsewhere: the module that workers import (handlers.py); running a task (running.py).
@@ -29,9 +29,7 @@ from django.apps import AppConfig, apps
 from django.conf import settings
 from django.utils.module_loading import module_has_submodule
 
-from supervisor.django.broken_modules import loses_handlers
 from supervisor.django.tasks_release import why_no_tasks
-from supervisor.errors import HandlersFailed, SupervisorError
 from supervisor.model.finders import finders, settings_checks
 from supervisor.model.hooks import hooks
 from supervisor.model.parameters import call_of
@@ -53,39 +51,23 @@ _STARTUP_OPTIONS: Final = ("when_dead", "on_failure", "aliases", "main_thread", 
 log = get_logger("handlers")
 
 
-def import_tasks() -> list[HandlersFailed]:
-    """Import the `tasks` module of each installed app, with the modules directly in it.
-
-    Returns:
-        The failures in a project that uses Celery. Celery imports the modules that it needs itself.
-
-    Raises:
-        HandlersFailed: In any other project, or if a handler is invalid or would be lost.
-    """
-    failures = []
+def import_tasks() -> None:
+    """Import the `tasks` module of each installed app, with the modules directly in it. Raises HandlersFailed."""
     for app in apps.get_app_configs():
         if app.module is None or not module_has_submodule(app.module, "tasks"):
             continue
         for error in failed_imports(f"{app.name}.tasks"):
-            if is_in_site_packages(app) and isinstance(error.__cause__, ImportError):
-                log_skipped(error)
-            elif loses_handlers(app, error):
+            if not _lacks_optional_package(app, error.__cause__):
                 raise error
-            else:
-                failures.append(error)
-    for error in failures:
-        if not _uses_celery() or isinstance(error.__cause__, SupervisorError | KeyboardInterrupt):
-            raise error
-    return failures
+            reason = str(error.__cause__)
+            log.warning("tasks.skipped", module=error.module, reason=reason, did="continued without its tasks")
 
 
-def log_skipped(error: HandlersFailed) -> None:
-    """Log that the project runs without the module of *error*."""
-    log.warning("tasks.skipped", module=error.module, reason=str(error.__cause__), did="continued without its tasks")
-
-
-def _uses_celery() -> bool:
-    return "celery" in sys.modules or _has_moved_celery()
+def _lacks_optional_package(app: AppConfig, error: BaseException | None) -> bool:
+    """Whether *app* is an installed package, and *error* is about another one."""
+    if not isinstance(error, ImportError) or not is_in_site_packages(app):
+        return False
+    return (error.name or "").partition(".")[0] != app.name.partition(".")[0]
 
 
 def _has_moved_celery() -> bool:

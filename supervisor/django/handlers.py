@@ -7,16 +7,12 @@ and makes a handler of each task. Tests that run jobs by `supervisor.testing.dra
 import django
 from django.apps import apps
 
-from supervisor.django.discovery import declare_celery_tasks, declare_tasks, import_tasks, import_urls, log_skipped
-from supervisor.model.finders import settings_checks
+from supervisor.django.discovery import declare_celery_tasks, declare_tasks, import_tasks, import_urls
 from supervisor.worker.lifecycle import gevent_check
 
 if not apps.ready:
     django.setup()
-_skipped = import_tasks()
-for _error in _skipped:
-    log_skipped(_error)
-settings_checks.append(lambda _: [("module", f"{failure.module}: {failure.__cause__!r}") for failure in _skipped])
+import_tasks()
 with gevent_check.suppress_patch_all():
     import_urls()
 declare_tasks()

@@ -9,7 +9,6 @@ Elsewhere: filling a result from a job (results.py).
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Generator
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -17,7 +16,8 @@ from dataclasses import fields
 from typing import TYPE_CHECKING, Any, Final, SupportsIndex, cast
 
 from supervisor.django import interface
-from supervisor.errors import ResultNotStored
+from supervisor.errors import ResultGone, ResultNotStored
+from supervisor.model.result_ids import job_id_of
 
 if TYPE_CHECKING:
     PlainResult = interface.TaskResult[..., Any]
@@ -30,8 +30,6 @@ EXPIRED: Final = "expired"
 
 _refreshed: Final[ContextVar[list[str]]] = ContextVar("refreshed")
 """Why the value is missing, during a refresh. Django's `refresh` copies only the attributes that it knows."""
-
-logger = logging.getLogger("supervisor.django")
 
 
 class TaskResult(PlainResult):
@@ -46,17 +44,11 @@ class TaskResult(PlainResult):
 
     @property
     def return_value(self) -> Any:
-        """What the task has returned. None, with a warning, if that has expired. Raises ResultNotStored."""
+        """What the task has returned. Raises ResultNotStored, or ResultGone."""
         value, missing = super().return_value, getattr(self, "_missing", None)
-        if missing is not None and missing != EXPIRED:
-            raise ResultNotStored(int(self.id.rpartition(":")[2]), missing)
         if missing is not None:
-            logger.warning(
-                "The return value of the task %s (id %s) has expired, so return_value is None. To keep return values "
-                "longer, raise result_for in @task or in the backend's OPTIONS.",
-                self.task.module_path,
-                self.id,
-            )
+            job_id = job_id_of(self.id)
+            raise ResultGone(job_id) if missing == EXPIRED else ResultNotStored(job_id, missing)
         return value
 
     def refresh(self) -> None:

@@ -20,6 +20,7 @@ import re
 from collections.abc import Mapping
 from dataclasses import fields
 from datetime import UTC, datetime
+from hmac import compare_digest
 from typing import Any, Final
 
 from django.conf import settings
@@ -33,6 +34,7 @@ from supervisor.django import result_class
 from supervisor.django.database import allows_queue, has_queue, needs_alias_in_ids, queue_alias
 from supervisor.django.interface import Task, TaskError, TaskResult, TaskResultStatus
 from supervisor.model.outcome import CLASS_PREFIX, RECEIVER_FAILED_NOTE, TIMEOUT_PREFIX, TRACEBACK_HEADER
+from supervisor.model.result_ids import ResultId
 from supervisor.model.steps import WAIT_STEP_KINDS
 from supervisor.patches.django_internals import set_return_value
 from supervisor.runtime.tracebacks import KEPT_START_CHARS
@@ -49,25 +51,27 @@ _NAME: Final = re.compile(r"\w+")
 _CLASS: Final = re.compile(rf"^{CLASS_PREFIX}(\S+)$", re.MULTILINE)
 
 
-def result_id(database: str, job_id: int) -> str:
-    """The id of a task's result: that of its job, after the alias of its *database* if the project has several."""
-    return f"{database}:{job_id}" if needs_alias_in_ids(database) else str(job_id)
+def result_id(database: str, job_id: int, secret: str | None) -> str:
+    """The id of a task's result. It begins with the alias of its *database* if the project has several."""
+    return str(ResultId(database if needs_alias_in_ids(database) else None, job_id, secret))
 
 
-def jobs_of(result: object) -> list[tuple[str, int]]:
-    """The jobs that the id of a *result* may name, each after the alias of its database.
+def databases_of(result: ResultId) -> list[str]:
+    """The aliases of the databases in which the job of *result* may be.
 
-    A bare number is of the default database, or release 0.2.0 has given it in that of the router.
+    An id without an alias is of the default database, or release 0.2.0 has given it in that of the router.
     """
-    database, colon, number = str(result).rpartition(":")
-    if not (number.isascii() and number.isdecimal() and len(number) < 20 and 0 < int(number) < 2**63):
-        return []
-    if colon:
-        return [(database, int(number))] if database in connections and allows_queue(database) else []
+    if (database := result.database) is not None:
+        return [database] if database in connections and allows_queue(database) else []
     usual_alias = queue_alias()
     include_default = usual_alias != DEFAULT_DB_ALIAS and has_queue(DEFAULT_DB_ALIAS)
-    aliases = [usual_alias, DEFAULT_DB_ALIAS] if include_default else [usual_alias]
-    return [(alias, int(number)) for alias in aliases]
+    return [usual_alias, DEFAULT_DB_ALIAS] if include_default else [usual_alias]
+
+
+def is_readable(job: Mapping[str, Any], asked: ResultId) -> bool:
+    """Whether the result of *job* still exists, and *asked* has its random part."""
+    secret = job["secret"]
+    return not job["has_expired"] and (secret is None or compare_digest(secret.encode(), (asked.secret or "").encode()))
 
 
 def task_of(kind: str) -> Task[..., Any] | None:
@@ -97,7 +101,7 @@ def read(job: Mapping[str, Any], task: Task[..., Any], backend: str, database: s
         workers[-1] = job["locked_by"]
     result = result_class.TaskResult(
         task=stored_task,
-        id=result_id(database, job["id"]),
+        id=result_id(database, job["id"], job["secret"]),
         status=_STATUS["running" if in_step else job["status"]],
         enqueued_at=parse_time(job["created_at"]),
         started_at=started_at,
@@ -110,10 +114,10 @@ def read(job: Mapping[str, Any], task: Task[..., Any], backend: str, database: s
         worker_ids=workers,
     )
     set_return_value(result, job["value"])
-    if job["unstored"] is not None:
-        result.mark_missing(job["unstored"])
-    elif job["has_expired"] and job["value"] is None:
+    if job["has_expired"]:  # only `enqueue` returns such a result, as that of the job that holds a unique key
         result.mark_missing(result_class.EXPIRED)
+    elif job["unstored"] is not None:
+        result.mark_missing(job["unstored"])
     return result
 
 
@@ -132,6 +136,7 @@ def new_result(
     args: list[Any],
     kwargs: dict[str, Any],
     *,
+    secret: str | None,
     enqueued_at: datetime | None = None,
     attempts: int = 0,
 ) -> TaskResult[..., Any]:
@@ -140,7 +145,7 @@ def new_result(
     started_at = now if attempts else None
     return result_class.TaskResult(
         task=task,
-        id=result_id(database, job_id),
+        id=result_id(database, job_id, secret),
         status=TaskResultStatus.RUNNING if attempts else TaskResultStatus.READY,
         enqueued_at=now if enqueued_at is None else to_project_time(enqueued_at),
         started_at=started_at,

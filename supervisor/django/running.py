@@ -28,6 +28,7 @@ from supervisor.django.rejections import quiet_if_rejected
 from supervisor.django.results import new_result
 from supervisor.errors import InvalidResult
 from supervisor.model.handler import Job, registry
+from supervisor.model.inherited import RESULT_ID_HEADER
 from supervisor.model.outcome import RECEIVER_FAILED_NOTE, Outcome, errors_in
 from supervisor.model.retry_on import apply_retry_rules
 from supervisor.model.transitions import JobEvent
@@ -110,7 +111,10 @@ def _sender(task: Task[..., Any]) -> type:
 
 def _running_result(task: Task[..., Any], job: Job, args: list[Any], kwargs: dict[str, Any]) -> TaskResult[..., Any]:
     database = worker_database() or queue_alias() if len(connections.settings) > 1 else DEFAULT_DB_ALIAS
-    return new_result(task, database, job.id, args, kwargs, enqueued_at=job.created_at, attempts=job.attempt)
+    secret = job.headers.get(RESULT_ID_HEADER)
+    return new_result(
+        task, database, job.id, args, kwargs, secret=secret, enqueued_at=job.created_at, attempts=job.attempt
+    )
 
 
 def _run_of(job: Job) -> Run | None:

@@ -41,6 +41,9 @@ _TIMEOUT_S: Final = 10.0
 
 def install(alias: str) -> migrate.MigrationReport:
     """Create the schema in the database *alias*, or upgrade it. Raises SchemaTooNew, SettingsInvalid."""
+    from supervisor.django.tokens import check_login  # web processes import this module too
+
+    check_login(alias)
     schema = queue_schema(None)
     with translate_database_errors(schema):
         return migrate.migrate(conninfo_of(connections[alias]), schema, database_name=_id_range_name(alias, schema))

@@ -27,23 +27,32 @@ from supervisor.model.steps import INHERITED_HEADER, RESOLVED_HEADER, SEED_HEADE
 _TRACE_AND_CRON_HEADERS: Final = frozenset({"traceparent", "tracestate", "baggage", "sentry-trace", "schedule", "tick"})
 UNFIT_CALL_HEADER: Final = "supervisor-unfit-call"
 """Marks a call that the producer's own version of the task would refuse, so that no deploy can be expected to help."""
+RESULT_ID_HEADER: Final = "supervisor-result-id"
+"""Has the random part of the id of a Django task's result. A job that is replaced keeps it."""
 MARKS: Final = frozenset(
-    {*COPIED_TIMEOUT_HEADERS.values(), UNFIT_CALL_HEADER, STARTED_HEADER, RESOLVED_HEADER, SEED_HEADER}
+    {
+        *COPIED_TIMEOUT_HEADERS.values(),
+        RESULT_ID_HEADER,
+        UNFIT_CALL_HEADER,
+        STARTED_HEADER,
+        RESOLVED_HEADER,
+        SEED_HEADER,
+    }
 )
 
 
-class _OwnMark(str):
+class OwnMark(str):
     """The value of a mark that is meant for the new job. A value that was read from a job never has this class."""
 
 
-OWN_MARK: Final = _OwnMark("true")
+OWN_MARK: Final = OwnMark("true")
 
 
 def without_copied_marks(headers: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return *headers* without the marks of another job."""
     if MARKS.isdisjoint(headers):
         return headers
-    return {name: value for name, value in headers.items() if name not in MARKS or type(value) is _OwnMark}
+    return {name: value for name, value in headers.items() if name not in MARKS or type(value) is OwnMark}
 
 
 def inherited_names(headers: Mapping[str, Any]) -> list[str]:

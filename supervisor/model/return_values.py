@@ -42,9 +42,6 @@ from supervisor.runtime.formatting import with_article
 DEFAULT_MAX_BYTES: Final = 64 * 1024
 MAX_RESULT_BYTES: Final = 8 * 1024 * 1024
 MAX_RESULT_RETENTION_S: Final = 366 * 86_400.0
-NONE_MARK_S: Final = 1e-6
-"""Added to the retention of a Django task's None. After a result has been deleted, its expiry time is all that the
-history knows of it, and `task_job` (db/queries/tasks.sql) must still tell a None from a lost value."""
 NUL_ESCAPE: Final = "\\u0000"
 
 _NUL_OR_BACKSLASH: Final = re.compile(r"\\(?:u0000|\\)")
@@ -164,10 +161,7 @@ class ResultEncoder:
     Attributes:
         retention_s: How long each result is kept, in seconds.
         max_bytes: The most bytes that a result may have as JSON text.
-        marks_none: Whether a result that is None gets NONE_MARK_S.
     """
-
-    marks_none = False
 
     def __init__(
         self, kind: str, fn: Callable[..., object], *, retention_s: float, max_bytes: int, per_batch_item: bool = False
@@ -179,10 +173,6 @@ class ResultEncoder:
             self._codec = ReturnCodec(fn, per_batch_item=per_batch_item)
         except Unstorable as error:
             raise InvalidHandler(kind, f"result_for: {error}") from error
-
-    def marked(self, retention_s: float, result: str | None) -> float:
-        """*retention_s*, with NONE_MARK_S if the JSON text *result* needs it."""
-        return round(retention_s, 3) + NONE_MARK_S if self.marks_none and result in (None, "null") else retention_s
 
     def encode(self, value: object) -> JsonText:
         """Return *value* as JSON text.

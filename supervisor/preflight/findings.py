@@ -156,9 +156,6 @@ RULES: Final = {
         "nothing, if these tasks are meant to stay there",
         can_fail=False,
     ),
-    "module": Rule(
-        "warning", "would be skipped", "fix the import if the module has tasks that you need", can_fail=False
-    ),
     "migration": Rule(
         "problem",
         "would stop `supervisor migrate`",

@@ -157,7 +157,7 @@ def _check_handlers(fork_obstacles: list[str], *, may_infer: bool) -> Findings:
                 findings.add("schedules", handler.kind, Incompatibility("schedule", refusal), [entry.name])
     for adviser in settings_checks:
         for remark in adviser(fork_obstacles):
-            findings.add("modules" if remark[0] == "module" else "settings", "", Incompatibility(*remark), [])
+            findings.add("settings", "", Incompatibility(*remark), [])
     return findings
 
 

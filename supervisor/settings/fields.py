@@ -417,8 +417,8 @@ class Fields(BaseSettings):
         default_text="nothing is encrypted",
     )
     keep_payload: bool = _setting(
-        "Keep the payloads of successful jobs in the history. A `@workflow` uses its own `keep_payload` option "
-        "instead.",
+        "Keep the payloads of successful jobs in the history. A Django task always keeps its own. A `@workflow` "
+        "uses its `keep_payload` option instead.",
         False,
     )
     vacuum_rows: int = _setting(

@@ -4,14 +4,10 @@ import json
 import os
 import subprocess
 import sys
-from types import SimpleNamespace
-from typing import Any
 
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
-from supervisor.django.broken_modules import loses_handlers
-from supervisor.errors import HandlersFailed
 from tests.celery.test_django import FILES, SETTINGS
 from tests.support.service import ROOT
 
@@ -65,47 +61,22 @@ def checked(manage, files, settings=""):
     return done.returncode, [one["detail"] for one in json.loads(done.stdout)["findings"] if one["level"] != "note"]
 
 
-def test_modules_that_fail_are_skipped_and_the_next_one_is_imported(db, manage):
-    task = "from celery import shared_task\n@shared_task\ndef mail(): pass"
-    files = {"tasks/a": "import missing", "tasks/b": "raise SystemExit(1)", "tasks/c": task}
-    db.execute("select supervisor.enqueue('proj.tasks.c.mail')")
-    done = manage(files, "check")
-    assert (done.returncode, done.stdout, done.stderr.count("supervisor.W008")) == (0, "", 2)
-    code, found = checked(manage, files)
-    assert (code, [one.partition(":")[0] for one in found]) == (0, ["proj.tasks.a", "proj.tasks.b"])
-
-
-def test_a_broken_module_with_handlers_is_not_skipped(manage):
-    done = manage({"tasks/a": "import missing\n" + NAMESAKES}, "check")
+@pytest.mark.parametrize("source", ["import missing", "raise SystemExit(1)"])
+def test_a_tasks_module_that_fails_stops_the_checks(manage, source):
+    done = manage({"tasks/a": source}, "check")
     assert (done.returncode, "supervisor.E003" in done.stderr) == (1, True)
+    assert manage({"tasks/a": source}, "supervisor", "check").returncode == 78
 
 
-@pytest.mark.parametrize(
-    ("files", "is_lost"),
-    [
-        ({"tasks": "from supervisor import (\n    Job,\n    workflow as flow,\n)\ndef ("}, True),
-        ({"tasks": "import pg_supervisor as jobs\n@jobs.handler('mail')"}, True),
-        ({"tasks": "from django.tasks import task"}, True),
-        ({"tasks/__init__": "", "tasks/mail": NAMESAKES}, True),
-        ({"tasks": "from .jobs import *", "jobs": NAMESAKES}, True),
-        ({"tasks": "from supervisor import enqueue  # no handler\nfrom celery import task", "jobs": NAMESAKES}, False),
-    ],
-)
-def test_handlers_are_found_in_the_source_of_a_broken_module(tmp_path, files, is_lost):
-    (tmp_path / "tasks").mkdir()
-    for name, source in files.items():
-        (tmp_path / f"{name}.py").write_text(source)
-    app: Any = SimpleNamespace(name="broken", path=str(tmp_path))
-    assert loses_handlers(app, HandlersFailed("broken.tasks", "ImportError")) is is_lost
-
-
-def test_a_skipped_module_is_logged_as_json_without_passwords(manage):
-    files = {"tasks/a": "raise OSError('cannot reach postgresql://app:hunter2@db/app')"}
+def test_a_tasks_module_that_fails_stops_the_start_without_showing_passwords(manage):
+    files = {"tasks/a": "raise OSError('cannot reach postgresql://app:' + 'hunter' + '2@db/app')"}
     words = ("supervisor", "run", "--processes", "1", "--until-idle", "1s")
     done = manage(files, *words, settings="SUPERVISOR_HEALTH_PORT = 0\n")
-    assert (done.returncode, "hunter2" in done.stdout + done.stderr) == (0, False)
-    [line] = [json.loads(one) for one in done.stderr.splitlines() if "tasks.skipped" in one]
-    assert (line["level"], line["module"]) == ("warning", "proj.tasks.a")
+    assert (done.returncode, "proj.tasks.a" in done.stderr, "hunter2" in done.stdout + done.stderr) == (78, True, False)
+
+
+def test_a_module_whose_name_begins_with_an_underscore_is_not_imported(manage):
+    assert checked(manage, {"tasks/_old": "import missing"}) == (0, [])
 
 
 def test_an_application_that_is_named_need_not_be_chosen_again(manage):

@@ -11,10 +11,12 @@ from django.test import Client, override_settings
 from django.test.utils import setup_test_environment, teardown_test_environment
 
 from supervisor import enqueue
+from supervisor.model.result_ids import job_id_of
 from tests.durable.test_waiting_jobs import waiting
 from tests.follow_ups.sagas import sagas  # noqa: F401
 from tests.follow_ups.test_dependent_work import Subscription
 from tests.support.database import Database
+from tests.support.project.tasks import add
 from tests.support.queue import Holder
 
 EVIL = "<script>alert(1)</script>"
@@ -269,3 +271,24 @@ def test_a_job_shows_only_the_headers_of_the_application(browser: Any) -> None:
     job = enqueue(connection, "k", headers={"tenant": "acme", "supervisor-round": 81}).id
     page = browser("view_job").get(f"/admin/supervisor/job/{job}/change/").content.decode()
     assert ("acme" in page, "supervisor-round" in page) == (True, False)
+
+
+def test_the_pages_have_what_django_unfold_needs(browser: Any) -> None:
+    """That theme names filters, shows the button of actions by a script, and puts a job's buttons outside its form."""
+    job_id, client = enqueue(connection, "mail").id, browser("view_job", "change_job")
+
+    listing = client.get("/admin/supervisor/job/")
+    page = client.get(f"/admin/supervisor/job/{job_id}/change/").text
+
+    assert [spec.parameter_name for spec in listing.context["cl"].filter_specs] == ["conditions"]
+    assert 'x-model="action"' in listing.text
+    assert 'id="job_form"' in page
+    assert 'form="job_form" name="_cancel"' in page
+
+
+def test_the_search_finds_the_job_of_a_result(browser: Any) -> None:
+    result, _ = add.enqueue(1), add.enqueue(2)
+
+    listing = browser("view_job").get("/admin/supervisor/job/", {"q": result.id})
+
+    assert [job.pk for job in listing.context["cl"].result_list] == [job_id_of(result.id)]

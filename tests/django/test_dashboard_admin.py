@@ -2,16 +2,13 @@
 
 import html
 import re
-import sys
 from types import ModuleType
 from urllib.parse import urlencode
-from uuid import uuid4
 
 import pytest
 from django.contrib import admin
 from django.contrib.admin.models import LogEntry
 from django.contrib.auth.models import User
-from django.core.checks import INFO, run_checks
 from django.core.exceptions import PermissionDenied
 from django.db import connection, transaction
 from django.test import Client, modify_settings, override_settings
@@ -67,10 +64,6 @@ def send(client, page, headers=None, **form):
     return client.post(f"/jobs/{page}", body, "application/x-www-form-urlencoded", headers=headers)
 
 
-def warnings_about_sites():
-    return [message.msg for message in run_checks(tags=["urls"]) if message.id == "supervisor.W009"]
-
-
 def history():
     entries = LogEntry.objects.order_by("pk")
     return [(entry.user.username, entry.object_repr, entry.get_change_message()) for entry in entries]
@@ -89,7 +82,6 @@ def test_the_only_site_of_a_project_guards_the_dashboard(ann, db, site_class, na
         assert send(ann, "jobs/order", SECOND_FACTOR, order="cancel", id=job).status_code == 303
         assert db.statuses() == {"cancelled": 1}
         assert 'href="/office/0/">Back to the admin' in ann.get("/jobs/", headers=SECOND_FACTOR).text
-        assert warnings_about_sites() == []
 
 
 def test_a_more_lenient_site_admits_no_more_users(ann):
@@ -99,86 +91,31 @@ def test_a_more_lenient_site_admits_no_more_users(ann):
         assert ann.get("/jobs/").status_code == 302
 
 
-def test_other_sites_are_not_asked_if_one_is_given_or_the_default_one_is_served(ann):
-    strict = [AsksInHasPermission(name="one"), AsksInHasPermission(name="two")]
-    for project in (serving(strict[0], admin.site), serving(*strict, admin.site), serving(*strict, site=admin.site)):
-        with project:
-            assert (ann.get("/jobs/").status_code, warnings_about_sites()) == (200, [])
+def test_every_site_that_is_served_is_asked_unless_one_is_given(ann):
+    strict = [AsksInHasPermission(name="one"), AsksInAdminView(name="two")]
+    for sites in ([strict[0], admin.site], [admin.site, strict[1]], strict):
+        with serving(*sites):
+            assert [ann.get("/jobs/", headers=headers).status_code for headers in ({}, SECOND_FACTOR)] == [403, 200]
+    with serving(*strict, site=admin.site):
+        assert ann.get("/jobs/").status_code == 200
     with serving():
         assert "Back to the admin" not in ann.get("/jobs/").text
 
 
-def test_a_system_check_warns_about_several_sites(ann):
-    with serving(AsksInHasPermission(name="one"), AsksInHasPermission(name="two")):
-        [warning] = warnings_about_sites()
-        assert "'one', 'two'" in warning
-        assert ann.get("/jobs/").status_code == 200
+def on_strict_host(get_response):
+    urls = ModuleType("urls")
+    urls.urlpatterns = [path("jobs/", include("supervisor.django.urls")), path("", AsksInHasPermission().urls)]
 
-
-OPS_URLS = "tests.support.django_urls"  # they serve admin.site
-
-
-def levels_about_sites():
-    return [message.level for message in run_checks(tags=["urls"]) if message.id == "supervisor.W009"]
-
-
-@pytest.fixture
-def write_module(tmp_path, monkeypatch):
-    """Returns the name of a new module with the given source."""
-    monkeypatch.syspath_prepend(tmp_path)
-
-    def write(source):
-        name = f"hosts_{uuid4().hex}"
-        (tmp_path / f"{name}.py").write_text(source)
-        return name
-
-    return write
-
-
-@pytest.mark.parametrize(
-    "names",
-    [
-        {"PUBLIC_SCHEMA_URLCONF": OPS_URLS},
-        {"SUBDOMAIN_URLCONFS": {None: None, "ops": OPS_URLS}},
-        {"TENANT_TYPES": {"public": {"APPS": ["shop"], "URLCONF": OPS_URLS}}},
-    ],
-)
-def test_the_default_site_may_be_served_in_urls_that_a_setting_names(ann, names):
-    for sites in (["one"], ["one", "two"]):
-        with serving(*map(AsksInHasPermission, sites)), override_settings(**names):
-            assert (ann.get("/jobs/").status_code, levels_about_sites()) == (200, [INFO])
-
-
-@pytest.mark.parametrize("setting", ["ROOT_HOSTCONF", "INTERNAL_URLCONF"])
-def test_the_urls_of_other_hosts_are_not_imported(ann, write_module, setting):
-    """They may add their patterns to the list of the root URLs."""
-    module = write_module("urlpatterns = host_patterns = []")
-    with serving(AsksInHasPermission()), override_settings(**{setting: module}):
-        assert (ann.get("/jobs/").status_code, levels_about_sites()) == (200, [INFO])
-    assert module not in sys.modules
-
-
-@pytest.mark.parametrize(
-    ("urlconf", "status", "levels"),
-    [
-        (repr(OPS_URLS), 200, [INFO]),
-        ("None", 403, []),
-        ("settings.ROOT_URLCONF", 403, []),
-        ("request.get_host() + '.urls'", 200, [INFO]),
-        ("'not_importable'", 200, [INFO]),
-    ],
-)
-def test_the_urls_that_a_middleware_chooses_for_another_host_count(ann, write_module, urlconf, status, levels):
-    hosts = write_module(f"""
-def choose(get_response):
     def middleware(request):
-        if request.get_host() == "ops":
-            request.urlconf = {urlconf}
+        request.urlconf = urls
         return get_response(request)
+
     return middleware
-""")
-    with serving(AsksInHasPermission()), modify_settings(MIDDLEWARE={"prepend": f"{hosts}.choose"}):
-        assert (ann.get("/jobs/").status_code, levels_about_sites()) == (status, levels)
+
+
+def test_the_sites_in_the_urls_that_a_middleware_chooses_are_asked_too(ann):
+    with modify_settings(MIDDLEWARE={"prepend": f"{__name__}.on_strict_host"}):
+        assert [ann.get("/jobs/", headers=headers).status_code for headers in ({}, SECOND_FACTOR)] == [403, 200]
 
 
 def test_a_site_without_a_reachable_login_page_refuses(ann):

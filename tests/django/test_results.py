@@ -17,15 +17,21 @@ from supervisor import result_of
 from supervisor.django import interface, job_atomic
 from supervisor.django import task as declare_task
 from supervisor.errors import ResultGone, ResultNotStored
-from supervisor.model.handler import registry
+from supervisor.model.result_ids import job_id_of
 from supervisor.runtime import encryption
 from supervisor.testing import drain
+from tests.django.test_projects import Project
 from tests.django.test_tasks import KEY
+from tests.support.jobs import wait_done
 from tests.support.libraries import DJANGO_NAMES
 from tests.support.project.tasks import add, fail, nothing, report
 
 Status = interface.TaskResultStatus
-EXPIRE = "update supervisor.history set result_until = result_until - interval '2 days'; delete from supervisor.result"
+EXPIRE = """
+update supervisor.history set result_until = finished_at + interval '1 millisecond';
+delete from supervisor.result;
+select pg_sleep(0.002)
+"""
 FINISH = """
 with gone as (delete from supervisor.job returning *)
 insert into supervisor.history (id, queue, kind, priority, run_at, created_at, finished_at, attempts, max_attempts,
@@ -90,32 +96,86 @@ def test_a_role_that_may_read_but_not_call_the_lookups_gets_the_same_result(djan
 
 
 @pytest.mark.parametrize("is_encrypted", [False, True])
-def test_reading_an_expired_value_warns_unless_it_was_none(django_conn, shop, caplog, monkeypatch, is_encrypted):
+def test_a_result_is_whole_until_it_expires_and_then_does_not_exist(django_conn, shop, monkeypatch, is_encrypted):
     if is_encrypted:
         monkeypatch.setattr(encryption, "_keyring", encryption.Keyring(KEY))
         monkeypatch.setattr(encryption, "_is_read", True)
-
-    def warnings_of(result):
-        caplog.clear()
-        return result.return_value, [record.getMessage() for record in caplog.records]
-
-    zero, none = add.enqueue(0), nothing.enqueue()
+    zero, none = add.enqueue(0, b=0), nothing.enqueue()
     drain(django_conn)
-    assert warnings_of(add.get_result(zero.id)) == (0, [])
-    assert shop.value("select count(*) from supervisor.result where expires_at > now() + interval '23 hours'") == 2
-    assert result_of(shop.connect(), int(none.id)) is None
+    zero.refresh()
+    assert (zero.args, zero.kwargs, zero.return_value) == ([0], {"b": 0}, 0)
+    assert nothing.get_result(none.id).return_value is None
 
     shop.execute(EXPIRE)
-    refreshed_async = add.get_result(zero.id)
-    zero.refresh()
-    async_to_sync(refreshed_async.arefresh)()
-    assert not caplog.records, "only reading the value warns"
 
-    for result in (zero, refreshed_async, add.get_result(zero.id)):
-        value, [warning] = warnings_of(result)
-        assert value is None
-        assert f"{add.module_path} (id {zero.id}) has expired" in warning
-    assert warnings_of(nothing.get_result(none.id)) == (None, [])
+    for read in (zero.refresh, async_to_sync(zero.arefresh), lambda: nothing.get_result(none.id)):
+        with pytest.raises(interface.TaskResultDoesNotExist):
+            read()
+
+
+@pytest.mark.parametrize("subject", ["add", "late"])
+def test_a_worker_keeps_the_arguments_and_the_id_of_a_successful_task(site, db, service, subject):
+    result = {"add": add, "late": late}[subject].enqueue(5)
+
+    service(handlers=__name__, processes=1, env={"DJANGO_SETTINGS_MODULE": "tests.support.project.settings"})
+    wait_done(db, 1)
+
+    read = result.task.get_result(result.id)
+    assert (read.id, read.status, read.args) == (result.id, Status.SUCCESSFUL, [5])
+
+
+def test_an_id_cannot_be_derived_from_another(django_conn):
+    first, second = add.enqueue(1), add.enqueue(2)
+    number, secret = job_id_of(first.id), second.id.partition("-")[2]
+
+    for is_done in (False, True):
+        if is_done:
+            drain(django_conn)
+        assert add.get_result(first.id).args == [1]
+        for guess in (str(number), f"{number}-", f"{number}-{secret}", f"{number}-é", first.id[:-1]):
+            with pytest.raises(interface.TaskResultDoesNotExist):
+                add.get_result(guess)
+
+
+def test_a_task_that_was_enqueued_by_name_answers_to_its_number(django_conn, shop):
+    number = shop.value(f"""select supervisor.enqueue('{add.module_path}', '{{"args": [1], "kwargs": {{}}}}')""")
+
+    assert add.get_result(str(number)).id == str(number)
+
+
+@pytest.mark.parametrize("options", [{"on_conflict": "skip"}, {"on_conflict": "replace"}])
+def test_the_holder_of_a_unique_key_keeps_its_id(django_conn, options):
+    first, second = (add.using(unique_key="sum", **options).enqueue(number) for number in (1, 2))
+
+    assert first.id == second.id == add.get_result(first.id).id
+
+
+def test_a_duplicate_of_an_expired_task_is_skipped_and_its_value_raises(django_conn, shop):
+    once = add.using(unique_key="sum", unique_for=timedelta(days=30))
+    first = once.enqueue(1)
+    drain(django_conn)
+    shop.execute(EXPIRE)
+
+    second = once.enqueue(1)
+
+    assert second.id == first.id
+    with pytest.raises(ResultGone):
+        _ = second.return_value
+
+
+@declare_task(takes_context=True)
+def passes_on(context):
+    return [context.task_result.id, add.using(headers=context.job.headers).enqueue(1).id]
+
+
+def test_a_task_knows_its_id_and_does_not_pass_it_on_with_its_headers(django_conn):
+    result = passes_on.enqueue()
+    drain(django_conn)
+
+    own, other = passes_on.get_result(result.id).return_value
+
+    assert own == result.id
+    assert other.partition("-")[2] not in ("", own.partition("-")[2])
 
 
 @declare_task(result_for=None)
@@ -165,16 +225,6 @@ def test_a_value_may_have_a_nul(django_conn):
     assert with_nul.get_result(result.id).return_value == ["a\0b"]
 
 
-def test_a_none_is_recognized_whatever_its_retention(django_conn, shop, caplog, monkeypatch):
-    monkeypatch.setattr(registry()[nothing.module_path].returns, "retention_s", 100 / 3)
-    none = nothing.enqueue()
-    drain(django_conn)
-    shop.execute(EXPIRE)
-    caplog.clear()  # Django 6 has logged the run
-
-    assert (nothing.get_result(none.id).return_value, caplog.records) == (None, [])
-
-
 def test_a_none_expires_like_any_other_result(django_conn, shop):
     none = nothing.enqueue()
     drain(django_conn)
@@ -185,7 +235,7 @@ def test_a_none_expires_like_any_other_result(django_conn, shop):
     shop.execute(EXPIRE)
 
     with pytest.raises(ResultGone):
-        result_of(shop.connect(), int(none.id))
+        result_of(shop.connect(), job_id_of(none.id))
 
 
 def test_a_result_is_copied_and_pickled_as_djangos_own(django_conn, shop):
@@ -217,3 +267,13 @@ def test_the_error_of_a_receiver_says_that_the_task_had_succeeded(site):
         assert (result.status, result.errors[0].exception_class) == (Status.FAILED, KeyError)
         assert ("task itself had succeeded" in result.errors[0].traceback) == has_succeeded
         assert ran.status == "dead"
+
+
+def test_commands_accept_the_id_of_a_result(site, db, tmp_path):
+    result, project = add.enqueue(1), Project(tmp_path, db)
+
+    assert add.module_path in project.manage("supervisor", "jobs", "show", result.id)
+    assert "--database" in project.manage("supervisor", "jobs", "cancel", f"eu:{result.id}", code=2)
+    project.manage("supervisor", "jobs", "cancel", result.id)
+
+    assert db.statuses() == {"cancelled": 1}

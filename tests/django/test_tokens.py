@@ -29,6 +29,14 @@ class DatabaseWrapper(base.DatabaseWrapper):
         assert asyncio._get_running_loop() is None
         return super().get_connection_params() | {"password": Path(__file__).with_name("token").read_text()}
 """
+SIGNS_WHEN_CONNECTING = """
+from pathlib import Path
+from django.db.backends.postgresql import base
+
+class DatabaseWrapper(base.DatabaseWrapper):
+    def get_new_connection(self, params):
+        return super().get_new_connection(params | {"password": Path(__file__).with_name("token").read_text()})
+"""
 TASKS = """
 import os
 from supervisor import Job, handler
@@ -186,3 +194,17 @@ def test_failing_connections_share_a_token_for_a_few_seconds(monkeypatch):
             with pytest.raises(psycopg.OperationalError):
                 server_choice.ServerConnection.connect(address)
         assert len(fetches) == total
+
+
+@pytest.mark.parametrize("words", [["migrate"], ["supervisor", "status"]])
+def test_a_backend_that_signs_in_get_new_connection_is_told_the_way_around(provider, words):
+    provider.project.write("signing/base.py", SIGNS_WHEN_CONNECTING)
+
+    assert "Add it in get_connection_params" in provider.project.manage(*words, code=1)
+
+
+def test_a_backend_that_overrides_get_new_connection_for_another_reason_works(provider):
+    method = "    def get_new_connection(self, params):\n        return super().get_new_connection(params)\n"
+    provider.project.write("signing/base.py", BACKEND + method)
+
+    provider.project.manage("supervisor", "status")

@@ -15,7 +15,7 @@ from django.db import connection
 from shop.tasks import greet
 import supervisor.django.handlers
 from supervisor import correct_job, errors, get_job
-job = int(greet.enqueue("an").id)
+job = int(greet.enqueue("an").id.partition("-")[0])
 print(get_job(connection, job).tags)
 try:
     correct_job(connection, job, {"args": ["ann", "bo"]})

@@ -2,8 +2,8 @@
 --
 -- Params   id.
 -- Returns  one JSON document, so that the codecs of the caller's library do not matter. `value` is what the task
---          returned; null if that is not kept. `has_expired`: whether it was kept, but no longer is. That is false
---          for a None, which is kept one microsecond longer (NONE_MARK_S). `unstored`: the remedy if the value was
+--          returned; null if that is not kept. `has_expired`: whether it was kept, but no longer is. `secret`: the
+--          random part of the result's id, if it has one. `unstored`: the remedy if the value was
 --          never stored, or 'owed' if its worker has not said. No row if there is no such job.
 -- Locks    none.
 -- Index    job_pkey, dead_letter_pkey, history_id, result_pkey.
@@ -13,8 +13,8 @@ select row_to_json(task)::text
                case when strpos(r.exact::text, chr(92) || 'u0000') > 0 then r.exact else r.value::json end as value,
                case when j.result_until = j.finished_at or r.owed_by = 0 and r.owed_claims is null then 'result_for'
                     when r.owed_by = 0 then 'set_result' when r.owed_by > 0 then 'owed' end as unstored,
-               j.result_until <= now()
-                   and mod(extract(microseconds from j.result_until - j.finished_at) - 1, 1000) <> 0 as has_expired
+               j.status = 'done' and j.result_until > j.finished_at and j.result_until <= now() and r.job_id is null as has_expired,
+               j.headers ->> {result_id_header} as secret
           from {schema}.jobs_of(array[%(id)s::bigint]) j
           left join {schema}.result r on r.job_id = %(id)s::bigint and r.expires_at > now()) task
 

@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 from supervisor.model import options
 from supervisor.model.backoff import JITTER
 from supervisor.model.claims import CLAIM_BYTES, SUSPECTS
+from supervisor.model.inherited import RESULT_ID_HEADER
 from supervisor.model.job_options import MAX_DELAY_S, MAX_PREREQUISITES
 from supervisor.model.outcome import (
     DISCARDED,
@@ -234,6 +235,7 @@ PLACEHOLDERS: Final = {
     "pinned_scans": "set plan_cache_mode = force_generic_plan set enable_seqscan = off set enable_bitmapscan = off "
     "set jit = off",
     "pinned_joins": "{pinned_scans} set enable_hashjoin = off set enable_mergejoin = off",
+    "result_id_header": f"'{RESULT_ID_HEADER}'",
     "due_by_header": f"'{DUE_BY_HEADER}'",
     "paused_prefix": f"'{PAUSED_PREFIX}'",
     "need_header": f"'{NEED_HEADER}'",

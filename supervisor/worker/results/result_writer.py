@@ -189,17 +189,14 @@ class ResultWriter:
     def _queue_outcome(self, run: Run, outcome: Outcome) -> None:
         if outcome.event == JobEvent.DONE:
             is_plain = (
-                run.result is None and not run.is_value_discarded and self._keep_level_of(run) == self._keep_level
+                run.result is None
+                and not run.is_value_discarded
+                and run.keep_level(self._keep_level) == self._keep_level
             )
             (self._done if is_plain else self._with_result).append(run)
         else:
             self._is_urgent = outcome.event != JobEvent.WAITING or (self._is_urgent and bool(self._unsettled))
             self._unsettled.append(run)
-
-    def _keep_level_of(self, run: Run) -> int:
-        """How much the history keeps of the job: 0 nothing, 1 its row, 2 also its payload and step results."""
-        keep_payload = None if run.handler is None else run.handler.keep_payload
-        return self._keep_level if keep_payload is None or not self._keep_level else 1 + keep_payload
 
     def _set_aside(self, run: Run, reason: str) -> None:
         """Keep *run* for a later retry, because the database rejects its outcome in every form."""
@@ -310,9 +307,9 @@ class ResultWriter:
             return await self._mark_discarded()
         batch: list[Run] = []
         size = 0
-        keep_level = self._keep_level_of(first)
+        keep_level = first.keep_level(self._keep_level)
         for run in self._with_result[: self._batch_size]:
-            if self._keep_level_of(run) != keep_level or run.revoked_success is not None or run.has_late_value:
+            if run.keep_level(self._keep_level) != keep_level or run.revoked_success is not None or run.has_late_value:
                 continue
             size += len(run.result or "")
             if batch and size > _MAX_RESULT_CHARS:
@@ -359,7 +356,11 @@ class ResultWriter:
         try:
             acked = await self._link.call(
                 lambda conn: run_ends_sql.finish_with_results(
-                    conn, self._schema, session=self._session.id, kept=results, keep=self._keep_level_of(batch[0])
+                    conn,
+                    self._schema,
+                    session=self._session.id,
+                    kept=results,
+                    keep=batch[0].keep_level(self._keep_level),
                 )
             )
         except DatabaseUnavailable as error:

@@ -309,7 +309,7 @@ class FinishingTransaction(HandlerTransaction, MarkableTransaction):
                 )
         transactions = self._transactions
         ends = [(run.ack(), *run.result_and_retention()) for run in self._runs]
-        return ack_statement(transactions.session(), ends, transactions.keep)
+        return ack_statement(transactions.session(), ends, self._run.keep_level(transactions.keep))
 
     def _costs(self) -> list[Cost]:
         return [(*run.key, run.rate_cost) for run in self._runs if run.rate_cost is not None]

@@ -279,6 +279,11 @@ class Run:
         """Whether it is a Celery task without `acks_late` that has started. It even continues without its lease."""
         return (rules := self.task_rules) is not None and rules.at_most_once and bool(self.started)
 
+    def keep_level(self, usual: int) -> int:
+        """How much the history keeps of the job: 0 nothing, 1 its row, 2 also its payload and step results."""
+        keep_payload = None if self.handler is None else self.handler.keep_payload
+        return usual if keep_payload is None or not usual else 1 + keep_payload
+
     def ack(self) -> Ack:
         """The acknowledgement of this run, for the database."""
         job = self.job
@@ -399,11 +404,11 @@ class Run:
             if self._is_gathered:
                 return ("", kept_s) if self.must_store_result else (None, None)
             if self.finishing or self.is_result_too_late:
-                return "", returns.marked(kept_s, None)
+                return "", kept_s
         text, exact = seal(self.result or "null"), self.exact_result and seal(self.exact_result)
         if NUL_ESCAPE in text:
             text, exact = without_nul(text), exact or text
-        return text if exact is None else text + EXACT_RESULT_SEPARATOR + exact, returns.marked(kept_s, self.result)
+        return text if exact is None else text + EXACT_RESULT_SEPARATOR + exact, kept_s
 
     @property
     def revoked_success(self) -> Outcome | None:

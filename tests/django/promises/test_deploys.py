@@ -6,6 +6,7 @@ import pytest
 
 from supervisor import retry_jobs
 from supervisor.errors import InvalidJob
+from supervisor.model.result_ids import job_id_of
 from tests.django.promises.conftest import KIND, in_processes
 from tests.django.promises.table import covers
 
@@ -72,7 +73,7 @@ def test_a_deploy_raises_the_timeout_of_each_job_without_its_own(subject, option
     subject.enqueue(2, using={"tags": ["queued"]}), subject.enqueue(3, using={option: 0.01})
 
     subject.deploy(f"{option}={raised}", body=SLOW)
-    retry_jobs(subject.conn, int(retried.id))
+    retry_jobs(subject.conn, job_id_of(retried.id))
 
     assert subject.statuses() == ["done", "dead", "done"]
 
@@ -97,7 +98,7 @@ def test_a_deploy_lowers_a_timeout(subject):
 @pytest.mark.parametrize("parameters", ["user: int, lang: str, zone: str", "user: int"], ids=["added", "removed"])
 def test_check_reports_a_job_that_the_new_code_cannot_run(subject, parameters):
     subject.deploy()
-    job = int(subject.enqueue(7, "fr").id)
+    job = job_id_of(subject.enqueue(7, "fr").id)
     subject.deploy(f"aliases=[{KIND!r}]", parameters, name="greet")
     only_warns = "zone" not in parameters and subject.differs("surplus")
 

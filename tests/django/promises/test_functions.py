@@ -8,6 +8,7 @@ from django.db import connections, transaction
 import supervisor
 from supervisor import testing
 from supervisor.errors import InvalidJob, SupervisorError
+from supervisor.model.result_ids import job_id_of
 from supervisor.runtime.advice import redirected
 from supervisor.schedules import add_schedule, run_schedule
 from tests.django.promises.conftest import KIND, ways
@@ -101,13 +102,13 @@ def test_what_enqueue_returns_stands_for_the_id(subject, name):
             except SupervisorError as error:
                 return str(error)
 
-    assert answer(job) == answer(int(job.id))
+    assert answer(job) == answer(job_id_of(job.id))
 
 
 @covers("correct_job()")
 def test_an_old_job_is_edited_by_the_names_of_the_new_code(subject):
     subject.deploy(parameters="user: int")
-    job = int(subject.enqueue(7).id)
+    job = job_id_of(subject.enqueue(7).id)
     subject.deploy(f"aliases=[{KIND!r}]", "user: int, lang: str", "return [user, lang]", name="greet")
     assert subject.statuses() == ["dead"]
 
@@ -123,7 +124,9 @@ def test_an_old_job_is_edited_by_the_names_of_the_new_code(subject):
 
 def test_jobs_are_found_and_erased_by_an_argument(subject):
     subject.deploy(parameters="user: int, order: int = 0")
-    *wanted, other = (int(job.id) for job in (subject.enqueue(7, 1), subject.enqueue(user=7), subject.enqueue(8, 7)))
+    *wanted, other = (
+        job_id_of(job.id) for job in (subject.enqueue(7, 1), subject.enqueue(user=7), subject.enqueue(8, 7))
+    )
     subject.deploy(f"aliases=[{KIND!r}]", "user: int, order: int = 0", name="greet")
 
     def found(**filters):

@@ -265,7 +265,7 @@ begin
                     -- The job keeps its position. Otherwise steady calls would keep it behind a backlog forever.
                     update {schema}.job j
                        set payload = p.payload, max_attempts = p.max_attempts, max_crashes = p.max_crashes, timeout = p.timeout,
-                           headers = p.headers, ({column_option_names}) = row({p.column_option_stored}),
+                           headers = (p.headers - {result_id_header}) || jsonb_strip_nulls(jsonb_build_object({result_id_header}, j.headers -> {result_id_header})), ({column_option_names}) = row({p.column_option_stored}),
                            unique_key = case when v_key_in_row then p.unique_key end
                      where j.id = v_holder;
                     return next;
@@ -284,7 +284,7 @@ begin
             -- is part of idempotency keys, and a run may have used one without recording a step.
             update {schema}.job j
                set kind = p.kind, payload = p.payload, queue = p.queue, priority = p.priority, run_at = v_run_at,
-                   max_attempts = p.max_attempts, max_crashes = p.max_crashes, timeout = p.timeout, headers = p.headers,
+                   max_attempts = p.max_attempts, max_crashes = p.max_crashes, timeout = p.timeout, headers = (p.headers - {result_id_header}) || jsonb_strip_nulls(jsonb_build_object({result_id_header}, j.headers -> {result_id_header})),
                    attempts = 0, crashes = 0, suspect = false, unknown_since = null, start_by = null, start_within = null, finish_by = null,
                    ({column_option_names}) = row({p.column_option_stored}), gated = nullif(p_gated, false),
                    created_at = case when j.claims > 0 then p.created_at else j.created_at end,
