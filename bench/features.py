@@ -45,7 +45,7 @@ class Use:
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """One comparison. Its name is that of a row of `bench options`, or `django`."""
+    """One comparison. Its name is that of a row of `bench options`, or is in `_DJANGO_ROWS`."""
 
     what: str
     feature: str
@@ -79,7 +79,15 @@ CASES: Final = {
         "procrastinate": Use("`queueing_lock`"),
     }),
     "django": Case("Django tasks", "", 2_000, {"django-tasks-db": Use("`db_worker`")}),
+    "django-query": Case("a Django task with one query, and `CONN_MAX_AGE`", "", 2_000, {}),
+    "django-connect": Case("the same with Django's default, a new connection for each task", "", 2_000, {}),
 }  # fmt: skip
+_DJANGO_ROWS: Final[dict[str, dict[str, str]]] = {
+    "django": {},
+    "django-query": {"BENCH_QUERY": "1"},
+    "django-connect": {"BENCH_QUERY": "1", "BENCH_DEFAULT_CONNECTIONS": "1"},
+}
+"""The variables that peers/django_settings.py and peers/django_task.py read."""
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
@@ -100,9 +108,10 @@ def run(options: argparse.Namespace, say: Say) -> Report:
     names = list(filter(None, options.rows.split(","))) or list(CASES)
     if unknown := [name for name in names if name not in CASES]:
         raise SystemExit(f"unknown rows: {', '.join(unknown)}; there are {', '.join(CASES)}")
-    if "django" in names and not (find_spec("django") and (find_spec("django.tasks") or find_spec("django_tasks"))):
+    has_tasks = find_spec("django") and (find_spec("django.tasks") or find_spec("django_tasks"))
+    if _DJANGO_ROWS.keys() & names and not has_tasks:
         say("left out: the row django needs Django's tasks: pip install '.[dev]'")
-        names.remove("django")
+        names = [name for name in names if name not in _DJANGO_ROWS]
     others = peers(options, say)
     with opened(options, say) as ground:
 
@@ -110,8 +119,8 @@ def run(options: argparse.Namespace, say: Say) -> Report:
             jobs = options.jobs or CASES[name].jobs
             if who != SERVICE:
                 rate = _peer(ground, name, others[who], jobs, options.seconds)
-            elif name == "django":
-                rate = _django(ground, jobs, options.processes)
+            elif name in _DJANGO_ROWS:
+                rate = _django(ground, jobs, options.processes, _DJANGO_ROWS[name])
             else:
                 with staged(ground, None, options.processes) as stage:
                     rate = stage.measure(ROWS[name], jobs).rate
@@ -145,11 +154,11 @@ def _peer(ground: Ground, name: str, peer: Installed, jobs: int, seconds: float)
             return crew.rate(jobs, seconds)
 
 
-def _django(ground: Ground, jobs: int, processes: int) -> float:
+def _django(ground: Ground, jobs: int, processes: int, variables: dict[str, str]) -> float:
     """Django has no bulks, so the tasks are queued first. The clock begins when their queue is resumed."""
     producer = Installed(PEERS["django-tasks-db"], (sys.executable, "-m", "bench.peers.django_db"), "")
     with ground.database("features") as url, psycopg.connect(url, autocommit=True) as watch:
-        env = django_environment(url)
+        env = django_environment(url) | variables
         run_command(producer, "fill", url, jobs, env=env)
         watch.execute("select supervisor.pause_queue('default')")
         with BenchService(url, env, processes=processes, handlers="supervisor.django.handlers") as service:
@@ -168,7 +177,7 @@ def _report(
 ) -> Report:  # fmt: skip
     rows, shown, ahead = [], [], {}
     for name, found in rates.items():
-        title = ROWS[name].title if name in ROWS else "a Django task"
+        title = ROWS[name].title if name in ROWS else "a Django task" if name == "django" else CASES[name].what
         for who, each in found.items():
             rate = Summary.of(each)
             figures = (readable(rate.median), f"{readable(rate.low)}-{readable(rate.high)}")

@@ -15,7 +15,7 @@ TASKS = {"default": {"BACKEND": _BACKENDS[_APP]}}
 DATABASES = {
     "default": {
         "ENGINE": "django.db.backends.postgresql",
-        "CONN_MAX_AGE": None,  # by default Django opens a connection for each task
+        "CONN_MAX_AGE": 0 if "BENCH_DEFAULT_CONNECTIONS" in os.environ else None,
         **{
             "NAME" if name == "dbname" else name.upper(): value
             for name, value in conninfo_to_dict(os.environ["BENCH_DATABASE"]).items()

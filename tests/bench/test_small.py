@@ -35,7 +35,7 @@ SMALL: dict[str, tuple[str, set[str] | None]] = {
         "--jobs 40 --rounds 1 --processes 1 --no-trips",
         {f"options-{name}" for name, row in ROWS.items() if row.least},
     ),
-    "features": ("--rows order-one,django --jobs 20 --rounds 1 --processes 1", set()),
+    "features": ("--rows order-one,django,django-connect --jobs 20 --rounds 1 --processes 1", set()),
     "costs": ("--only empty --jobs 20 --cpu", set()),
     "latency": ("--jobs 20 --rounds 1 --processes 1", {"latency-bare"}),
     "arrivals": ("--rates 50 --seconds 0.4 --rounds 1 --processes 1 --delay-ms 1", set()),
