@@ -17,7 +17,7 @@ from inspect import iscoroutinefunction
 from traceback import format_exception
 from typing import Any, Final
 
-from django.db import DEFAULT_DB_ALIAS, connections
+from django.db import DEFAULT_DB_ALIAS, DatabaseError, connections
 from django.utils import timezone
 
 from supervisor.django import backport, interface
@@ -59,6 +59,7 @@ def _function(task: Task[..., Any]) -> Callable[..., Any]:
             value = _checked_result(job, task.func(*context, *args, **kwargs, **provided))
         except BaseException as error:
             if (failure := _final_failure(job, error)) is not None:
+                frameworks.before_error_hooks()
                 with quiet_if_rejected(failure):
                     backport.send("task_finished", sender, _mark_failed(result, failure))
             raise
@@ -143,9 +144,9 @@ def _checked_result(job: Job, value: Any) -> Any:
 def _final_failure(job: Job, error: BaseException) -> BaseException | None:
     """The error to report if the task has failed by raising *error*, and no further attempt follows."""
     run = _run_of(job)
-    if isinstance(error, CancelledError) and run is not None and run.stop_reason == "timeout":
-        cancellation, error = error, TimeoutError("the task has exceeded its timeout")
-        error.__cause__ = cancellation
+    if isinstance(error, CancelledError | DatabaseError) and run is not None and run.stop_reason == "timeout":
+        cause, error = error, TimeoutError("the task has exceeded its timeout")
+        error.__cause__ = cause
     return error if (run is not None and run.finished) or _is_final_failure(job, error) else None
 
 

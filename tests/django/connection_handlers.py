@@ -4,14 +4,15 @@ import asyncio
 import os
 import time
 from pathlib import Path
+from typing import Any
 
 from asgiref.sync import sync_to_async
 from django.core.cache import caches
 from django.db import connection
 
 import supervisor.django.handlers  # noqa: F401
-from supervisor import AsyncJob, Batch, Job, SyncJob, handler, workflow
-from supervisor.django import task
+from supervisor import AsyncJob, Batch, Job, SyncJob, handler, on_error, workflow
+from supervisor.django import interface, task
 
 
 def write(job_id: int, note: str) -> None:
@@ -152,3 +153,12 @@ if "WITH_AGENT" in os.environ:
     @workflow("c.agent", max_attempts=1)
     async def ask(job: AsyncJob) -> None:
         await run_agent(job, agent.run("write"))
+
+
+def note_end(task_result: Any, **_: object) -> None:
+    write(0, task_result.errors[0].exception_class_path)
+
+
+if "WITH_HOOKS" in os.environ:
+    interface.task_finished.connect(note_end)
+    on_error(lambda job, error: write(job.id, type(error).__name__))

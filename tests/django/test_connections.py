@@ -165,6 +165,20 @@ def test_every_kind_of_timeout_ends_its_query_before_the_worker_is_replaced(db, 
     assert not running.events("job.killed") + running.events("job.thread_stuck") + running.events("worker.spent")
 
 
+@pytest.mark.parametrize("name", ["spoil", "spoil_async"])
+def test_receivers_and_error_hooks_can_use_the_orm_after_a_query_has_timed_out(db, start, name):
+    enqueue(db, f"tests.django.connection_handlers.{name}", {"args": ["time out"]}, max_attempts=1, timeout=1)
+
+    start(more_env={"WITH_HOOKS": "1"}, kill_after_s=4)
+    db.wait_for(FINISHED, 1)
+
+    assert {note for (note,) in db.rows("select note from effects")} == {
+        "clean",
+        "builtins.TimeoutError",
+        "TimeoutError",
+    }
+
+
 @pytest.mark.parametrize("kind", ["c.cache", "c.cache_async"])
 def test_cache_backends_are_reused_but_never_shared(db, start, kind):
     enqueue(db, kind, count=30)

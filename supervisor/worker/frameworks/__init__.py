@@ -19,7 +19,7 @@ from types import ModuleType
 from typing import Any, Final, TypeVar
 
 from supervisor.model.hooks import Hook
-from supervisor.worker.frameworks.connections import Run
+from supervisor.worker.frameworks.connections import Run, close_broken_connections
 
 T = TypeVar("T")
 
@@ -41,7 +41,8 @@ class Frameworks:
         self._django.begin(run, in_thread=in_thread)
 
     def before_error_hooks(self) -> None:
-        """Make sure that the hooks of the current run do not wait for a call that it has abandoned."""
+        """Keep the current run's hooks from waiting for a call that it has abandoned, or using a broken connection."""
+        close_broken_connections()
         self._django.leave_busy_thread()
 
     def after_sync(self, run: Run) -> None:

@@ -49,7 +49,7 @@ class _Thread:
     """A thread that runs the calls of one run in order."""
 
     def __init__(self) -> None:
-        self.executor = ThreadPoolExecutor(1, "django")
+        self.executor = ThreadPoolExecutor(1, "job-django")
         self.calls: set[Future[Any]] = set()
         self._connections: django_threads.ThreadConnections | None = None
         self.ident = 0
@@ -273,4 +273,5 @@ def tick(running: int, overdue: Iterable[Run]) -> None:
         _release_at = now + IDLE_S
     elif now >= _release_at:
         _release_at = math.inf
-        SyncToAsync.single_thread_executor.submit(release_connections)
+        if getattr(SyncToAsync.single_thread_executor, "_threads", True):  # otherwise this would start the thread
+            SyncToAsync.single_thread_executor.submit(release_connections)
