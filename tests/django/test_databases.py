@@ -357,7 +357,7 @@ def test_the_transactions_of_a_request_choose_no_database(queues, monkeypatch):
         serve(db)
     request_started.send(None)
     try:
-        assert enqueue_in(*queues).id.isdecimal()
+        assert ":" not in enqueue_in(*queues).id
         assert enqueue_in(*queues, "two").id.startswith("two:")
     finally:
         request_finished.send(None)
