@@ -186,7 +186,7 @@ def test_without_a_router_an_incidentally_created_queue_takes_no_task(queues, dr
 def test_a_result_names_its_database(queues):
     first = add.enqueue(40, 2)
     second = enqueue_in("two")
-    assert first.id.isdecimal()
+    assert ":" not in first.id
     for alias in ("default", "two"):
         drain(connections[alias])
     assert [add.get_result(one.id).return_value for one in (first, second)] == [42, 3]
@@ -442,6 +442,8 @@ def test_no_id_gives_the_result_of_another_tenant(queues):
         outer = tenant.set("three")
         try:
             assert add.get_result(of_default.id).args == [40]
+            for alias in ("default", "three"):  # as an earlier release stored them
+                queues[alias].execute("update supervisor.job set headers = '{}'")
             with pytest.raises(TaskResultDoesNotExist, match="use 'three:1' or 'default:1'"):
                 add.get_result("1")
             queues["default"].execute("drop schema supervisor cascade")
