@@ -120,4 +120,9 @@ def unwrap_id(job: Any) -> Any:
     """
     if isinstance(job, Enqueued):
         return job.id
-    return int(job.id) if hasattr(job, "task") and str(getattr(job, "id", "")).isdecimal() else job
+    if not hasattr(job, "task"):
+        return job
+    from supervisor.model.result_ids import ResultId  # only a Django project needs it
+
+    parts = ResultId.parse(getattr(job, "id", ""))
+    return parts.job_id if parts is not None and parts.database is None else job
