@@ -197,7 +197,8 @@ def test_failing_connections_share_a_token_for_a_few_seconds(monkeypatch):
 
 
 @pytest.mark.parametrize("words", [["migrate"], ["supervisor", "status"]])
-def test_a_backend_that_signs_in_get_new_connection_is_told_the_way_around(provider, words):
+def test_a_backend_that_signs_in_get_new_connection_is_told_the_way_around(db, provider, words):
+    db.execute(f'grant create on schema public to "{provider.user}"')
     provider.project.write("signing/base.py", SIGNS_WHEN_CONNECTING)
 
     assert "Add it in get_connection_params" in provider.project.manage(*words, code=1)
