@@ -138,7 +138,9 @@ def test_an_id_cannot_be_derived_from_another(django_conn):
 
 
 def test_a_task_that_was_enqueued_by_name_answers_to_its_number(django_conn, shop):
-    number = shop.value(f"""select id from supervisor.enqueue('{add.module_path}', '{{"args": [1], "kwargs": {{}}}}')""")
+    number = shop.value(
+        f"""select id from supervisor.enqueue('{add.module_path}', '{{"args": [1], "kwargs": {{}}}}')"""
+    )
 
     assert add.get_result(str(number)).id == str(number)
 
