@@ -275,6 +275,7 @@ def test_commands_accept_the_id_of_a_result(site, db, tmp_path):
     result, project = add.enqueue(1), Project(tmp_path, db)
 
     assert add.module_path in project.manage("supervisor", "jobs", "show", result.id)
+    project.manage("supervisor", "jobs", "list", "--parent", result.id)
     assert "--database" in project.manage("supervisor", "jobs", "cancel", f"eu:{result.id}", code=2)
     project.manage("supervisor", "jobs", "cancel", result.id)
 

@@ -58,8 +58,8 @@ def test_settings_of_a_task_become_those_of_its_job(django_conn: Any, shop: Data
     fail.using(concurrency_key="host", headers={"by": "ann"}, after=[first], timeout=5).enqueue("x")
     fail.enqueue("without the key, its limit does not count")
     assert shop.rows(
-        "select priority, queue, run_at = %s, unique_key, concurrency_key, headers, timeout = '5 s', max_attempts, "
-        "waits_for from supervisor.jobs order by id",
+        "select priority, queue, run_at = %s, unique_key, concurrency_key, headers - 'supervisor-result-id', "
+        "timeout = '5 s', max_attempts, waits_for from supervisor.jobs order by id",
         [later],
     ) == [
         (-7, "sums", True, "one", None, {}, None, 1, None),
@@ -222,7 +222,7 @@ def test_a_role_that_may_only_enqueue(django_conn: Any, shop: Database, roles: R
     with transaction.atomic():
         result = add.enqueue(1)
         assert (result.status, result.args) == (Status.READY, [1])
-    assert shop.rows("select id::text from supervisor.job") == [(result.id,)]
+    assert shop.rows("select id::text from supervisor.job") == [(result.id.partition("-")[0],)]
     with pytest.raises(ProgrammingError, match="permission denied"):
         result.refresh()
 

@@ -51,7 +51,7 @@ async def parcel(job: AsyncJob, order: int, number: int, card: str) -> Receipt:
 
 @task(takes_context=True, **PATIENT)
 def tell(context, order: int, what: str, card: str) -> dict:
-    LEDGER.call(order, what, f"django {context.task_result.id}", card, DEPLOY)
+    LEDGER.call(order, what, f"django {context.job.id}", card, DEPLOY)
     return {"order": order, "what": what, "card": card}
 
 
