@@ -33,17 +33,17 @@ def failures(
 
     with db.connect() as conn:
         failure_groups = failures_sql.failures(conn, db.schema, limit=limit)
+        kinds = failures_sql.kinds_of(conn, db.schema, failure_groups)
     if as_json:
-        output.print_json(
-            {"failures": [failure.document() for failure in failure_groups], "counted": failures_sql.MAX_COUNTED}
-        )
+        documents = [failure.document(kinds[failure.id]) for failure in failure_groups]
+        output.print_json({"failures": documents, "counted": failures_sql.MAX_COUNTED})
         return
     out = output.console()
     if not failure_groups:
         out.print("no job has failed", style="dim")
         return
     columns = ("failure", "dead", "retried", "last hour", "last", "first", "kind", "error")
-    table = output.table("", columns, right=("dead", "retried", "last hour"), fold=("error",))
+    table = output.table("", columns, right=("dead", "retried", "last hour"), fold=("kind", "error"))
     for failure in failure_groups:
         text = failure.text + ("…" if len(failure.message) >= _STORED_CHARS else "")
         trend = "" if failure.last_hour == 1 and not failure.hour_before else f" {failure.trend}"  # one job is no trend
@@ -54,7 +54,7 @@ def failures(
             failures_sql.format_job_count(failure.last_hour) + trend,
             output.ago(failure.last_at),
             output.ago(failure.first_at),
-            output.cell(failure.kind),
+            output.cell(", ".join(kinds[failure.id])),
             output.cell(f"{text} in {failure.place}" if failure.place else text),
         )
     out.print(table)

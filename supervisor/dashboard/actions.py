@@ -191,6 +191,8 @@ def parse_ids(texts: Sequence[str], noun: str = "job") -> list[int]:
 def when(fields: Mapping[str, str]) -> dict[str, Any]:
     """The time in a form: `at` (ISO, UTC by default), or `in` with `unit` (s, min, h, d). Without either, now."""
     at, delay = fields.get("at", "").strip(), fields.get("in", "").strip()
+    if not (at or delay) and {"at", "in"} <= fields.keys():  # Enter in the empty form must not run the job
+        raise RequestRefused(400, "Give a delay or a point in time.")
     if at and delay:
         raise RequestRefused(400, "Give a point in time or a delay, not both.")
     if at:

@@ -31,6 +31,7 @@ The fields and addresses call a command `order`, because programs use them.
 import asyncio
 import itertools
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from typing import Protocol
 
 from starlette.requests import Request
@@ -150,7 +151,7 @@ def _database_routes(dashboard: DashboardProtocol, view: DatabaseView) -> list[B
             "schedules",
             "/schedules",
             "/schedules.json",
-            lambda request: schedules.page(answers, request.query_params),
+            lambda request: schedules.page(answers, request.query_params, is_exact=wants_json(request)),
         ),
         (
             "schedules",
@@ -168,7 +169,7 @@ def _database_routes(dashboard: DashboardProtocol, view: DatabaseView) -> list[B
         ("health", "/health", "/health.json", lambda _: database_health.page(answers, settings)),
     ]
     database_routes: list[BaseRoute] = [
-        Route("/jobs/open", dashboard.with_error_page(_open_job), methods=["GET"]),
+        Route("/jobs/open", dashboard.with_error_page(partial(_open_job, dashboard)), methods=["GET"]),
         *(
             Route(path, dashboard.with_error_page(_action_endpoint(dashboard, view, action)), methods=["POST"])
             for path, action in ACTIONS.items()
@@ -213,8 +214,11 @@ def _action_endpoint(dashboard: DashboardProtocol, view: DatabaseView, action: A
     return endpoint
 
 
-async def _open_job(request: Request) -> Response:
-    job_id = parameters.number(request.query_params, "id")
+async def _open_job(dashboard: DashboardProtocol, request: Request) -> Response:
+    try:
+        job_id = parameters.number(request.query_params, "id")
+    except RequestRefused as refusal:
+        return dashboard.answer(request, jobs.invalid_filter_page(request.query_params, refusal), here="jobs")
     return _redirect(request, "/jobs" if job_id is None else f"/jobs/{job_id}")
 
 

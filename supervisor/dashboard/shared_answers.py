@@ -34,6 +34,7 @@ _MIN_SEARCH_S: Final = 0.03
 _VIEWER_REPORT_INTERVAL_S: Final = 2.0
 _VIEWER_REPORT_TTL_S: Final = 6.0
 _STUCK_TTL_S: Final = 5.0
+_STORED_COUNTS_MAX_AGE_S: Final = 60.0  # as in db/queries/figures.py
 
 log = get_logger("dashboard")
 
@@ -47,6 +48,7 @@ class SharedAnswers:
         self._searchers = 0
         self._answers: dict[str, tuple[float, asyncio.Task[Any]]] = {}
         self._reported_at = 0.0
+        self._changed_at: float | None = None
         self._log_throttle = LogThrottle()
 
     async def read_cached(self, name: str, ttl_s: float, query: Callable[[], Awaitable[T]]) -> T:
@@ -135,6 +137,13 @@ class SharedAnswers:
         """Drop the results of these *names*, or all, so that the next page shows what a command has changed."""
         for name in names or tuple(self._answers):
             self._answers.pop(name, None)
+        if not names:
+            self._changed_at = time.monotonic()
+
+    @property
+    def has_changed_lately(self) -> bool:
+        """Whether the counts that supervisors store may be older than the last command."""
+        return self._changed_at is not None and time.monotonic() - self._changed_at < _STORED_COUNTS_MAX_AGE_S
 
     async def report_viewer(self) -> None:
         """Tell the supervisors that a user has a page open, every few seconds at most.

@@ -70,7 +70,7 @@ class Trials:
             del self._trials[old]
         trial = self._trials[failure] = Trial(mode, "Starting")
         work = (self._rehearse if mode == "rehearsal" else self._retry)(failure, start, trial)
-        trial.task = asyncio.get_running_loop().create_task(self._run_trial(trial, work))
+        trial.task = asyncio.get_running_loop().create_task(self._run_trial(failure, trial, work))
 
     def stop(self, failure: str) -> bool:
         """End a canary: the jobs that it has not retried stay dead. False if it had not run, or has ended by itself."""
@@ -84,13 +84,19 @@ class Trials:
         for failure in self._trials:
             self.stop(failure)
 
-    async def _run_trial(self, trial: Trial, work: Any) -> None:
+    async def _run_trial(self, failure: str, trial: Trial, work: Any) -> None:
         try:
             await work
         except asyncio.CancelledError:
             trial.text, trial.is_ok = f"{trial.text}. Stopped by an operator", False
         except SupervisorError as error:
             trial.text, trial.is_ok = str(error).partition("\n")[0], False
+            if isinstance(error, rehearsal.RehearsalFailed):
+                trial.text = (
+                    f"{trial.text.removesuffix('.')}. A dry run needs your application's code. Run `supervisor jobs "
+                    f"retry --failure {failure} --rehearse` where your workers run, or start the dashboard there with "
+                    "the same SUPERVISOR_HANDLERS."
+                )
         except Exception as error:
             log.error("dashboard.fault", path="/failures", exc_info=error)
             trial.text, trial.is_ok = "Unexpected error: see the dashboard's log", False

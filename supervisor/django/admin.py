@@ -24,6 +24,7 @@ from django.contrib import admin, messages
 from django.contrib.admin import helpers
 from django.core.exceptions import PermissionDenied
 from django.core.paginator import Paginator
+from django.db import transaction
 from django.db.models import Model, QuerySet, TextField
 from django.db.models.expressions import RawSQL
 from django.db.models.functions import Cast, Left
@@ -49,6 +50,7 @@ from supervisor.runtime.formatting import clean, first_line, format_duration, ra
 from supervisor.runtime.tracebacks import shorten_traceback
 
 if TYPE_CHECKING:
+    from supervisor.adapters.operation import Operation
     from supervisor.control.commands import JobCommand
     from supervisor.db.queries.status import QueueDepth
 
@@ -353,7 +355,7 @@ class JobAdmin(QueueAdminBase):
             on_batch=lambda progress, _: changed_counts.append(progress.done + progress.asked_to_stop),
         )
         try:
-            answer: Any = adapters.of(queue_connection()).run(operation)
+            answer: Any = _run_as_user(request, operation)
         except SupervisorError as error:
             self.message_user(
                 request, f"Stopped after {changed_counts[-1]:,} of the jobs: {clean(error)}", messages.ERROR
@@ -468,6 +470,21 @@ def _build_command(request: HttpRequest, command_class: type[JobCommand]) -> Job
     has_choice = command_class is RetryJobs and choice in DEPENDENT_WORK_CHOICES
     command = RetryJobs(dependent=choice) if has_choice else command_class()
     return command.for_filter() if _is_by_filter(request) else command
+
+
+def _run_as_user(request: HttpRequest, operation: Operation[Any]) -> Any:
+    """Run *operation* so that the event histories of its jobs name the user. Each statement commits separately."""
+    from supervisor.adapters.operation import drive
+
+    def single(statement: Any) -> Operation[Any]:
+        return (yield statement)
+
+    def execute(statement: Any) -> Any:
+        with transaction.atomic(using=queue_alias()), queue_connection().cursor() as cursor:
+            cursor.execute("select set_config('pg_supervisor.who', %s, true)", [_username(request)])
+            return adapters.of(queue_connection()).run(single(statement))
+
+    return drive(operation, execute)
 
 
 def _is_by_filter(request: HttpRequest) -> bool:

@@ -57,10 +57,12 @@ def ago(at: datetime | None, *, suffix: str = " ago") -> str:
 
 
 def rate(limit: int | None, period_s: float | None) -> str | None:
-    """A rate as 10/s, 100/min, 1000/h, 5/d, or 20/90s."""
+    """A rate as 10/s, 100/min, 1000/h, 5/30d, or 20/90s."""
     if limit is None or period_s is None:
         return None
-    return f"{limit}/{PERIODS.get(period_s) or f'{period_s:g}s'}"
+    unit_s = max((seconds for seconds in PERIODS if period_s % seconds == 0), default=1.0)
+    number = f"{period_s / unit_s:f}".rstrip("0").removesuffix(".")
+    return f"{limit}/{'' if number == '1' else number}{PERIODS[unit_s]}"
 
 
 def size(number: int | None) -> str:

@@ -5,7 +5,8 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from supervisor import cancel_jobs, retry_jobs
-from supervisor.db.queries.failures import Failure, failures
+from supervisor.db import statements
+from supervisor.db.queries.failures import Failure, failures, without_numbers
 from supervisor.errors import InvalidJob
 from supervisor.parent.reporting.database_metrics import failure_gauges
 from tests.support.database import Database
@@ -54,6 +55,41 @@ def test_failures_are_grouped_by_type_location_and_message_without_numbers(db: D
     assert of("S3Error")[1:] == ("S3Error", "", "")
     assert of("its worker died: exit code 9")[1:] == ("", "its worker died: exit code #", "")
     assert of("")[1:] == ("", "", "")
+
+
+@pytest.mark.parametrize(
+    ("text", "grouped"),
+    [
+        ("ApiError: HTTP 503 for order 404", "ApiError: HTTP 503 for order #"),
+        ("HTTPError: 402 Client Error: for /invoices/81", "HTTPError: 402 Client Error: for /invoices/#"),
+        (
+            "HTTPStatusError: Server error '503 Unavailable' for 7",
+            "HTTPStatusError: Server error '503 Unavailable' for #",
+        ),
+        ("Failed: 12 calls, status_code=429", "Failed: # calls, status_code=429"),
+        ("S3Error: HTTP/1.1 500", "S3Error: HTTP/# 500"),
+        ("KeyError: 404", "KeyError: #"),
+        ("ValueError: order 503 has the code 5031", "ValueError: order # has the code #"),
+    ],
+)
+def test_an_http_status_is_the_only_number_that_separates_failures(db: Database, text: str, grouped: str) -> None:
+    assert db.value("select type || ': ' || message from supervisor.failure_of(%s)", [text]) == grouped
+    assert without_numbers(text) == grouped
+
+
+def test_the_migration_separates_the_http_statuses_of_dead_jobs(db: Database) -> None:
+    for text in ("ApiError: HTTP 503 for order 7", "ApiError: HTTP 402 for order 8", "ValueError: order 503"):
+        fail(db, text, dead=True)
+    stored = "select job_id, failure, message from supervisor.failed_job order by 1"
+    wanted = db.rows(stored)
+    db.execute("update supervisor.failed_job set failure = 'old', message = 'HTTP # for order #' where job_id < 3")
+    [script] = [text for name, text in statements.scripts("schema/migrations") if name.endswith("_submissions")]
+
+    db.execute(
+        script[script.index("update {schema}") : script.index("create index conc")].replace("{schema}", db.schema)
+    )
+
+    assert db.rows(stored) == wanted
 
 
 def test_each_job_counts_for_its_last_error_until_it_is_gone(db: Database) -> None:

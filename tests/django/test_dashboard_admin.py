@@ -179,6 +179,35 @@ def test_the_history_has_each_object_that_an_action_has_changed(ann):
     assert "kind mail" in ann.get("/office/0/").text
 
 
+def test_the_history_has_the_new_values_and_no_action_that_changed_nothing(ann, db):
+    job = enqueue(connection, "mail", {"to": "secret"}).id
+
+    for _ in range(2):
+        send(ann, "queues/order", order="pause", queue="default")
+        send(ann, "queues/order", order="limit", queue="default", max_running=3, rate="10 / s")
+        send(ann, "kinds/order", order="pause_kind", kind="mail")
+        send(ann, "jobs/order", order="correct", id=job, arguments='{"to": "new secret"}', to_priority=4)
+        send(ann, "needs/order", order="open_need", need="stripe")
+
+    assert history() == [
+        ("ann", "queue default", "In the dashboard: pause."),
+        ("ann", "queue default", "In the dashboard: limit (max running: 3; rate: 10/s)."),
+        ("ann", "kind mail", "In the dashboard: pause kind."),
+        ("ann", f"job {job}", "In the dashboard: correct (arguments: to; priority: 4)."),
+    ]
+    assert "Unknown content" not in ann.get("/office/0/").text
+
+
+def test_an_action_of_the_admin_names_its_user_in_the_history_of_the_job(ann, db):
+    job = enqueue(connection, "mail").id
+
+    for action in ("_cancel", "_retry"):
+        ann.post(f"/office/0/supervisor/job/{job}/change/", {action: "1"})
+
+    assert db.statuses() == {"queued": 1}
+    assert db.value("select jsonb_path_query_array(errors, '$[*].who') from supervisor.job") == ["ann", "ann"]
+
+
 def test_a_bulk_action_adds_a_bounded_number_of_entries(ann, db, monkeypatch):
     monkeypatch.setattr("supervisor.django.dashboard_history.MAX_ENTRIES", 2)
     ids = [enqueue(connection, "mail").id for _ in range(5)]

@@ -6,6 +6,7 @@ percentile above the last bucket is null.
 Parameters of the address: range (ranges.py), queue, kind, by (kind or queue), sort (a key of SORTS).
 """
 
+from collections import Counter
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from math import inf
@@ -24,6 +25,7 @@ from supervisor.db.queries.backlog import ALL_QUEUES, BacklogSize
 from supervisor.db.queries.depths import MAX_COUNTED
 from supervisor.db.queries.run_stats import ENDS, MINUTE_S, DurationHistogram, Stats, StatsSelection
 from supervisor.metrics import MAX_LABELS, OTHER_LABEL
+from supervisor.runtime.formatting import count
 
 MAX_SHOWN: Final = 50
 _FAILURE_OUTCOMES: Final = ("failed", "crashed", "dead")
@@ -56,12 +58,14 @@ async def page(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
 
 
 async def _load_data(answers: SharedAnswers, filters: Mapping[str, Any]) -> Page:
-    due = None
+    due, names = None, [filters["queue"]]
+    if filters["queue"] == OTHER_LABEL:
+        names = [depth.queue for depth in (await read_queue_overview(answers)).depths]
     if not filters["kind"]:  # backlogs are counted by queue only
         queues = await read_queue_overview(answers)
         depths = [depth for depth in queues.depths if filters["queue"] in (None, depth.queue)]
         due = backlog.describe_backlog(depths, filters["queue"] or ALL_QUEUES, queues.history, 0, queues.stalled)
-    return await answers.pool.run_read_only(_read, filters, due)
+    return await answers.pool.run_read_only(_read, filters, due, names)
 
 
 def _backlogs(
@@ -76,7 +80,9 @@ def _backlogs(
     return [*earlier, max(last, current_size) if last and span.period_s > MINUTE_S else current_size]
 
 
-def _read(conn: Conn, schema: str, filters: Mapping[str, Any], due: Mapping[str, Any] | None) -> Page:
+def _read(
+    conn: Conn, schema: str, filters: Mapping[str, Any], due: Mapping[str, Any] | None, queues: list[str]
+) -> Page:
     span = RANGES[filters["range"]]
     now = dashboard_sql.now(conn, schema)
     start_s = (now // span.period_s + 1) * span.period_s - span.seconds
@@ -104,6 +110,9 @@ def _read(conn: Conn, schema: str, filters: Mapping[str, Any], due: Mapping[str,
         "stats_by_name": stats_by_name,
         "minutes": (now - start_s) / 60,
         "bar_minutes": span.seconds // span.bars // 60,
+        "unnamed_queues": _unnamed_queues(conn, schema, selection, queues)
+        if filters["queue"] == OTHER_LABEL or (filters["queue"] and not filters["kind"] and not names)
+        else {},
         "other_label": OTHER_LABEL,
         "max_names": MAX_LABELS,
         "period_labels": [f"{at:%H:%M}" if span.period_s == MINUTE_S else f"{at:%b %d %H:%M}" for at in starts],
@@ -118,6 +127,18 @@ def _read(conn: Conn, schema: str, filters: Mapping[str, Any], due: Mapping[str,
         },
     }
     return Page("charts.html", "Charts", data, hints, refresh_s=5.0 if span.period_s == MINUTE_S else 30.0)
+
+
+def _unnamed_queues(conn: Conn, schema: str, selection: StatsSelection, queues: list[str]) -> dict[str, str]:
+    """Those of *queues* whose runs are not recorded under their names, each with its dead jobs of the time range."""
+    _, recorded = run_stats.sums(conn, schema, selection._replace(by="queue", queue=None, kind=None))
+    minutes = selection.period_s * selection.points // MINUTE_S
+    dead = Counter[str]()
+    for row in dashboard_sql.recent_failures(conn, schema, minutes=minutes, limit=MAX_COUNTED):
+        dead[row.queue] += row.jobs if row.event == "dead" else 0
+    unnamed = [queue for queue in queues if queue not in recorded or queue == OTHER_LABEL]
+    unnamed.sort(key=lambda queue: (-dead[queue], queue))
+    return {queue: count(dead[queue], dead.total() >= MAX_COUNTED) for queue in unnamed[:MAX_SHOWN]}
 
 
 def _document(stats: Stats) -> dict[str, Any]:

@@ -35,6 +35,7 @@ async def page(answers: SharedAnswers, trials: Trials, params: Mapping[str, str]
 async def _load_data(answers: SharedAnswers, text: str | None, span: str | None) -> dict[str, Any]:
     within_s = RANGES[span].seconds if span else None
     failures = await answers.pool.run_read_only(failures_sql.failures, limit=MAX_SHOWN, text=text, within_s=within_s)
+    kinds = await answers.pool.run_read_only(failures_sql.kinds_of, failures)
     latest_job_ids = [failure.job_id for failure in failures if failure.dead]
     jobs = (
         await answers.pool.run_read_only(operator_sql.job_kinds_and_statuses, latest_job_ids) if latest_job_ids else {}
@@ -50,7 +51,7 @@ async def _load_data(answers: SharedAnswers, text: str | None, span: str | None)
     return {
         "no_plain_retry": no_plain_retry,
         "filter": {"q": text, "range": span},
-        "failures": [failure.document() for failure in failures],
+        "failures": [failure.document(kinds[failure.id]) for failure in failures],
         "left_out": failures[0].failures - len(failures) if failures else 0,
         "counted": failures_sql.MAX_COUNTED,
     }

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import nullcontext, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
@@ -17,7 +17,7 @@ from supervisor.control import filter_choices, paging
 from supervisor.control.retry_preview import NO_PLAIN_RETRY
 from supervisor.control.selection import CONDITIONS, Selection, parse_filter_values, select, status_choices
 from supervisor.dashboard import job_counts, parameters, versions
-from supervisor.dashboard.error_pages import RequestRefused
+from supervisor.dashboard.error_pages import RequestRefused, page_for_error
 from supervisor.dashboard.job_results import JOB_COMMANDS
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SEARCH_BUDGET_S, SharedAnswers
@@ -70,12 +70,45 @@ class JobListQuery:
             texts = {name: self.filters[parameter] or None for parameter, name in FILTERS.items()}
             return select(parse_filter_values(texts), any_name=True)
         except InvalidJob as error:
-            raise RequestRefused(400, f"{CONDITIONS[error.field].address or error.field} {error.reason}") from None
+            example = '. Write it as JSON, such as {"customer_id": 42}' * (
+                error.field == "arguments" and "such as" not in error.reason
+            )
+            raise RequestRefused(
+                400, f"{CONDITIONS[error.field].address or error.field} {error.reason}{example}"
+            ) from None
 
 
 async def page(answers: SharedAnswers, params: Mapping[str, str], *, data_only: bool = False) -> Page:
-    """The page with the jobs that match the parameters. With *data_only*, it can be rendered only as JSON."""
-    query = JobListQuery.read(params)
+    """The page with the jobs that match the parameters. With *data_only*, it can be rendered only as JSON.
+
+    Spaces around a text count. But a pasted text often ends in one, so a search that finds nothing goes without them.
+    """
+    try:
+        query = JobListQuery.read(params)
+    except RequestRefused as refusal:
+        if data_only:
+            raise
+        return invalid_filter_page(params, refusal)
+    found = await _list_page(answers, query, data_only=data_only)
+    stripped = {name: text and text.strip() for name, text in query.filters.items()}
+    if data_only or found.data["jobs"] or stripped == query.filters:
+        return found
+    return await _list_page(answers, replace(query, filters=stripped), data_only=False)
+
+
+def invalid_filter_page(params: Mapping[str, str], refusal: RequestRefused) -> Page:
+    """The filter as it was typed, with the reason for its *refusal*."""
+    hints = {
+        "filter": {parameter: params.get(parameter, "") for parameter in FILTERS},
+        "typed_id": params.get("id"),
+        "condition_names": FILTERS,
+        "choices": status_choices(),
+        "document": None,
+    }
+    return Page("jobs_invalid.html", "Jobs", page_for_error(refusal).data, hints, status=refusal.status_code)
+
+
+async def _list_page(answers: SharedAnswers, query: JobListQuery, *, data_only: bool) -> Page:
     selection = query.selection()
     totals = counts = await job_counts.queue_counts(answers, query.filters)
     is_running = selection.statuses == ("running",)

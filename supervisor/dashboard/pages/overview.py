@@ -12,6 +12,7 @@ from supervisor.dashboard.pages.queues import (
     as_minute_series,
     describe_queue,
     hour_summary,
+    read_minute_series,
     read_queue_overview,
 )
 from supervisor.dashboard.render import Page
@@ -46,9 +47,8 @@ async def read_page_data(answers: SharedAnswers) -> dict[str, Any]:
 async def _load_data(answers: SharedAnswers) -> dict[str, Any]:
     depths, settings, supervisors, history, stalled = await read_queue_overview(answers)
     shown = depths[:_MAX_SHOWN]
-    lines, total_lines, unavailable_needs, paused, dead = await answers.pool.run_read_only(
-        _read, [depth.queue for depth in shown]
-    )
+    lines = await read_minute_series(answers, shown)
+    total_lines, unavailable_needs, paused, dead = await answers.pool.run_read_only(_read)
     running = sum(worker["running"] for supervisor in supervisors for worker in supervisor["workers"])
     stuck = await answers.stuck_jobs() if running else []
     held = await answers.read(held_sql.count_held_compensations) if any(depth.dead for depth in depths) else []
@@ -93,11 +93,10 @@ async def _load_data(answers: SharedAnswers) -> dict[str, Any]:
 
 
 def _read(
-    conn: Conn, schema: str, queues: list[str]
-) -> tuple[MinuteSeries, MinuteSeries, list[needs_sql.Need], list[paused_sql.PausedKind], list[status_sql.DeadJob]]:
-    """The last hour of *queues* and of all queues, unavailable dependencies, paused kinds, and the latest dead jobs."""
+    conn: Conn, schema: str
+) -> tuple[MinuteSeries, list[needs_sql.Need], list[paused_sql.PausedKind], list[status_sql.DeadJob]]:
+    """The last hour of all queues, unavailable dependencies, paused kinds, and the latest dead jobs."""
     return (
-        as_minute_series(dashboard_sql.counts_per_minute(conn, schema, minutes=MINUTES, queues=queues)),
         as_minute_series(dashboard_sql.counts_per_minute(conn, schema, minutes=MINUTES)),
         [need for need in needs_sql.needs(conn, schema) if need.away],
         paused_sql.paused(conn, schema),
@@ -186,6 +185,9 @@ def _remarks(data: dict[str, Any]) -> Iterator[dict[str, str]]:
     if len(late) > 3:
         text = f"Jobs are late in {len(late) - 3} more {'queue' if len(late) == 4 else 'queues'}, too."
         yield {"level": "warn", "text": text, "path": "/queues"}
+    if dead := totals["dead"]:
+        jobs = "1 job is" if dead == 1 else f"{count(dead, totals['dead_at_least'])} jobs are"
+        yield {"level": "bad", "text": f"{jobs} dead, and must be retried or deleted.", "path": "/failures"}
     if totals["bad_in_hour"]:
         failed, done = totals["bad_in_hour"], totals["done_in_hour"]
         text = (

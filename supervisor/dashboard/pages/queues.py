@@ -24,12 +24,14 @@ from supervisor.db.queries import gates as gates_sql
 from supervisor.db.queries import status as status_sql
 from supervisor.db.queries.backlog import BacklogSample
 from supervisor.db.queries.dashboard import MinuteCount
+from supervisor.db.queries.depths import MAX_COUNTED
 from supervisor.db.queries.run_stats import MINUTE_S
 from supervisor.db.queries.status import QueueDepth
 from supervisor.features.needs import queries as needs_sql
 from supervisor.features.paused_kinds import queries as paused_sql
 from supervisor.features.queue_limits import queries as queues_sql
 from supervisor.features.queue_limits.queries import QueueSettings
+from supervisor.metrics import OTHER_LABEL
 from supervisor.runtime.formatting import rate
 
 MINUTES: Final = 60
@@ -40,6 +42,8 @@ _GATES_TTL_S: Final = 5.0
 _COSTLY_TTL_S: Final = 5.0
 _MAX_COUNTED_TOTAL: Final = 40_000
 _MAX_STALLED_JOBS: Final = 200
+_UNNAMED: Final = "unnamed"
+_CAPPED: Final = "capped"
 
 MinuteSeries: TypeAlias = dict[str, dict[str, list[int]]]
 
@@ -74,11 +78,7 @@ async def _load_data(answers: SharedAnswers, text: str | None) -> dict[str, Any]
     depths, settings, supervisors, history, stalled = await read_queue_overview(answers)
     depths = filter_queues_by_name(depths, text)
     shown = depths[:MAX_SHOWN]
-    lines = as_minute_series(
-        await answers.pool.run_read_only(
-            dashboard_sql.counts_per_minute, minutes=MINUTES, queues=[depth.queue for depth in shown]
-        )
-    )
+    lines = await read_minute_series(answers, shown)
     waiting, gates_age_s = await answers.read_cached(
         "gates", _GATES_TTL_S, lambda: answers.pool.run_read_only(_read_waiting)
     )
@@ -100,6 +100,30 @@ async def _load_data(answers: SharedAnswers, text: str | None) -> dict[str, Any]
     }
 
 
+async def read_minute_series(answers: SharedAnswers, depths: Sequence[QueueDepth]) -> MinuteSeries:
+    """The last hour of these queues.
+
+    Workers count the runs of a queue that no handler or setting names as "other". The failures of such a queue are
+    counted from its jobs instead. Its series has the key _UNNAMED if some of its successes may be among the "other"
+    ones, and _CAPPED if it may have more failures.
+    """
+    names = [OTHER_LABEL, *(depth.queue for depth in depths)]
+    lines = as_minute_series(
+        await answers.pool.run_read_only(dashboard_sql.counts_per_minute, minutes=MINUTES, queues=names)
+    )
+    unnamed = [depth for depth in depths if depth.queue not in lines and (depth.dead or OTHER_LABEL in lines)]
+    if unnamed:
+        read = partial(answers.pool.run_read_only, dashboard_sql.recent_failures, minutes=MINUTES, limit=MAX_COUNTED)
+        rows = await answers.read_cached("recent failures", _COSTLY_TTL_S, read)
+        if sum(row.jobs for row in rows) < figures.COSTLY_ROWS // 10:
+            answers.invalidate("recent failures")  # a small database shows each change at once
+        failures = as_minute_series(rows)
+        marks: dict[str, list[int]] = {_UNNAMED: []} if "done" in lines.get(OTHER_LABEL, {}) else {}
+        marks |= {_CAPPED: []} if sum(row.jobs for row in rows) >= MAX_COUNTED else {}
+        lines |= {depth.queue: failures.get(depth.queue, {}) | marks for depth in unnamed}
+    return lines
+
+
 def _read_waiting(conn: Conn, schema: str) -> tuple[gates_sql.WaitingCounts | None, float | None]:
     return figures.GATES.read_cached(conn, schema) or (gates_sql.count_waiting(conn, schema), None)
 
@@ -117,7 +141,7 @@ async def read_queue_overview(answers: SharedAnswers) -> QueueOverview:
         "lanes", _REGISTER_EVERY_S, lambda: answers.pool.run_and_commit(status_sql.register_lanes)
     )
     counted, history = await answers.read_cached(
-        "depths", _COSTLY_TTL_S, lambda: answers.pool.run_read_only(_read_depths)
+        "depths", _COSTLY_TTL_S, lambda: answers.pool.run_read_only(_read_depths, answers.has_changed_lately)
     )
     rows_read = sum(
         depth.due + depth.scheduled + (depth.waiting or 0) + depth.dead
@@ -158,10 +182,10 @@ async def _queues_of(answers: SharedAnswers, kinds: Sequence[str]) -> set[str]:
     return {job.queue for job in (await answers.pool.run_read_only(dashboard_sql.job_summaries, ids)).values()}
 
 
-def _read_depths(conn: Conn, schema: str) -> tuple[list[QueueDepth], list[BacklogSample]]:
+def _read_depths(conn: Conn, schema: str, must_count: bool) -> tuple[list[QueueDepth], list[BacklogSample]]:
     """Every queue in use, without its running jobs, and the history of the backlogs."""
     history = backlog_sql.samples(conn, schema, MINUTE_S, MINUTES)
-    depths = status_sql.depths(conn, schema, max_total=_MAX_COUNTED_TOTAL, running=False)
+    depths = status_sql.depths(conn, schema, max_total=_MAX_COUNTED_TOTAL, running=False, use_cache=not must_count)
     return sorted(depths, key=lambda depth: (-(depth.oldest_due_s or 0.0), depth.queue)), history
 
 
@@ -181,6 +205,8 @@ def describe_queue(
     return {
         **asdict(depth),
         **hour_counts,
+        "done_is_known": _UNNAMED not in lines.get(depth.queue, {}),
+        "bad_at_least": _CAPPED in lines.get(depth.queue, {}),
         "limited_by": cause and cause._asdict(),
         "backlog": backlog.describe_backlog([depth], depth.queue, history, MINUTES, stalled),
         "paused_at": settings.paused_at if settings else None,

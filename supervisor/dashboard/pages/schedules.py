@@ -26,10 +26,15 @@ def list_position(params: Mapping[str, str]) -> dict[str, str | None]:
     return {name: parameters.text(params, name, exact=True) for name in ("prefix", "after")}
 
 
-async def page(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
-    """One page of the entries by name, with its retired ones last."""
+async def page(answers: SharedAnswers, params: Mapping[str, str], *, is_exact: bool = False) -> Page:
+    """One page of the entries by name, with its retired ones last.
+
+    If no name begins with the prefix, the spaces around the prefix are dropped, unless it *is_exact*.
+    """
     position = list_position(params)
     data = await answers.read_cached(f"schedules {position!r}", 1.0, lambda: _load_data(answers, position))
+    if not (is_exact or data["schedules"]) and (prefix := position["prefix"]) and prefix != prefix.strip():
+        return await page(answers, {**params, "prefix": prefix.strip()})
     return Page("schedules.html", "Schedules", data, refresh_s=5.0)
 
 

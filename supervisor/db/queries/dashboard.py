@@ -112,6 +112,11 @@ def counts_per_minute(
     return [MinuteCount(*row) for row in rows_sync(conn, schema, "tally_lines", minutes=minutes, queues=names)]
 
 
+def recent_failures(conn: Connection, schema: str, *, minutes: int, limit: int) -> list[MinuteCount]:
+    """The failures of the last *minutes* according to the latest *limit* dead and retried jobs themselves."""
+    return [MinuteCount(*row) for row in rows_sync(conn, schema, "recent_failures", minutes=minutes, most=limit)]
+
+
 def announce_viewer(conn: Connection, schema: str, *, seconds: float) -> None:
     """Tell all supervisors that a page is being watched for *seconds*, so that they report running jobs at once."""
     conn.execute(statement("look", schema), {"seconds": seconds})

@@ -129,3 +129,20 @@ select j.kind, j.status, coalesce(left(split_part(j.last_error, E'\n', 1), 200),
        count(*) filter (where j.status = 'cancelled' and j.run_at > now() and j.run_at < '9999-01-01')
   from {schema}.jobs_of(%(ids)s::bigint[]) j
  group by 1, 2, 3
+
+
+-- recent_failures: count the jobs whose last failure was in the last minutes, whatever the name of their queue.
+--
+-- Params   minutes: how many minutes, up to the current one. most: the most dead jobs to read, and the most retried ones.
+-- Returns  queue, 'dead' or 'failed' (it was tried again), minute (as in tally_lines), count.
+-- Index    dead_letter_status and failed_job_old, from their latest ends; job_pkey, dead_letter_pkey, history_id.
+with since as (select date_trunc('minute', statement_timestamp()) - make_interval(mins => %(minutes)s::integer - 1) as at),
+retried as materialized (
+    select f.job_id, f.at from {schema}.failed_job f where not f.dead and f.at >= (table since) order by f.at desc limit %(most)s)
+select x.queue, x.event, floor(extract(epoch from x.at - (table since)) / 60)::integer, count(*)
+  from ((select d.queue, 'dead', d.finished_at from {schema}.dead_letter d
+          where d.status || '' = 'dead' and d.finished_at >= (table since) order by d.finished_at desc limit %(most)s)
+        union all
+        select j.queue, 'failed', r.at from {schema}.jobs_of(array(select job_id from retried)) j join retried r on r.job_id = j.id
+       ) as x (queue, event, at)
+ group by 1, 2, 3

@@ -1,7 +1,8 @@
 """Groups dead and retried jobs by their error, for operators and metrics.
 
-Errors belong to one failure if their type, message and location match, ignoring numbers in the message. Each job is
-counted under its last error. A retried job is counted for a week after its last failure, whatever its status.
+Errors belong to one failure if their type, message and location match, ignoring all numbers in the message but an HTTP
+status. Each job is counted under its last error. A retried job is counted for a week after its last failure, whatever
+its status.
 
 Always true: every count stops at a limit, and so does the number of failures that are read. The failures of the
 latest jobs are always among those.
@@ -28,10 +29,10 @@ _QUIET_S: Final = 120
 _QUIET_GAPS: Final = 5
 _MAX_DISTINCT_FAILURES: Final = 10_000  # the maximum number of distinct failures to read
 _WORD_WITH_DIGIT: Final = "[[:alnum:]_]*[0-9][[:alnum:]_.:+-]*"  # as in failure_of
-_HTTP_STATUS: Final = (  # as in failure_of
-    r"((?:http(?:/[0-9.]+)?|status|code|error|response|returned|responded with|got)[ :='\"(\[]+"
-    r"|^(?=[0-9]+(?:, message| client error| server error)))(30[0-8]|4[0-5][0-9]|5[0-2][0-9])(?![0-9a-z_]|[.:-][0-9])"
-)
+_BEFORE_STATUS: Final = r"""(?:http(?:/[0-9.]+)?|status|code|error|response|returned|responded with|got)[ :='"(\[]+"""
+_STATUS: Final = "(30[0-8]|4[0-5][0-9]|5[0-2][0-9])(?![0-9a-z_]|[.:-][0-9])"
+_HTTP_ERROR_TYPE: Final = re.compile("http|status|api|response", re.IGNORECASE)  # its message may begin with the status
+_MAX_KINDS: Final = 1_000  # of one failure
 _ID: Final = re.compile("[0-9a-f]{12}")
 
 
@@ -84,9 +85,9 @@ class Failure(NamedTuple):
             return "rising"
         return "falling" if self.last_hour < self.hour_before / 1.5 else "steady"
 
-    def document(self) -> dict[str, Any]:
-        """The failure as data for programs, with its trend."""
-        return {**self._asdict(), "trend": self.trend}
+    def document(self, kinds: Sequence[str]) -> dict[str, Any]:
+        """The failure as data for programs, with its trend and the *kinds* of all its jobs."""
+        return {**self._asdict(), "trend": self.trend, "kinds": list(kinds)}
 
 
 def format_job_count(number: int) -> str:
@@ -95,14 +96,19 @@ def format_job_count(number: int) -> str:
 
 
 def without_numbers(error: str) -> str:
-    """*error* with "#" for each word with a digit, except an HTTP status and the name of the exception."""
-    name, colon, message = error.partition(": ")
-    if not name.replace(".", "").isidentifier():
-        name, colon, message = "", "", error
-    status = re.search(_HTTP_STATUS, message, re.IGNORECASE)
-    start, end = status.span(2) if status else (0, 0)
-    before, after = (re.sub(r"\b\w*[0-9][\w.:+-]*", "#", part) for part in (message[:start], message[end:]))
-    return name + colon + before + message[start:end] + after
+    """*error* with "#" for each word with a digit, except its HTTP status and the name of the exception."""
+    name, before, status, after = _around_status(error)
+    before, after = (re.sub(r"\b\w*[0-9][\w.:+-]*", "#", part) for part in (before, after))
+    return name + before + status + after
+
+
+def _around_status(error: str) -> tuple[str, str, str, str]:
+    """Split *error* as failure_of does: its type, and its message before, at and after the first HTTP status."""
+    name = typed[0] if (typed := re.match(r"[A-Za-z_][\w.]*(?:: *|$)", error)) else ""
+    message, at_start = error[len(name) :], "|^" if _HTTP_ERROR_TYPE.search(name) else ""
+    if (status := re.search(f"(?:{_BEFORE_STATUS}{at_start}){_STATUS}", message, re.IGNORECASE)) is None:
+        return name, message, "", ""
+    return name, message[: status.start(1)], status[1], message[status.end(1) :]
 
 
 def check_failure_id(name: str, failure: object) -> str:
@@ -128,6 +134,14 @@ async def failures_async(conn: AsyncConnection, schema: str, *, limit: int) -> l
         return [Failure(*row) for row in await rows(conn, schema, "failures", **_parameters(limit, None, None))]
 
 
+def kinds_of(conn: Connection, schema: str, found: Sequence[Failure]) -> dict[str, list[str]]:
+    """The kinds of the jobs of each failure, by its id."""
+    with conn.transaction():
+        conn.execute(PLANS)
+        names = [failure.id for failure in found]
+        return {row[0]: row[1] for row in rows_sync(conn, schema, "failure_kinds", names=names, most=_MAX_KINDS)}
+
+
 def dead_kinds(conn: Connection, schema: str, ids: Sequence[int]) -> list[tuple[int, str]]:
     """The ids and kinds of those of *ids* that are dead or cancelled."""
     return [(row[0], row[1]) for row in rows_sync(conn, schema, "dead_kinds", ids=list(ids))]
@@ -139,6 +153,7 @@ def _parameters(limit: int, text: str | None, within_s: int | None) -> dict[str,
         "kinds": _MAX_DISTINCT_FAILURES,
         "limit": limit,
         "text": text,
+        "status": _around_status(text or "")[2],
         "numbers": _WORD_WITH_DIGIT,
         "within_s": within_s,
     }

@@ -159,6 +159,7 @@ def depths(
     max_total: int = MAX_COUNTED_TOTAL,
     running: bool = True,
     fresh: bool = False,
+    use_cache: bool = True,
 ) -> list[QueueDepth]:
     """Return the numbers of jobs of every queue in use, sorted by name. Cached counts are used if available.
 
@@ -166,8 +167,9 @@ def depths(
         max_per_lane: The most jobs to count per lane; *max_total*: in all lanes together.
         running: Whether running jobs are needed too. Otherwise their number may be None.
         fresh: Count in any case, and up to *max_per_lane* in each lane.
+        use_cache: If False, count in any case, within the usual limits.
     """
-    cached = None if fresh else figures.DEPTHS.read_cached(conn, schema)
+    cached = figures.DEPTHS.read_cached(conn, schema) if use_cache and not fresh else None
     if cached is None:
         register_lanes(conn, schema)
         counts = depths_sync(

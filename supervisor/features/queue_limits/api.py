@@ -195,7 +195,7 @@ def check_settings(
 
 def read_rate(text: str) -> tuple[int, float]:
     """Parse a rate such as 10/s, 100/min, 1000/h, 5/d or 20/90s into (jobs, seconds). Raises InvalidQueue."""
-    match = re.fullmatch(r"([0-9]{1,9})/(?:([A-Za-z]+)|(.+))", text.strip())
+    match = re.fullmatch(r"([0-9]{1,9}) */ *(?:([A-Za-z]+)|(.+))", text.strip())
     period_s = None if match is None else parse_with_units(match[3] or f"1{match[2]}")
     if match is None or period_s is None:
         raise InvalidQueue("rate", "must be like 10/s, 100/min, 1000/h, 5/d or 20/90s")

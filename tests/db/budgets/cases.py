@@ -119,7 +119,7 @@ _STATUSES = '"status": ["queued", "running", "dead", "cancelled", "done"]'
 CASES = [
     case("end_quarantine"),
     case("note_submission", value=None), case("note_submission", "submission_answer", "take_turn"),
-    *each("job_versions job_groups"),
+    *each("job_versions job_groups recent_failures failure_kinds"),
     case("pause_kind", "select pass_paused_kind('k', 1)", "paused_kinds", "resume_kind", *_GATES),
     case("running_kinds"),
     case("declare_key_ageing",
@@ -319,7 +319,7 @@ CASES = [
                    ', "waits_for": "concurrency"', ', "failure": "0"', ', "within": 60')),
     case("find_jobs", filter=f'{{{_STATUSES}, "tags": ["cast"]}}', grows=ALL),  # it samples 1,000 jobs of each table
     case("last_id", grows=DAYS),
-    case("failures", kinds=5, within_s=None, numbers="[0-9]+", grows=UNTIL_ANALYZED),
+    case("failures", kinds=5, within_s=None, numbers="[0-9]+", status="", grows=UNTIL_ANALYZED),
     case("recent_runs", pages=1),
     *each("doctor_first_id outbox_sent ended_depths", topic=None, grows=ALL),  # for people, on a connection of its own
     *each("key_usage unreceived_messages", grows=ALL),  # an operator asks to search all that is stored

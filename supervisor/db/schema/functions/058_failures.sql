@@ -4,7 +4,8 @@
 -- failure_of: compute the fingerprint of an error text. Internal.
 --
 -- Errors belong to one group if their type, message and code location match. In the message, each word with a digit
--- becomes "#", so ids, times and addresses make no difference.
+-- becomes "#", so ids, times and addresses make no difference. Only the first HTTP status stays, because it decides whether
+-- a retry is right. db/queries/failures.py has the same patterns.
 -- Params   p_error: a text as workers store it: "Type: message", then the traceback. Other texts have no type.
 -- Returns  failure: the group's id. type: "" if there is none. place: the file and function of the innermost traceback
 --          frame outside installed packages; "" without a traceback.
@@ -17,13 +18,23 @@ declare
     v_file        text;
     v_is_app_code boolean;
     v_path        text[];
+    v_parts       text[];  -- the message; or what precedes its HTTP status, the status, and what follows
+    v_number      constant text := '[[:alnum:]_]*[0-9][[:alnum:]_.:+-]*';
 begin
-    -- These regular expressions avoid capture groups and bounded repeats, which would be ten times slower.
+    -- These regular expressions avoid capture groups and bounded repeats where they can, which are ten times slower.
     type := split_part(v_line, ':', 1);
     if length(type) > 100 or type !~ '^[A-Za-z_][A-Za-z0-9_.]*$' then
         type := '';
     end if;
-    message := left(regexp_replace(ltrim(substr(v_line, length(type) + 1), ': '), '[[:alnum:]_]*[0-9][[:alnum:]_.:+-]*', '#', 'g'), 200);
+    message := ltrim(substr(v_line, length(type) + 1), ': ');
+    if message ~ '[345][0-9][0-9]' then
+        message := regexp_replace(message,
+            '((?:http(?:/[0-9.]+)?|status|code|error|response|returned|responded with|got)[ :=''"(\[]+'
+            || case when type ~* 'http|status|api|response' then '|^)' else ')' end
+            || '(30[0-8]|4[0-5][0-9]|5[0-2][0-9])(?![0-9a-z_]|[.:-][0-9])', E'\\1\n\\2\n', 'i');
+    end if;
+    v_parts := string_to_array(message, E'\n');
+    message := left(concat(regexp_replace(v_parts[1], v_number, '#', 'g'), v_parts[2], regexp_replace(v_parts[3], v_number, '#', 'g')), 200);
     place := '';
     for i in reverse coalesce(cardinality(v_frames), 0) .. 2 loop
         v_frame := split_part(v_frames[i], E'\n', 1);
