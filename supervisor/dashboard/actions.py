@@ -93,7 +93,7 @@ def _apply(
     return replace(result, recorded=done.cancellations_recorded, orphans=done.orphans), change
 
 
-def named(ids: Sequence[int], noun: str = "job") -> str:
+def named(ids: Sequence[object], noun: str = "job") -> str:
     """The first of *ids*, as in "jobs 7, 8"."""
     others = f" and {len(ids) - _MAX_NAMED_IDS} more" if len(ids) > _MAX_NAMED_IDS else ""
     return f"{noun}{'s' * (len(ids) > 1)} {', '.join(map(str, ids[:_MAX_NAMED_IDS]))}{others}"

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from supervisor.dashboard import csrf, versions
+from supervisor.dashboard.actions import named
 from supervisor.dashboard.error_pages import RequestRefused, page_for_error
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.submissions import ID_FIELD, UNSURE_FIELD, PageOutdated, Submission
@@ -38,7 +39,6 @@ TYPED_FIELDS: Final = {
 }
 """The label of each field that users fill in. All other fields are sent again unseen."""
 _VERBS: Final = {"correct": "edit", "rehearse": "dry run", "open_need": "resume the jobs that need", "unset": "reset"}
-_MAX_NAMES: Final = 5
 _MAX_DIFFERENCES: Final = 20
 
 
@@ -71,9 +71,11 @@ class RefusedForm:
     def command(self) -> str:
         """What the form does, in a few words."""
         order = self.fields.get("order", "")
-        names = [value for name, value in self.items if name in ("id", "queue", "need", "name")]
-        more = "and others" * (len(names) > _MAX_NAMES)
-        return " ".join([_VERBS.get(order, order.replace("_", " ")), ", ".join(names[:_MAX_NAMES]), more]).strip()
+        verb = _VERBS.get(order, order.replace("_", " ")) + " and retry" * bool(self.fields.get("retry"))
+        names = [value for name, value in self.items if name in ("queue", "need", "name")]
+        if ids := [value for name, value in self.items if name == "id"]:
+            names = [named(ids, "event" if order in ("replay", "drop") else "job")]
+        return " ".join([verb, *names])
 
     @property
     def typed(self) -> list[tuple[str, str, str]]:
@@ -82,7 +84,7 @@ class RefusedForm:
 
     @property
     def hidden(self) -> list[tuple[str, str]]:
-        """The other fields. Since Enter sends a form with typed fields, its command asks first if it ever does."""
+        """The other fields. If the user can edit the form, or its things have changed, any question is asked again."""
         items = [item for item in self.items if item[0] not in (*TYPED_FIELDS, csrf.FIELD, ID_FIELD)]
         return [*items, ("ask", "1")] if (self.typed or self.differences) and "ask" not in self.fields else items
 

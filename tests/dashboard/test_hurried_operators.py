@@ -1,5 +1,6 @@
-"""Hurried operators who work in pairs, in a real browser. tests/django/test_every_action.py has the rules of all forms."""
+"""Hurried operators who work in pairs, in a real browser. django/test_every_action.py has the rules of all forms."""
 
+import re
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
@@ -41,14 +42,14 @@ def sign_in(browser, page):
     browser.one("#remarks")
 
 
-def test_retry_all_names_every_kind_and_leaves_other_statuses_and_later_jobs_alone(db, dashboard, browser):
+def test_retry_all_names_every_kind_and_leaves_other_statuses_and_later_jobs_alone(db, dashboard, browser, tmp_path):
     retried = fail(db, "ApiError: HTTP 503 for 7", dead=True, jobs=2, kind="refund.issue")
     retried += fail(db, "ApiError: HTTP 503 for 8", dead=True, jobs=4, kind="invoice.send")
     fail(db, "ApiError: HTTP 402 for 9", dead=True, jobs=3, kind="invoice.send")
     page = dashboard()
     for text, counts in {"refund": [6], "HTTP 404": [], "HTTP 402 for 12": [3], "invoice ": [3, 6]}.items():
         assert [row["dead"] for row in page.json(f"/failures?q={text}")["failures"]] == counts, text
-    listed = Cli(db)("jobs", "failures", "--json").document["failures"]
+    listed = Cli(tmp_path, SUPERVISOR_DATABASE_URL=db.conninfo)("jobs", "failures", "--json").document["failures"]
     assert [(row["message"], row["kinds"]) for row in listed] == [
         ("HTTP 402 for #", ["invoice.send"]),
         ("HTTP 503 for #", ["invoice.send", "refund.issue"]),
@@ -181,7 +182,7 @@ def test_a_double_click_reports_what_the_first_click_has_done(name, db, dashboar
     browser.script("arguments[0].click(); setTimeout(() => arguments[0].click(), 300)", button)
     releasing.join()
 
-    browser.wait_text(row.answer, ".notice")
+    browser.wait_text(row.answer, "main .notice")
     assert sum(db.statuses().values()) == jobs
 
 
@@ -201,7 +202,7 @@ def test_an_edit_outlasts_an_outage(db, dashboard, browser):
         assert value(browser, "textarea") == '{"to":\n"bob"}'
         browser.screenshot("form-in-outage")
         proxy.reconnect()
-        press(browser, f"Send again: edit {job_id}")
+        press(browser, f"Send again: edit and retry job {job_id}")
         assert (job(db, job_id)["status"], job(db, job_id)["payload"]) == ("queued", {"to": "bob"})
 
 
@@ -260,13 +261,15 @@ def test_the_counts_follow_an_action_although_a_supervisor_has_stored_older_ones
     assert "dead 0" in browser.text("#counts")
 
 
-def test_a_cancelled_workflow_waits_for_nothing(db, dashboard, browser):
-    TABLE["send a signal"].prepare(db)
-    cancel_jobs(db.connect(), 1)
-    db.execute("update supervisor.step set state = 'waiting'")  # as it stays until its compensation has finished
-    browser.open(f"{dashboard().address}/jobs/1")
-    assert browser.text("#steps .status") == "cancelled"
-    assert "signal" not in browser.text("main")
+def test_a_cancelled_workflow_waits_for_nothing_while_its_compensation_fails(db, service, dashboard, browser):
+    service(handlers="tests.dashboard.story_handlers", processes=1, keep_payload=True)
+    [trip] = enqueue(db, "trip")
+    db.wait_for("select count(*) from supervisor.jobs where waits_for = 'signal'", 1, 30)
+    cancel_jobs(db.connect(), trip)
+    browser.open(f"{dashboard().address}/jobs/{trip}")
+    browser.wait_text("has not been compensated", "#job", 30)
+    browser.screenshot("cancelled-workflow")
+    assert not re.search("waits|waiting for|for the signal", browser.text("main"), re.IGNORECASE)
 
 
 class OtherSite(BaseHTTPRequestHandler):
@@ -315,7 +318,7 @@ def test_bad_input_leads_back_to_the_filled_form(db, dashboard, browser):
     browser.open(f"{page.address}/jobs?kind=k")
     browser.one(".filter summary").click()
     fill(browser, "arguments", "customer_id=42\n")
-    browser.wait_text('such as {"customer_id": 42}', ".notice.bad")
+    browser.wait_text('such as {"customer_id": 42}', "main .notice.bad")
     assert (value(browser, "[name=arguments]"), value(browser, "[name=kind]")) == ("customer_id=42", "k")
     assert browser.one("[name=arguments]").is_displayed()
     browser.screenshot("filter-invalid")
@@ -326,7 +329,8 @@ def test_bad_input_leads_back_to_the_filled_form(db, dashboard, browser):
     browser.wait_text("The delay must be a number", "#refusal")
     assert value(browser, "#refusal [name=in]") == "abc"
     browser.screenshot("postpone-invalid")
-    fill(browser, "in", "5\n")
+    fill(browser, "in", "5")
+    press(browser, f"Send again: reschedule job {job_id}")
     browser.wait_text("1 job rescheduled.")
 
     browser.open(f"{page.address}/outbox")
@@ -368,7 +372,7 @@ def test_a_form_is_sent_after_signing_in_again(db, dashboard, browser):
     browser.driver.switch_to.window(first_tab)
     press(browser, "Send again: pause kind")
 
-    assert "Paused the kind k." in browser.text(".notice")
+    assert "Paused the kind k." in browser.text("main .notice")
 
 
 def test_every_parked_event_can_be_reached(db, dashboard, browser):
