@@ -119,7 +119,7 @@ _STATUSES = '"status": ["queued", "running", "dead", "cancelled", "done"]'
 CASES = [
     case("end_quarantine"),
     case("note_submission", value=None), case("note_submission", "submission_answer", "take_turn"),
-    *each("job_versions job_groups recent_failures failure_kinds"),
+    *each("job_versions job_groups"), case(PLANS, "recent_failures", "failure_kinds"),  # as the dashboard sends them
     case("pause_kind", "select pass_paused_kind('k', 1)", "paused_kinds", "resume_kind", *_GATES),
     case("running_kinds"),
     case("declare_key_ageing",
