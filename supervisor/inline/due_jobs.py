@@ -145,10 +145,10 @@ def drain(
             one of its jobs as a probe. Call `open_need` to release them all. After about 100 probes, one call makes
             none, so that a loop such as `while drain(...)` ends.
         schedules: Also enqueue and run the jobs of schedules whose times fall within `ahead`. Pass True for all
-            schedules, or a list of handlers, kinds and schedule names. This covers the schedules of imported handlers
-            and those from `add_schedule`, unless they are paused, but not Celery's beat. All jobs then run in the order
-            of their due times, including jobs that handlers enqueue for later. A time that already has a job is left
-            out.
+            schedules, or a list of handlers, Django tasks, kinds and schedule names. This covers the schedules of
+            imported handlers and those from `add_schedule`, unless they are paused, but not Celery's beat. All jobs
+            then run in the order of their due times, including jobs that handlers enqueue for later. A time that
+            already has a job is left out.
         limit: The maximum number of runs.
 
     Returns:

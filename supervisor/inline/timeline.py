@@ -20,13 +20,16 @@ from supervisor.db.queries import testing as testing_sql
 from supervisor.errors import InvalidJob
 from supervisor.features.cron import queries as schedules_sql
 from supervisor.features.cron.timetable import Timetable
+from supervisor.model.django_task import DjangoTask
 from supervisor.model.handler import Handler, registry
 from supervisor.runtime import encryption
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
 
-ScheduleChoice: TypeAlias = bool | str | Handler[...] | Iterable[str | Handler[...]]
+ScheduleChoice: TypeAlias = (
+    "bool | str | Handler[...] | DjangoTask[...] | Iterable[str | Handler[...] | DjangoTask[...]]"
+)
 
 
 class _Active(NamedTuple):
@@ -44,7 +47,8 @@ def chosen_names(choice: ScheduleChoice) -> frozenset[str] | None:
     if isinstance(choice, bool):
         return None if choice else frozenset()
     members = choice if isinstance(choice, Iterable) and not isinstance(choice, str) else [choice]
-    names = [getattr(member, "kind", member) for member in members]
+    handlers = [member._as_handler() if isinstance(member, DjangoTask) else member for member in members]
+    names = [getattr(member, "kind", member) for member in handlers]
     if not all(isinstance(name, str) for name in names):
         raise InvalidJob("schedules", "must be True, or a list of handlers, kinds and names of schedules")
     return frozenset(map(str, names))

@@ -9,12 +9,13 @@ from datetime import UTC, date, datetime, timedelta
 
 import psycopg
 import pytest
+from cryptography.fernet import Fernet
 
 from supervisor import cancel_jobs, delete_jobs
 from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.errors import InvalidSchedule
 from supervisor.features.cron.backfill import enqueue_previewed
-from supervisor.runtime import exit_codes
+from supervisor.runtime import encryption, exit_codes
 from supervisor.schedules import add_schedule, backfill_schedule, pause_schedule, run_schedule, set_schedule
 from tests.cron.test_cli import cli  # noqa: F401
 from tests.cron.test_sql import declare, entry
@@ -226,6 +227,22 @@ def test_a_retired_schedule_is_refused(db, conn, dry_run):
     declare(db)
     with pytest.raises(InvalidSchedule, match="is retired"):
         backfill_schedule(conn, "k:old", "2026-02", dry_run=dry_run)
+
+
+def test_an_encrypted_schedule_has_the_keys_that_were_filled_in_for_it(db, conn):
+    encryption.use(Fernet.generate_key().decode())
+    try:
+        add_schedule(conn, "unfilled", "x", {"account": 1}, cron="@daily")
+        declared = '{"unique_key": "bill:{account}", "arguments": {"account": {}}}'
+        db.execute("insert into supervisor.handler values ('x', %s)", [declared])
+        add_schedule(conn, "filled", "x", {"account": 2}, cron="@daily")
+    finally:
+        encryption.use(None)
+    result = backfill_schedule(conn, "filled", "2026-02")
+    assert (result.unique_key, len(result.new_runs)) == ("bill:2", 28)
+    assert db.value("select bool_and(payload ? 'encrypted') from supervisor.job")
+    with pytest.raises(InvalidSchedule, match="'unfilled' is encrypted"):
+        backfill_schedule(conn, "unfilled", "2026-02", dry_run=True)
 
 
 def test_the_commands_of_the_guide_ask_first(db, cli):

@@ -44,3 +44,16 @@ def test_an_edit_after_the_preview_gets_another_preview(db, operator):
     page = operator.follow(operator.send(edited))
     assert ticks(db) == []
     assert "Enqueued 1,000 runs" in words(operator.press(page, "Enqueue 1,000 runs"))
+
+
+def test_in_a_browser_enter_only_previews(db, dashboard, browser):
+    add_schedule(db.connect(), "nightly", "k", cron="0 3 * * *", unique_key="u")
+    browser.open(f"{dashboard().address}/schedules")
+    browser.one("a[href*='/schedules/backfill']").click()
+    browser.one("input[name=first]").send_keys("2026-02\n")
+    browser.wait_text("2026-02-28 03:00:00", "#runs")
+    browser.screenshot("schedule-backfill")
+    assert ticks(db) == []
+    browser.one("#enqueue").click()
+    browser.wait_text("Enqueued 28 runs of nightly", ".notice.good")
+    browser.quiet()

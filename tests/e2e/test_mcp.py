@@ -172,6 +172,16 @@ async def test_a_confirmation_reaches_nothing_that_began_to_match_after_its_dry_
     assert db.value("select count(*) from supervisor.outbox_parked") == 1
 
 
+async def test_a_backfill_reaches_no_time_that_has_passed_since_its_dry_run(assistant: Any, db: Database) -> None:
+    db.execute("select supervisor.add_schedule('s', 'k', every => '1 second')")
+    arguments = {"name": "s", "first": db.value("select now() - interval '5 seconds'").isoformat(), "last": "now"}
+    async with assistant("--role", "operator") as client:
+        would = await ask(client, "schedules_backfill", **arguments)
+        db.wait_for(f"select now() > '{would['would_be']['runs'][-1]['tick']}'::timestamptz + interval '1 s'", True)
+        done = await ask(client, "schedules_backfill", **arguments, confirm=would["confirm"])
+    assert would["would_be"]["enqueued"] == done["enqueued"] == db.value("select count(*) from supervisor.job")
+
+
 def test_every_change_has_a_dry_run(cli: Cli, db: Database) -> None:  # noqa: F811
     [job] = bury(db, 1)
     changes = [

@@ -99,7 +99,7 @@ def _follow_up(job: Job, action: str, ended: Ended) -> None:
     if "subject" in ended.payload:
         call(job, action, ended.payload["subject"], ended.payload["business_key"])
     else:
-        call(job, action, ended.error.partition("<")[2].partition(">")[0])
+        call(job, action, _run_of_job(job))  # it has the headers of the failed run
 
 
 @handler("restores.fail", when_dead=apologize, on_failure=alert)
@@ -161,7 +161,7 @@ def payout(job: SyncJob) -> None:
 @handler("restores.audit", when_dead=apologize, on_failure=alert)
 def audit(job: Job) -> None:
     call(job, "audit", _run_of_job(job))
-    raise Cancel(f"the books of <{_run_of_job(job)}> are wrong")
+    raise Cancel("the books are wrong")
 
 
 def _now() -> datetime:

@@ -40,6 +40,14 @@ def each_of(functions):
     return pytest.mark.parametrize("name", functions)
 
 
+def test_its_schedule_is_fired_by_drain_and_backfilled(subject):
+    subject.deploy("unique_key='u:{user}'", "user: int = 7")
+    add_schedule(subject.conn, "s", subject.function, {"user": 7}, every=3600)
+    assert subject.statuses(ahead=7200, schedules=[subject.function]) == ["done"] * 2
+    subject.command("schedules", "backfill", "s", "2026-02-01T01:00", "2026-02-01T03:00", "--yes")
+    assert subject.statuses() == ["done"] * 3
+
+
 @each_of(ENQUEUEING)
 def test_it_is_enqueued(subject, name):
     subject.deploy("unique_key='u:{user}'", "user: int = 7")
