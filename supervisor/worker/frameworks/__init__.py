@@ -19,7 +19,7 @@ from types import ModuleType
 from typing import Any, Final, TypeVar
 
 from supervisor.model.hooks import Hook
-from supervisor.worker.frameworks.connections import Run, close_broken_connections
+from supervisor.worker.frameworks.connections import Run
 
 T = TypeVar("T")
 
@@ -42,8 +42,7 @@ class Frameworks:
 
     def before_error_hooks(self) -> None:
         """Keep the current run's hooks from waiting for a call that it has abandoned, or using a broken connection."""
-        close_broken_connections()
-        self._django.leave_busy_thread()
+        self._django.prepare_error_hooks()
 
     def after_sync(self, run: Run) -> None:
         """Clean up after *run*, in the thread of its handler."""

@@ -133,8 +133,10 @@ def begin(run: Run, *, in_thread: bool) -> None:
         django_threads.begin(run)
 
 
-def leave_busy_thread() -> None:
-    """If a call that the current run has abandoned occupies its thread, give the run's later calls another one."""
+def prepare_error_hooks() -> None:
+    """Close this thread's broken connections. If an abandoned call occupies the run's thread, give the run another."""
+    with django_threads.this_thread().lock:  # a hang-up may have cancelled the query, and have yet to close the socket
+        close_broken_connections()
     with _lock:
         if (scope := _scope.get()) is not None and scope.thread is not None and scope.thread.is_busy:
             scope.thread.retire(scope.run)
