@@ -16,6 +16,7 @@ from bench import (
     enqueue,
     features,
     fleet,
+    growth,
     idle,
     inserts,
     isolated,
@@ -51,6 +52,7 @@ BENCHES: dict[str, Bench] = {
     "steps": steps,
     "celery": celery,
     "isolated": isolated,
+    "growth": growth,
 }
 
 

@@ -53,6 +53,7 @@ SMALL: dict[str, tuple[str, set[str] | None]] = {
     ),
     "steps": ("--jobs 20 --rounds 1 --kills 1 --waits 1 --processes 2 --against none", {"steps-kill", "steps-wake"}),
     "isolated": ("--jobs 5 --rounds 1 --processes 1 --alone", set()),
+    "growth": ("--rows gathers,sql-enqueue,family-page --scale 0.01 --snapshot old", {"growth"}),
     "celery": ("--jobs 50 --pickups 2 --rounds 1 --processes 1", set()),
 }
 # At the default size, these options replace those above.

@@ -9,11 +9,11 @@ create or replace function {schema}.ids_by_cause(p_id bigint) returns bigint[]
 language plpgsql stable {pinned_joins} as $fn$
 begin
     return array(
-        with recursive family (id) as (
-            select p_id
+        with recursive generation (ids) as (
+            select array[p_id]
              union all
-            select c.job_id from family f
-             cross join lateral (select x.job_id from {schema}.cause x where x.parent = f.id offset 0) c where c.job_id > f.id)
-        select f.id from family f where f.id <> p_id);
+            select array(select c.job_id from {schema}.cause c where c.parent = any (g.ids) and c.job_id > c.parent)
+              from generation g where g.ids <> '{}')
+        select i.id from generation g, unnest(g.ids) as i (id) where i.id <> p_id);
 end
 $fn$;

@@ -1,0 +1,115 @@
+"""The handlers of `bench growth`. Each does as little as its feature allows."""
+
+import logging
+from typing import Any
+
+from supervisor import AsyncJob, Batch, Cancel, Ended, Job, Reject, enqueue_many, handler, workflow
+
+_log = logging.getLogger(__name__)
+
+
+@handler("empty")
+async def empty(text: str = "") -> None:
+    """Do nothing."""
+
+
+@handler("echo", result_for=3600)
+async def echo(text: str = "") -> str:
+    """Store a result."""
+    return text
+
+
+@handler("logs")
+async def logs(text: str = "") -> None:
+    """Log a line."""
+    _log.warning("%s", text)
+
+
+@handler("batched", batch=100)
+async def batched(items: Batch[dict[str, Any]]) -> None:
+    """Take jobs in batches."""
+
+
+@handler("reused", isolated="reuse")
+def reused(text: str = "") -> None:
+    """Run in a reused process."""
+
+
+@handler("clean_up")
+async def clean_up(ended: Ended) -> None:
+    """Follow a failure."""
+
+
+@handler("fails", when_dead=clean_up)
+async def fails(text: str = "") -> None:
+    """Become dead."""
+    raise Cancel(text)
+
+
+@handler("chain")
+async def chain(job: Job, count: int) -> None:
+    """Enqueue a successor."""
+    if count > 1:
+        async with job.transaction() as conn:
+            await chain.enqueue(conn, count - 1)
+
+
+@handler("fan_out")
+async def fan_out(job: Job, count: int) -> None:
+    """Enqueue many jobs."""
+    async with job.transaction() as conn:
+        await enqueue_many(conn, [empty.new_job(str(number)) for number in range(count)])
+
+
+async def _call(item: int) -> int:
+    return item
+
+
+async def _reverse(result: object) -> None: ...
+
+
+async def _write(job: Job, count: int) -> None:
+    stream = job.stream()
+    for number in range(count):
+        stream.write(number)
+
+
+async def _branch(job: AsyncJob, shape: str, item: int) -> None:
+    if shape == "gathers":
+        await job.gather("part", [empty.new_job(str(item))], item=item)
+    elif shape == "sleeps":
+        await job.sleep("rest", 0.001 * (item % 50), item=item)
+    elif shape == "timeouts":
+        async with job.timeout(3600):
+            await job.step("call", _call, item, item=item)
+    elif shape == "cancelled":
+        await job.sleep("rest", 3600, item=item)
+    else:
+        await job.step("call", _call, item, item=item)
+
+
+@workflow("flow", compensate={"call": _reverse, "parts": _reverse})
+async def flow(job: AsyncJob, shape: str, count: int, rejects: bool = False) -> None:
+    """Do *count* things of one *shape*."""
+    if shape == "steps":
+        for item in range(count):
+            await job.step("call", _call, item, item=item)
+    elif shape == "children":
+        await job.gather("parts", [empty.new_job(str(item)) for item in range(count)])
+    elif shape == "messages":
+        for _ in range(count):
+            await job.receive("topic")
+    elif shape == "signal":
+        await job.wait_for(f"go {count}")
+    elif shape == "stream":
+        await job.step("write", _write, job, count)
+    else:
+        limit = 10 if shape == "limited" else None
+        branches = [job.spawn("branch", _branch, job, shape, item, item=item, limit=limit) for item in range(count)]
+        if shape == "cancelled":
+            await job.step("call", _call, -1)
+            for branch in branches:
+                branch.cancel()
+        await job.wait_all(branches, return_exceptions=shape == "cancelled")
+    if rejects:
+        raise Reject("declined")

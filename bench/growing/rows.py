@@ -1,0 +1,244 @@
+"""The rows of `bench growth`: each feature, through each interface that users call."""
+
+import json
+import tempfile
+from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
+from importlib import import_module
+from typing import Any, Final, NamedTuple
+
+import supervisor
+from bench.growing import jobs
+from bench.growing.site import Site
+from supervisor import NewEvent, schedules
+from supervisor.testing import drain
+
+Action = Callable[[Site], object]
+
+
+class Row(NamedTuple):
+    """Only *act* is measured.
+
+    Attributes:
+        size: The ordinary amount of work.
+        runs: Whether a supervisor runs during *act*, until no job is left.
+    """
+
+    interface: str
+    title: str
+    size: int
+    act: Action
+    prepare: Action = lambda _: None
+    runs: bool = False
+
+
+def _running(title: str, size: int, act: Action, interface: str = "Python") -> Row:
+    return Row(interface, title, size, act, runs=True)
+
+
+def _keyed(title: str, options: Callable[[Site], dict[str, Any]]) -> Row:
+    return _running(title, 1000, lambda site: site.add(options=lambda: options(site)))
+
+
+def _flow(shape: str, *, rejects: bool = False) -> Action:
+    def start(site: Site) -> None:
+        site.job_id = jobs.flow.enqueue(site.conn, shape, site.size, rejects).id
+
+    return start
+
+
+def _finished(action: Action) -> Action:
+    def prepare(site: Site) -> None:
+        with site.service():
+            action(site)
+            site.wait()
+
+    return prepare
+
+
+def _messages(site: Site) -> None:
+    _flow("messages")(site)
+    for _ in range(site.size):
+        supervisor.send(site.conn, site.job_id, "topic", site.text())
+
+
+def _signals(site: Site) -> None:
+    supervisor.enqueue_many(site.conn, [jobs.flow.new_job("signal", number) for number in range(site.size)])
+    for number in range(site.size):
+        supervisor.signal(site.conn, f"go {number}")
+
+
+def _fan_out(site: Site) -> None:
+    site.job_id = jobs.fan_out.enqueue(site.conn, site.size).id
+
+
+def _chain(site: Site) -> None:
+    site.job_id = jobs.chain.enqueue(site.conn, site.size).id
+
+
+def _add_schedules(site: Site) -> None:
+    for number in range(site.size):
+        schedules.add_schedule(site.conn, f"bill:{number}", "empty", cron=f"{site.random.randrange(60)} 3 1 1 *")
+
+
+def _backfill(**options: Any) -> Action:
+    def backfill(site: Site) -> None:
+        schedules.add_schedule(site.conn, "report", "empty", cron="0 * * * *", **options)
+        schedules.pause_schedule(site.conn, "report")
+        last = datetime.now(UTC) - timedelta(hours=1)
+        schedules.backfill_schedule(site.conn, "report", last - timedelta(hours=site.size - 1), last)
+
+    return backfill
+
+
+def _list_all(site: Site, **conditions: Any) -> None:
+    page = supervisor.list_jobs(site.conn, limit=100, **conditions)
+    while page.next_before is not None:
+        page = supervisor.list_jobs(site.conn, limit=100, before=page.next_before, **conditions)
+
+
+def _drained(action: Action) -> Action:
+    def run(site: Site) -> None:
+        with site.conn.transaction():
+            action(site)
+            drain(site.conn, limit=10 * site.size)
+
+    return run
+
+
+def _enqueue_lines(site: Site) -> None:
+    with tempfile.NamedTemporaryFile("w") as file:
+        file.writelines(f"{json.dumps({'text': site.text()})}\n" for _ in range(site.size))
+        file.flush()
+        site.command("enqueue", "empty", "--lines", file.name)
+
+
+def _django_tasks(site: Site) -> None:
+    import_module("django").setup()
+    task = import_module("bench.peers.django_task").noop
+    for number in range(site.size):
+        task.enqueue(number, site.text())
+    import_module("django.db").connections.close_all()
+
+
+def _celery(canvas: Callable[[Any, list[Any]], Any]) -> Action:
+    def send(site: Site) -> None:
+        task = import_module("bench.tools.celery_tasks").app.tasks["empty"]
+        canvas(import_module("celery"), [task.si() for _ in range(site.size)]).delay().get(timeout=600)
+
+    return send
+
+
+def _one_by_one(site: Site) -> None:
+    for _ in range(site.size):
+        supervisor.enqueue(
+            site.conn, "empty", {"text": site.text()}, unique_key=site.key(site.size // 2), on_conflict="replace"
+        )
+
+
+_DEAD: Final = _finished(lambda site: site.add("fails"))
+_SQL_LOOP: Final = (
+    "select count(*) from generate_series(1, %s) n, supervisor.enqueue('empty', ordering_key => (n %% 50)::text)"
+)
+ROWS: Final = {
+    "empty": _running("empty jobs", 2000, Site.add),
+    "results": _running("stored results", 1000, lambda site: site.add("echo")),
+    "logs": _running("log lines", 1000, lambda site: site.add("logs")),
+    "batches": _running("a batch handler", 2000, lambda site: site.add("batched")),
+    "reused": _running("isolated jobs in a reused process", 50, lambda site: site.add("reused")),
+    "failures": _running("dead jobs with failure handlers", 200, lambda site: site.add("fails")),
+    "ordering": _keyed("50 ordering keys", lambda site: {"ordering_key": site.key(50)}),
+    "concurrency": _keyed("one concurrency key", lambda _: {"concurrency_key": "api", "concurrency_limit": 10}),
+    "rate": _keyed("one rate key", lambda _: {"rate_key": "api", "rate_limit": 5000, "rate_period": 1}),
+    "fair": _keyed("100 fair keys", lambda site: {"fair_key": site.key(100)}),
+    "prerequisites": _running(
+        "a job after all others", 1000, lambda site: supervisor.enqueue_batch(site.conn, site.jobs(), jobs.empty)
+    ),
+    "chain": _running("jobs that enqueue their successors", 100, _chain),
+    "fan-out": _running("a job that enqueues many", 2000, _fan_out),
+    "steps": _running("steps in a loop", 500, _flow("steps")),
+    "branches": _running("branches with a step each", 500, _flow("branches")),
+    "limited": _running("such branches, ten at a time", 500, _flow("limited")),
+    "timeouts": _running("branches with a timeout each", 200, _flow("timeouts")),
+    "sleeps": _running("branches with a sleep each", 200, _flow("sleeps")),
+    "cancelled": _running("branches that are cancelled", 200, _flow("cancelled")),
+    "gathers": _running("branches with a gather each", 100, _flow("gathers")),
+    "children": _running("child jobs", 1000, _flow("children")),
+    "saga": _running("compensated steps", 100, _flow("steps", rejects=True)),
+    "saga-children": _running("compensated child jobs", 200, _flow("children", rejects=True)),
+    "messages": _running("messages to one workflow", 200, _messages),
+    "signals": _running("workflows that wait for a signal", 200, _signals),
+    "stream": _running("chunks of a stream", 1000, _flow("stream")),
+    "backfill": _running("a backfill", 100, _backfill()),
+    "backfill-keyed": _running("a backfill with a unique key", 50, _backfill(unique_key="report")),
+    "replace": Row("Python", "enqueue with replace", 500, _one_by_one),
+    "schedules": Row("Python", "add_schedule", 200, _add_schedules),
+    "publish": Row(
+        "Python",
+        "publish_many",
+        2000,
+        lambda site: supervisor.publish_many(site.conn, [NewEvent("topic", job.payload) for job in site.jobs()]),
+    ),
+    "list": Row("Python", "list_jobs, all pages", 500, _list_all, Site.add),
+    "descendants": Row(
+        "Python",
+        "list_jobs of descendants, all pages",
+        1000,
+        lambda site: _list_all(site, descendants_of=site.job_id),
+        _finished(_fan_out),
+    ),
+    "cancel": Row(
+        "Python", "cancel_jobs", 1000, lambda site: supervisor.cancel_jobs(site.conn, kind="empty"), Site.add
+    ),
+    "drain": Row("Python", "drain, in a test", 100, _drained(Site.add)),
+    "drain-children": Row("Python", "drain of child jobs", 100, _drained(_flow("children"))),
+    "sql-enqueue": Row("SQL", "enqueue in a loop", 1000, lambda site: site.conn.execute(_SQL_LOOP, [site.size])),
+    "sql-many": Row(
+        "SQL",
+        "enqueue_many with unique keys",
+        1000,
+        lambda site: site.conn.execute("select count(*) from supervisor.enqueue_many(%s::jsonb)", [site.document()]),
+    ),
+    "sql-delete": Row(
+        "SQL",
+        "delete_job",
+        500,
+        lambda site: site.conn.execute("select supervisor.delete_job(array(select id from supervisor.jobs))"),
+        _finished(_fan_out),
+    ),
+    "lines": Row("command line", "enqueue --lines", 5000, _enqueue_lines),
+    "retry": Row(
+        "command line", "jobs retry", 200, lambda site: site.command("jobs", "retry", "--kind", "fails", "--yes"), _DEAD
+    ),
+    "story": Row(
+        "command line",
+        "jobs story, by steps",
+        200,
+        lambda site: site.command("jobs", "story", site.job_id),
+        _finished(_flow("steps")),
+    ),
+    "job-page": Row(
+        "dashboard",
+        "a job's page, by steps",
+        500,
+        lambda site: site.page(f"/jobs/{site.job_id}"),
+        _finished(_flow("steps")),
+        True,
+    ),
+    "family-page": Row(
+        "dashboard",
+        "a job's page, by descendants",
+        1000,
+        lambda site: site.page(f"/jobs/{site.job_id}"),
+        _finished(_fan_out),
+        True,
+    ),
+    "failures-page": Row(
+        "dashboard", "the failures page, by dead jobs", 200, lambda site: site.page("/failures"), _DEAD, True
+    ),
+    "django": _running("tasks", 300, _django_tasks, "Django"),
+    "celery-group": _running("a group with results", 200, _celery(lambda celery, tasks: celery.group(tasks)), "Celery"),
+    "celery-chord": _running(
+        "a chord", 200, _celery(lambda celery, tasks: celery.chord(tasks[1:], tasks[0])), "Celery"
+    ),
+}

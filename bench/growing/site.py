@@ -1,0 +1,101 @@
+"""What a row of `bench growth` works with: a database, seeded inputs, and each interface."""
+
+import io
+import json
+import random
+import string
+import time
+import urllib.request
+from collections.abc import Callable
+from contextlib import redirect_stderr, redirect_stdout
+from typing import Any, Final
+
+import psycopg
+from typer.main import get_command
+
+from bench.tools.ground import row
+from bench.tools.ports import free_port
+from bench.tools.service import BenchService, django_environment
+from supervisor import NewJob, enqueue_many
+from supervisor.cli.app import app
+
+_DEADLINE_S: Final = 600.0
+_TOKEN: Final = "the-token-of-bench-growth"
+
+
+class Site:
+    """One database. *size* is how much of its work a row does."""
+
+    def __init__(self, url: str, size: int, seed: int) -> None:
+        self.url, self.size, self.random = url, size, random.Random(seed)
+        self.conn = psycopg.connect(url, autocommit=True)
+        self.job_id = 0
+        self._port = free_port()
+        self._command = get_command(app)
+
+    def environment(self, interface: str) -> dict[str, str]:
+        """The variables of the producers and the supervisor of a row."""
+        celery = {
+            "CELERY_BROKER_URL": "supervisor://",
+            "CELERY_RESULT_BACKEND": "supervisor.celery:Backend",
+            "BENCH_CELERY_SETTINGS": "{}",
+        }
+        frameworks = {"Django": django_environment(self.url), "Celery": celery}
+        return {"SUPERVISOR_DATABASE_URL": self.url, **frameworks.get(interface, {})}
+
+    def service(self, interface: str = "") -> BenchService:
+        """A supervisor with one worker, for the jobs of *interface*."""
+        settings: dict[str, Any] = {
+            "dashboard": {"dashboard_port": self._port, "dashboard_token": _TOKEN},
+            "Django": {"handlers": "supervisor.django.handlers,bench.peers.django_task"},
+            "Celery": {"handlers": "", "celery": "bench.tools.celery_tasks:app"},
+        }.get(interface, {})  # type: ignore[assignment]
+        common = {"handlers": "bench.growing.jobs", "processes": 1}
+        return BenchService(self.url, self.environment(interface), **common | settings)
+
+    def text(self) -> str:
+        """A text of a random length."""
+        return "".join(self.random.choices(string.ascii_letters + " é", k=self.random.randrange(1, 200)))
+
+    def key(self, count: int) -> str:
+        """One of *count* keys. The first ones are the busiest."""
+        return f"key:{int(count * self.random.random() ** 2)}"
+
+    def jobs(self, kind: str = "empty", options: Callable[[], dict[str, Any]] = dict) -> list[NewJob]:
+        """As many jobs as the size says."""
+        return [NewJob(kind, {"text": self.text()}, **options()) for _ in range(self.size)]
+
+    def add(self, kind: str = "empty", options: Callable[[], dict[str, Any]] = dict) -> None:
+        """Enqueue such jobs."""
+        enqueue_many(self.conn, self.jobs(kind, options))
+
+    def wait(self) -> None:
+        """Wait until no job is left. Each query reads one index entry, so it adds little to the figures."""
+        deadline, pause_s = time.monotonic() + _DEADLINE_S, 0.02
+        while row(self.conn, "select max(id) from supervisor.job")[0] is not None:
+            if time.monotonic() > deadline:
+                raise RuntimeError(f"jobs are left after {_DEADLINE_S:g} s")
+            time.sleep(pause_s := min(0.5, 1.2 * pause_s))
+        [(error,)] = self.conn.execute(
+            "select min(last_error) from supervisor.dead_letter where status = 'dead' and kind <> 'fails'"
+        )
+        if error is not None:
+            raise RuntimeError(f"a job is dead: {error}")
+
+    def command(self, *words: object) -> None:
+        """Run a command in this process."""
+        with redirect_stdout(io.StringIO()), redirect_stderr(io.StringIO()) as errors:
+            code = self._command.main([*map(str, words)], "supervisor", standalone_mode=False)
+        if code:
+            raise RuntimeError(f"the command exited with {code}: {errors.getvalue()}")
+
+    def page(self, path: str) -> None:
+        """Load a page of the dashboard."""
+        headers = {"Authorization": f"Bearer {_TOKEN}"}
+        request = urllib.request.Request(f"http://127.0.0.1:{self._port}{path}", headers=headers)
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=_DEADLINE_S) as answer:
+            answer.read()
+
+    def document(self) -> str:
+        """Jobs for the SQL function `enqueue_many`."""
+        return json.dumps([{"kind": "empty", "payload": job.payload, "unique_key": self.text()} for job in self.jobs()])
