@@ -2,6 +2,7 @@
 
     browser --HTTP--> access.py     checks the Host header and who sends the request
                       routes.py     chooses the page or the command; csrf.py checks the forms of commands
+                      action_routes.py carries out a form, by the rules in submissions.py
                       database_view.py has the connections, for each database
                       pages/        reads the data of the page; shared_answers.py reads it once for all viewers
                       render.py     makes HTML or JSON from that data, with templates/ and static/

@@ -221,6 +221,31 @@ def test_changing_the_timing_of_a_schedule_needs_its_own_permission_and_is_recor
     assert overrides(db) == []
 
 
+@pytest.mark.parametrize("web", ["gunicorn"], indirect=True)
+def test_a_form_is_sent_after_logging_in_to_the_admin_again(web, db, browser):
+    web.user("ann", "change_queue")
+
+    def log_in():
+        browser.one("#id_username").send_keys("ann")
+        browser.one("#id_password").send_keys("secret\n")
+        browser.one("#kinds", 30)
+
+    browser.open(f"{web.url}/jobs/queues")
+    log_in()
+    first_tab = browser.driver.current_window_handle
+    db.execute("delete from django_session")
+    fill(browser, "kind", "mail\n")
+    browser.one("#sign-in").click()
+    browser.driver.switch_to.window(browser.driver.window_handles[-1])
+    log_in()
+    browser.driver.close()
+    browser.driver.switch_to.window(first_tab)
+    browser.one("#refusal button").click()
+
+    browser.wait_text("Paused the kind mail.", "main .notice", 30)
+    assert db.rows("select kind, paused_by from supervisor.paused_kind") == [("mail", "ann")]
+
+
 BROKEN_WORDS = """
 const name = [...document.querySelectorAll("td *, td")].findLast((node) => node.textContent === arguments[0]);
 return [...name.childNodes].filter((part) => {
