@@ -122,8 +122,10 @@ def _handler_step(row: Mapping[str, Any], step: Mapping[str, Any]) -> HandlerSte
             "its recorded result is no longer valid" if step["state"] == "done" else "its result could not be stored"
         )
         state, text = "no value", f"ran, but {problem}" + (f": {error}" if error else "")
-    elif step["state"] == "cancelled" or (step["state"] in ("waiting", "woken") and row["status"] == "cancelled"):
+    elif step["state"] == "cancelled":
         state, text = "cancelled", ""
+    elif step["state"] in ("waiting", "woken") and row["status"] == "cancelled":
+        state, text, ended = "cancelled", "", ended or row.get("finished_at")
     elif step["state"] in ("waiting", "woken"):
         state, text = "waits", _wait_text(step)
     elif (call_wait := call_wait_text(step)) and row["status"] in ("queued", "cancelled"):

@@ -95,6 +95,12 @@ async def trip(job: AsyncJob) -> None:
     raise Reject("not approved")
 
 
+@workflow("purchase", compensate={"charge": refund})
+async def purchase(job: AsyncJob) -> None:
+    await job.step("charge", work)
+    await job.wait_for("approval")
+
+
 @workflow("guarded")
 async def guarded(job: AsyncJob) -> None:
     if job.token == 1:

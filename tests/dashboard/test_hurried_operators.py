@@ -1,6 +1,5 @@
 """Hurried operators who work in pairs, in a real browser. django/test_every_action.py has the rules of all forms."""
 
-import re
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
@@ -263,13 +262,15 @@ def test_the_counts_follow_an_action_although_a_supervisor_has_stored_older_ones
 
 def test_a_cancelled_workflow_waits_for_nothing_while_its_compensation_fails(db, service, dashboard, browser):
     service(handlers="tests.dashboard.story_handlers", processes=1, keep_payload=True)
-    [trip] = enqueue(db, "trip")
+    [job_id] = enqueue(db, "purchase")
     db.wait_for("select count(*) from supervisor.jobs where waits_for = 'signal'", 1, 30)
-    cancel_jobs(db.connect(), trip)
-    browser.open(f"{dashboard().address}/jobs/{trip}")
+    cancel_jobs(db.connect(), job_id)
+    browser.open(f"{dashboard().address}/jobs/{job_id}")
     browser.wait_text("has not been compensated", "#job", 30)
     browser.screenshot("cancelled-workflow")
-    assert not re.search("waits|waiting for|for the signal", browser.text("main"), re.IGNORECASE)
+    assert [state.text for state in browser.all("#steps .status")] == ["done", "failed", "cancelled"]
+    assert "for the signal" not in browser.text("main")
+    assert "signal" in browser.text("#spent"), "the time until the cancellation is still accounted for"
 
 
 class OtherSite(BaseHTTPRequestHandler):
