@@ -119,7 +119,11 @@ def test_a_saga_with_branches_is_one_picture(db, service, dashboard, browser):
         assert browser.script("return document.documentElement.scrollWidth") <= size[0]
 
     browser.open(f"{page.address}/jobs/{guarded}")
-    assert "before it reached the recorded step 'charge'" in browser.text("#skipped")
+    assert "step 'charge'" in browser.text("#job .notice.bad")
+    note = "before it reached the recorded step 'charge'"  # as release 0.10 has stored it for a job that it let succeed
+    db.execute("update supervisor.step set last_error = %s where job_id = %s", [f"skipped: {note}", guarded])
+    browser.open(f"{page.address}/jobs/{guarded}")
+    assert note in browser.text("#skipped")
     browser.quiet()
 
 

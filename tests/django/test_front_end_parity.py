@@ -47,7 +47,12 @@ def cases(db: Database) -> list[tuple[str, str, int]]:
     db.execute(
         "select supervisor.wait_for_need(id, null, 'mail', false, null) from supervisor.job j where id = %s", [step]
     )
+    db.execute(
+        "insert into supervisor.cause (job_id, parent, type) values (%s, %s, 'enqueue')",
+        [max(step, later), min(step, later)],
+    )
     found = [
+        ("descendants_of", str(min(step, later)), max(step, later)),
         ("status", "scheduled", later),
         ("status", "waiting", step),
         ("key", "o", step),
