@@ -19,7 +19,7 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from supervisor.control import paging
-from supervisor.control.selection import Selection, select
+from supervisor.control.selection import QUEUED_SORTS, Selection, select
 from supervisor.db.queries import job_commands
 from supervisor.db.schema.constants import GATES
 
@@ -126,9 +126,7 @@ class JobCommand(ABC):
 
     def restrict_to_ids(self, selection: Selection, ids: Iterable[int]) -> Selection:
         """Select those of *ids* that still need the command. They matched *selection* when it began."""
-        statuses = dict.fromkeys(
-            "queued" if status in ("scheduled", "waiting") else status for status in selection.statuses
-        )
+        statuses = dict.fromkeys("queued" if status in QUEUED_SORTS else status for status in selection.statuses)
         return Selection(tuple(statuses), only_ids=tuple(sorted(set(ids))), with_held=selection.with_held)
 
     def narrow_selection(self, schema: str, selection: Selection) -> Operation[Selection]:

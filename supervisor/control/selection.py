@@ -28,8 +28,10 @@ from supervisor.model.result_ids import ResultId
 from supervisor.model.steps import WAIT_STEP_KINDS
 from supervisor.runtime.durations import parse_seconds
 
-StatusWord: TypeAlias = Literal["queued", "scheduled", "waiting", "running", "done", "dead", "cancelled"]
+StatusWord: TypeAlias = Literal["queued", "due", "scheduled", "waiting", "running", "done", "dead", "cancelled"]
 STATUSES: Final = ("queued", "running", "done", "dead", "cancelled")
+QUEUED_SORTS: Final = ("due", "scheduled", "waiting")
+"""The words that select some of the queued jobs."""
 WAIT_REASONS: Final = (*WAIT_STEP_KINDS, *GATES)
 _MAX_BYTES: Final = 100_000
 _MAX_AGE_S: Final = 100 * 366 * 86_400.0
@@ -147,8 +149,9 @@ class JobFilter(TypedDict, total=False):
     status: Annotated[
         StatusWord | Iterable[StatusWord] | None,
         Condition(
-            "Only jobs with this status. Two values select some of the queued jobs: scheduled (due later) and waiting "
-            "(in a step, or blocked by a key, a limit, prerequisite jobs or an unavailable dependency).",
+            "Only jobs with this status. Three values select some of the queued jobs: due (their time has come), "
+            "scheduled (due later) and waiting (in a step, or blocked by a key, a limit, prerequisite jobs or an "
+            "unavailable dependency).",
             lambda name, words: [check_key(name, word).strip().lower() for word in words],
             "STATUS",
             many=True,
@@ -294,7 +297,7 @@ class Selection:
 
 def status_choices(statuses: tuple[str, ...] = STATUSES) -> tuple[str, ...]:
     """The values of `status` that select among jobs with these *statuses*."""
-    allowed = (*statuses, "scheduled", "waiting") if "queued" in statuses else statuses
+    allowed = (*statuses, *QUEUED_SORTS) if "queued" in statuses else statuses
     return tuple(word for word in get_args(StatusWord) if word in allowed)
 
 

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Final
 
 from supervisor.control import paging
-from supervisor.control.selection import Selection
+from supervisor.control.selection import QUEUED_SORTS, Selection
 from supervisor.dashboard import backlog
 from supervisor.dashboard.pages.queues import read_queue_overview
 from supervisor.dashboard.shared_answers import SharedAnswers
@@ -29,8 +29,8 @@ _WAIT_S: Final = 1.0  # if a day of the history is locked, the list does not wai
 
 def counts_are_zero(counts: Mapping[str, str], statuses: Collection[str]) -> bool:
     """Whether *counts* say that no job has one of *statuses*."""
-    not_due = ("scheduled", "waiting") if "queued" in statuses else ()
-    return all(counts.get(status) in ("0", "0 due") for status in (*statuses, *not_due))
+    parts = (QUEUED_SORTS if status == "queued" else (status,) for status in statuses)
+    return all(counts.get(status) == "0" for part in parts for status in part)
 
 
 async def count_matches(
@@ -76,9 +76,7 @@ def _format_count(status: str, counted: paging.MatchCount, selection: Selection,
     """A count that agrees with the list, which may be newer or have searched further."""
     is_only_status = selection.statuses == (status,)
     on_page = sum(is_only_status or row.status == status for row in page.rows)
-    if page.is_complete and (
-        is_only_status or (status in selection.statuses and status not in ("scheduled", "waiting"))
-    ):
+    if page.is_complete and (is_only_status or (status in selection.statuses and status not in QUEUED_SORTS)):
         return count(on_page)
     total, is_lower_bound = max(counted.total, on_page), counted.more or on_page > counted.total
     return UNKNOWN if is_lower_bound and not total else count(total, is_lower_bound)
@@ -92,7 +90,7 @@ async def queue_counts(answers: SharedAnswers, filters: Mapping[str, str | None]
     await answers.report_viewer()
     queues = await answers.read_cached("counts", _COUNTS_TTL_S, lambda: read_queue_overview(answers))
     depths = [depth for depth in queues.depths if queue in (None, depth.queue)]
-    counts = {"queued": f"{backlog.format_backlog_size(BacklogSize.of(*depths))} due"}
+    counts = {"due": backlog.format_backlog_size(BacklogSize.of(*depths))}
     for status in ("scheduled", "waiting", "running", "dead"):
         at_least = any(status in depth.at_least or getattr(depth, status) is None for depth in depths)
         counts[status] = count(sum(getattr(depth, status) or 0 for depth in depths), at_least)

@@ -185,8 +185,12 @@ def test_the_list_counts_each_status_unless_its_filter_makes_that_wrong(db, dash
     db.execute("select supervisor.cancel_job(%s::bigint[])", [enqueue(db, "k", count=6)])
     page = dashboard()
     counts = page.json("/jobs?status=dead")["counts"]
-    assert counts.pop("queued") == f"{3 + 5 - int(counts['waiting'])} due"
+    assert int(counts.pop("due")) == 3 + 5 - int(counts["waiting"])
     assert int(counts.pop("waiting")) >= 4
     assert counts == {"scheduled": "2", "running": "0", "dead": "1", "done": "0", "cancelled": "6"}
-    of_mail = {"queued": "3 due", "scheduled": "0", "waiting": "0", "running": "0", "dead": "0"}
+    enqueue(db, "k", queue="later", delay=3600)
+    [due] = enqueue(db, "k", queue="later")
+    assert "queue=mail&amp;status=due" in page.get("/queues").text
+    assert [job["id"] for job in page.json("/jobs?queue=later&status=due")["jobs"]] == [due]
+    of_mail = {"due": "3", "scheduled": "0", "waiting": "0", "running": "0", "dead": "0"}
     assert (page.json("/jobs?queue=mail")["counts"], page.json("/jobs?kind=k")["counts"]) == (of_mail, {})

@@ -65,7 +65,7 @@ def test_counts_are_exact_or_marked_and_scan_no_table(db):
         for most, budget_s, marked in (
             (true["done"], 600, set()),
             (true["done"] - 1, 600, {"done"}),
-            (true["done"], 0, {"queued", "scheduled", "done"}),
+            (true["done"], 0, {"queued", "due", "scheduled", "done"}),
         ):
             wanted = select({"payload_contains": "a"})
             counting = paging.count_statuses(db.schema, wanted, statuses, max_count=most, budget_s=budget_s)

@@ -212,15 +212,17 @@ def listed(conn: psycopg.Connection[Any], wanted: Selection, **options: Any) -> 
 
 def expected(db: Database, search: Selection) -> list[int]:
     """The ids that match *search*, from a plain query of the public view."""
-    payload, scheduled = search.conditions.get("payload_contains", {}), search.statuses == ("scheduled",)
+    payload = search.conditions.get("payload_contains", {})
+    scheduled = {("scheduled",): True, ("due",): False}.get(search.statuses)
     rows = db.rows(
         "select id from supervisor.jobs where status = any(%(statuses)s)"
         " and (%(queue)s::text is null or queue = %(queue)s)"
         " and (%(holds)s::jsonb is null or payload @> %(holds)s::jsonb)"
         " and (%(says)s::text is null or payload::text ilike '%%' || %(says)s || '%%')"
-        " and (not %(scheduled)s or run_at > now()) order by id desc",
+        " and (%(scheduled)s::boolean = (run_at > now())) is not false order by id desc",
         {
-            "statuses": ["queued"] if scheduled else list(search.statuses), "queue": search.conditions.get("queue"),
+            "statuses": list(search.statuses) if scheduled is None else ["queued"],
+            "queue": search.conditions.get("queue"),
             "says": None if "json" in payload else payload.get("texts", [None])[0], "holds": payload.get("json"),
             "scheduled": scheduled,
         },

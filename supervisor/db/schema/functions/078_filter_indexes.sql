@@ -63,7 +63,7 @@ begin
                             ('job_id', 'gated', $$concurrency_key || ''$$), ('job_id', 'gated', $$rate_key || ''$$),
                             ('id', $$done_by('key', $1, '-infinity', 'infinity', $2, $3, $4)$$, 'unique_key')) as t (id, rows, key)
               where case t.rows when 'unique_hold' then true when 'gated' then p_filter -> 'status' <> '["done"]'
-                                when 'job' then p_filter -> 'status' ?| '{queued, scheduled, waiting, running}'
+                                when 'job' then p_filter -> 'status' ?| '{queued, due, scheduled, waiting, running}'
                                 when 'dead_letter' then p_filter -> 'status' ?| '{dead, cancelled}'
                                 else p_filter -> 'status' ? 'done' end)
        into ids using p_filter ->> 'key', p_after, p_upto, p_most;
@@ -99,7 +99,7 @@ begin
     end if;
     for v_table, v_tag_source in
         select t.rows, coalesce(t.tagged, '(select id from ' || t.rows || ' where tags @> $1 offset 0) x')
-          from (values ('{queued, scheduled, waiting, running}'::text[], '{schema}.job', null),
+          from (values ('{queued, due, scheduled, waiting, running}'::text[], '{schema}.job', null),
                        ('{dead, cancelled}', '{schema}.dead_letter', null),
                        (array['done'], '(select * from {schema}.history where finished_at between $5 and $6) h',
                         '{schema}.done_with_tags($1) as id')) as t (statuses, rows, tagged)
@@ -128,7 +128,7 @@ language plpgsql stable as $fn$
 declare
     v_ids bigint[];
 begin
-    if not p_filter -> 'status' ?| '{queued, scheduled, waiting, running}' then
+    if not p_filter -> 'status' ?| '{queued, due, scheduled, waiting, running}' then
         return null;
     end if;
     {seam.find_waiting(p_filter, p_most, v_ids)}

@@ -81,6 +81,7 @@ language sql immutable as $fn$
                 -- waiting.
                 and (not {is_waiting} or exists (
                          select from {schema}.gated g where g.job_id = x.id and g.gate is not null and not {in_step} offset 0))
+             or {p_filter} -> 'status' ? 'due' and x.run_at <= statement_timestamp()
              or {p_filter} -> 'status' ? 'waiting' and {is_waiting}))
         and (not {p_filter} ? 'at' or {p_filter} -> 'status' ? 'queued' or x.status = 'queued'
              or coalesce(x.finished_at, x.started_at, '-infinity') < to_timestamp(({p_filter} ->> 'at')::bigint + 1))
@@ -160,7 +161,7 @@ begin
             select x.id, x.source, %s as fits
               from ((select 1 as source, case when lease is null then 'queued' else 'running' end as status, gated,
                             null::timestamptz as finished_at, started_at, {history_columns} from {schema}.job
-                      where {p_filter} -> 'status' ?| '{queued, scheduled, waiting, running}' and %s)
+                      where {p_filter} -> 'status' ?| '{queued, due, scheduled, waiting, running}' and %s)
                     union all
                     (select 2, status, true, finished_at, started_at, {history_columns} from {schema}.dead_letter
                       where {p_filter} -> 'status' ?| '{dead, cancelled}' and %s)
