@@ -5,14 +5,19 @@ crash or a hard time limit in its main process, whose instances have never run. 
 """
 
 import copy
+from collections import Counter, OrderedDict, defaultdict
 from typing import Any, Final
+
+_CONTAINERS: Final = (list, dict, set, Counter, OrderedDict, defaultdict)
+"""Not their subclasses: copying one runs the application's code, which may need arguments or refuse writes."""
 
 _states: Final[dict[str, dict[str, Any]]] = {}
 
 
 def remember(app: Any) -> None:
     """Note the present attributes of the tasks of *app*."""
-    _states.update((name, _with_own_containers(_attributes_of(task))) for name, task in app.tasks.items())
+    copies: dict[int, Any] = {}  # many tasks may inherit one large table
+    _states.update((name, _with_own_containers(_attributes_of(task), copies)) for name, task in app.tasks.items())
 
 
 def copy_of(task: Any) -> Any:
@@ -20,7 +25,7 @@ def copy_of(task: Any) -> Any:
     if (state := _states.get(task.name)) is None:
         return task
     instance = object.__new__(task.__class__)
-    vars(instance).update(_with_own_containers(state))
+    vars(instance).update(_with_own_containers(state, {}))
     return instance
 
 
@@ -32,8 +37,12 @@ def _attributes_of(task: Any) -> dict[str, Any]:
 
 
 def _is_container(value: object) -> bool:
-    return issubclass(type(value), list | dict | set)  # isinstance() would load a lazy object
+    return type(value) in _CONTAINERS  # isinstance() would load a lazy object
 
 
-def _with_own_containers(state: dict[str, Any]) -> dict[str, Any]:
-    return {name: copy.copy(value) if _is_container(value) else value for name, value in state.items()}
+def _with_own_containers(state: dict[str, Any], copies: dict[int, Any]) -> dict[str, Any]:
+    """*state* with a copy of each container. *copies* has those that were already made, by the id of the original."""
+    for value in state.values():
+        if _is_container(value) and id(value) not in copies:
+            copies[id(value)] = copy.copy(value)
+    return {name: copies.get(id(value), value) for name, value in state.items()}

@@ -5,18 +5,20 @@ import json
 import signal
 import subprocess
 import sys
+import tracemalloc
 import warnings
+from collections import OrderedDict
 from datetime import date
 
 import pytest
-from celery import Celery
+from celery import Celery, Task
 from cryptography.fernet import Fernet
 from kombu import Queue
 from kombu.exceptions import OperationalError
 
 from bench.tools.ports import free_port
 from supervisor import correct_job
-from supervisor.celery import pool_size, transport
+from supervisor.celery import idle_tasks, pool_size, transport
 from supervisor.runtime import encryption, exit_codes
 from supervisor.runtime.platform.cgroup import usable_cpus
 from tests.celery import shop, stateful
@@ -163,6 +165,43 @@ def test_on_failure_never_sees_the_state_of_another_run(db, service, tmp_path):
     (tmp_path / "gate").touch()
     failures = "select array_agg(note) from effects where note ~ ' failed with '"
     db.wait_for(failures, ["crashing failed with None [] []"], PATIENCE_S)
+
+
+def remembered_tasks(monkeypatch, count, **attributes):
+    """*count* tasks whose base class has these *attributes*, as a worker notes them at its start."""
+
+    def nothing(): ...
+
+    monkeypatch.setattr(idle_tasks, "_states", {})
+    app, base = Celery(set_as_current=False), type("Base", (Task,), attributes)
+    tasks = [app.task(name=f"task{number}", base=base, shared=False)(nothing) for number in range(count)]
+    idle_tasks.remember(app)
+    return tasks
+
+
+def test_a_task_may_have_a_container_that_cannot_be_copied(monkeypatch):
+    class Recent(OrderedDict):
+        def __init__(self, size):
+            super().__init__()
+            self.size = size
+
+    [task] = remembered_tasks(monkeypatch, 1, recent=Recent(10))
+
+    assert idle_tasks.copy_of(task).recent is task.recent
+
+
+def test_a_table_that_many_tasks_inherit_is_copied_once(monkeypatch):
+    table = [0] * 1_000_000
+    tracemalloc.start()
+    try:
+        tasks = remembered_tasks(monkeypatch, 20, table=table)
+        used_bytes = tracemalloc.get_traced_memory()[0]
+    finally:
+        tracemalloc.stop()
+    idle_tasks.copy_of(tasks[0]).table.clear()
+
+    assert used_bytes < 5 * sys.getsizeof(table)
+    assert len(idle_tasks.copy_of(tasks[1]).table) == len(table) == 1_000_000
 
 
 # ---- hidden arguments
