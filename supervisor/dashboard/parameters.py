@@ -5,6 +5,7 @@ from typing import Final
 
 from supervisor.control.paging import BatchCursor
 from supervisor.dashboard.error_pages import RequestRefused
+from supervisor.model.result_ids import ResultId
 
 _MAX_TEXT_CHARS: Final = 1_000
 _MAX_BIGINT: Final = 2**63 - 1
@@ -39,6 +40,12 @@ def number(
     if not (value.isascii() and value.isdigit()) or len(value) > 19 or int(value) > maximum:
         raise RequestRefused(400, f"{name} must be {description}")
     return int(value)
+
+
+def job_id(params: Mapping[str, str]) -> int | None:
+    """The parameter `id`, or None. The id of a Django task's result stands for its job."""
+    parts = ResultId.parse(params.get("id", "").strip())
+    return parts.job_id if parts is not None and parts.database is None else number(params, "id")
 
 
 def batch_cursor(params: Mapping[str, str]) -> BatchCursor | None:

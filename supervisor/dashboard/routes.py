@@ -216,7 +216,7 @@ def _action_endpoint(dashboard: DashboardProtocol, view: DatabaseView, action: A
 
 async def _open_job(dashboard: DashboardProtocol, request: Request) -> Response:
     try:
-        job_id = parameters.number(request.query_params, "id")
+        job_id = parameters.job_id(request.query_params)
     except RequestRefused as refusal:
         return dashboard.answer(request, jobs.invalid_filter_page(request.query_params, refusal), here="jobs")
     return _redirect(request, "/jobs" if job_id is None else f"/jobs/{job_id}")
@@ -224,7 +224,7 @@ async def _open_job(dashboard: DashboardProtocol, request: Request) -> Response:
 
 def _find_job(lines: Mapping[str, databases.DatabaseLine]) -> Endpoint:
     async def endpoint(request: Request) -> Response:
-        job_id = request.path_params.get("id", parameters.number(request.query_params, "id"))
+        job_id = request.path_params.get("id", parameters.job_id(request.query_params))
         if job_id is None:
             return _redirect(request, "/")
         if (name := next((name for name in lines if job_id in id_range_of(name)), None)) is None:

@@ -45,6 +45,7 @@ from supervisor.django.models import Job, Queue, Schedule
 from supervisor.errors import InvalidJob, SupervisorError
 from supervisor.model import hidden_arguments
 from supervisor.model.outcome import COMMITTED, REJECTED
+from supervisor.model.result_ids import ResultId
 from supervisor.runtime.encryption import key_id_of
 from supervisor.runtime.formatting import clean, first_line, format_duration, rate
 from supervisor.runtime.tracebacks import shorten_traceback
@@ -260,6 +261,12 @@ class JobAdmin(QueueAdminBase):
         computed_columns = {name: RawSQL(name, ()) for name in job_columns.ADDED}  # noqa: S611 - names of our columns
         computed_columns["waiting"] = RawSQL(render("{row_is_waiting}", queue_schema(None)), ())  # noqa: S611 - a constant
         return super().get_queryset(request).defer("payload", "headers").annotate(**computed_columns)
+
+    def get_object(self, request: HttpRequest, object_id: str, from_field: str | None = None) -> Any:
+        """The job with this id. The id of a task's result stands for its job."""
+        if (parts := ResultId.parse(object_id)) is not None and parts.database is None:
+            object_id = str(parts.job_id)
+        return super().get_object(request, object_id, from_field)
 
     @admin.display(description="status")
     def status_(self, job: Any) -> str:

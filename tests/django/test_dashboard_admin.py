@@ -275,3 +275,12 @@ def test_a_projects_own_model_admin_keeps_the_styles(ann):
     other.register(Job)
     with serving(other):
         assert "#result_list" in ann.get("/office/0/supervisor/job/").text
+
+
+def test_the_id_of_a_result_opens_its_job(ann, db):
+    job = enqueue(connection, "mail").id
+    result_id = f"{job}-{'9f' * 12}"
+
+    assert ann.get(f"/office/0/supervisor/job/{result_id}/change/").context_data["original"].pk == job
+    assert ann.get("/jobs/jobs/open", {"id": result_id})["location"] == f"/jobs/jobs/{job}"
+    assert ann.get("/jobs/jobs/open", {"id": f"eu:{result_id}"}).status_code == 400
