@@ -175,7 +175,8 @@ def test_any_other_role_gets_only_the_new_functions_that_its_own_ones_call(store
     migrate(stored.conninfo)
 
     held = {name.split("(")[0].removeprefix("supervisor.") for name, _, _ in held_by(stored, "pg_monitor")}
-    assert held == {"cancel_job", "start_afresh", "lock_runs"}, "cancel_job makes its calls as the owner"
+    for_forms = {"note_submission", "submission"}
+    assert held == {"cancel_job", "start_afresh", "lock_runs", *for_forms}, "cancel_job makes its calls as the owner"
 
 
 @pytest.mark.slow
@@ -242,13 +243,15 @@ def test_a_custom_producer_still_enqueues_many_jobs(stored):
     [
         (
             "select on supervisor.job, supervisor.step",
-            {"paused_kinds", "repeated_steps", "pending_follow_up", "command_effects", "needed_by_cleanups"},
+            {"paused_kinds", "repeated_steps", "pending_follow_up", "command_effects", "needed_by_cleanups"}
+            | {"cause", "submission"},
         ),
         (
             "execute on function supervisor.matching",
             {"paused_kinds", "repeated_steps", "pending_follow_up", "command_effects", "needed_by_cleanups"},
         ),
-        ("execute on function supervisor.delete_job", {"needed_by_cleanups"}),
+        ("execute on function supervisor.delete_job", {"needed_by_cleanups", "note_submission", "submission"}),
+        ("execute on function supervisor.pause_queue", {"note_submission", "submission"}),
         ("execute on function supervisor.celery_put", {"celery_swap", "celery_expire"}),
     ],
 )

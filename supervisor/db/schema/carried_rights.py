@@ -9,7 +9,7 @@ A new object gets
 
 A custom role keeps working, although the functions that it calls now use new objects:
 * it may call each new function that one of its functions calls on its behalf;
-* it may call the new functions that clients now use for the same operations (_CLIENT_CALLS);
+* it may use the new functions and tables that clients now need for the same operations (_CLIENT_CALLS, _CLIENT_READS);
 * if it may run jobs (call `work`, and delete from `job`), it gets the worker's privileges on all new objects.
 
 Any role that may read the view `jobs` may also call a new function of LOOKUPS. That includes `pg_read_all_data`.
@@ -48,7 +48,18 @@ _CLIENT_CALLS: Final = {
     "step": ("repeated_steps", "command_effects"),
     "job": ("paused_kinds",),
     "matching": ("paused_kinds", "repeated_steps"),
+    "run_schedule": ("backfill_ticks",),  # the same job, for another time
+    "cancel_without_cleanup": ("prepare_rollback",),  # the steps of a rollback
 }
+#: The commands that the dashboard records with `note_submission`, except those that producers or workers have too.
+_FORM_COMMANDS: Final = (
+    "retry_job", "retry_jobs", "retry_job_from", "cancel_job", "cancel_jobs", "delete_job", "reschedule_job",
+    "correct_job", "compensate_job", "answer_step", "release_order", "pause_queue", "resume_queue", "set_queue",
+    "pause_kind", "resume_kind", "close_need", "open_need", "pause_schedule", "resume_schedule", "run_schedule",
+    "set_schedule", "replay_events", "drop_events",
+)  # fmt: skip
+#: Likewise, the tables that clients read along with a table or a function.
+_CLIENT_READS: Final = {"step": ("cause", "submission"), "note_submission": ("submission",)}
 
 # One row for each right; an object without any has a row of nulls.
 _RIGHTS: Final = """
@@ -112,6 +123,9 @@ _COPY_RIGHTS: Final = """
                 select m.kind, m.identity, r.grantee, 'EXECUTE', false
                   from new_acl m join reached r using (name) where m.kind = 'function'
                  union
+                select m.kind, m.identity, r.grantee, 'SELECT', false from new_acl m, reached r
+                 where m.kind = 'table' and r.name || ' ' || m.name = any ({reads})
+                 union
                 select m.kind, '{{schema}}.pending_follow_up(jsonb)', r.grantee, 'EXECUTE', false
                   from new_acl m join reached r using (name) where m.name = 'repeated_steps'
                  union
@@ -159,6 +173,7 @@ def copy_rights() -> str:
     invokers = (function for function in call_graph.parse(function_files.in_order()) if not function.security_definer)
     calls = sorted({f"{function.name} {called}" for function in invokers for called in function.calls})
     calls += [f"{name} {called}" for name, functions in _CLIENT_CALLS.items() for called in functions]
+    calls += [f"{name} note_submission" for name in _FORM_COMMANDS]
     worker_rights = [
         *(f"table {name} {right.upper()}" for name, access in TABLES.items() for right in access.of("worker")),
         *(f"function {name} EXECUTE" for name, purposes in FUNCTIONS.items() if "worker" in purposes),
@@ -167,6 +182,7 @@ def copy_rights() -> str:
         rights=_RIGHTS,
         queue_objects=queue_objects,
         calls=_array(calls),
+        reads=_array(f"{name} {table}" for name, tables in _CLIENT_READS.items() for table in tables),
         worker_rights=_array(worker_rights),
         purposes=_array(PURPOSES),
         lookups=_array(LOOKUPS),

@@ -106,7 +106,7 @@ TABLES: Final[dict[str, Access]] = {
     "set_aside": Access(worker="select, insert, update", viewer="select"),
     "thinning": Access(worker="select", viewer="select"),
     "figure": Access(worker="select, insert, update, delete", viewer="select"),
-    "submission": Access(viewer="select"),
+    "submission": Access(worker="select", viewer="select"),
     "rebuild": Access(worker="select, insert, update", viewer="select"),
     "migration": Access(worker="select", viewer="select"),
     "jobs": Access(worker="select", viewer="select"),
