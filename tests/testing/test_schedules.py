@@ -5,6 +5,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from supervisor import Cron, Job, SyncJob, handler, workflow
+from supervisor.db.schema.test_databases import delete_all_jobs
 from supervisor.errors import InvalidJob
 from supervisor.schedules import add_schedule, next_ticks, pause_schedule, remove_schedule, set_schedule
 from supervisor.testing import drain
@@ -67,6 +68,15 @@ def test_schedules_fire_only_on_request_and_each_time_once(conn, seen):
     for days in (1, 1, 3):
         drain(conn, ahead=days * DAY, schedules="s.bill")
     assert seen == ticks[:3]
+
+
+def test_a_time_fires_again_after_the_cleanup_between_tests(db, seen):
+    cron, ticks = daily()
+    recorder(seen, "s.bill", cron=cron)
+    for _ in range(2):
+        drain(db.connect(), ahead=DAY, schedules="s.bill")
+        delete_all_jobs(db.conninfo, "supervisor")
+    assert seen == [ticks[0]] * 2
 
 
 def test_a_schedule_that_a_job_adds_and_removes_fires_in_between_with_the_options_of_its_handler(conn, seen):

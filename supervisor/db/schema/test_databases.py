@@ -116,7 +116,7 @@ def disable_durability(url: str) -> None:
 
 _JOB_DATA_TABLES: Final = (
     "failed_job", "gated", "job_after", "step", "signal", "message", "stream_part", "stream_event", "result",
-    "run_log", "stack", "unique_hold", "past_step", "key_hold",
+    "run_log", "stack", "unique_hold", "past_step", "key_hold", "cause", "backfill_turn",
 )  # fmt: skip
 _APPLICATION_STATE_TABLES: Final = (
     "gate_note", "awaited", "rate", "rate_owed", "need_job", "need_site", "need", "queue", "place", "pace", "tally",
