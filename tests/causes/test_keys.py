@@ -27,6 +27,7 @@ from supervisor.schedules import add_schedule, run_schedule
 from supervisor.testing import drain
 from tests.follow_ups.test_dependent_work import own_registry  # noqa: F401
 from tests.support.database import Database
+from tests.support.pages import examples
 
 TICK = datetime(2026, 2, 1, tzinfo=UTC)
 FIRE = "select (supervisor.enqueue_tick(s, %s, '{}')).id from supervisor.schedule s where s.name = 'bill:7'"
@@ -101,6 +102,14 @@ def test_a_scheduled_run_has_the_keys_of_its_tick_and_its_database(shop, server)
         assert billed(shop) != lost
     finally:
         unrelated.drop()
+
+
+def test_a_copy_of_the_database_gets_its_own_keys_by_the_manual(shop):
+    with shop.lost():
+        original = billed(shop)
+    [statement] = examples("reference/workflows.md", __file__)
+    shop.conn.execute(statement.code)
+    assert billed(shop) != original
 
 
 def test_a_second_job_for_one_tick_and_a_run_by_hand_get_new_keys(shop):
