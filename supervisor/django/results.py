@@ -193,7 +193,8 @@ def as_error(text: str) -> TaskError:
     """The error that is stored as *text*, in the form of Python's tracebacks. model/outcome.py writes these texts."""
     head, _, frames = text.partition(f"\n{TRACEBACK_HEADER}\n")
     lines = head.split("\n")
-    while len(lines) > 1 and lines[-1].startswith("  "):  # the class and the causes
+    has_stack = "(most recent call last):\n" in head  # of a timeout, which has no exception
+    while len(lines) > 1 and lines[-1].startswith("  ") and not has_stack:  # the class and the causes
         lines.pop()
     message = "\n".join(lines)
     name = _NAME.match(message)

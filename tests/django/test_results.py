@@ -16,6 +16,7 @@ import supervisor.django.handlers  # noqa: F401  # as a worker does
 from supervisor import result_of
 from supervisor.django import interface, job_atomic
 from supervisor.django import task as declare_task
+from supervisor.django.results import as_error
 from supervisor.errors import ResultGone, ResultNotStored
 from supervisor.model.result_ids import job_id_of
 from supervisor.runtime import encryption
@@ -280,3 +281,8 @@ def test_commands_accept_the_id_of_a_result(site, db, tmp_path):
     project.manage("supervisor", "jobs", "cancel", result.id)
 
     assert db.statuses() == {"cancelled": 1}
+
+
+def test_the_traceback_of_a_timeout_shows_where_the_task_was():
+    text = 'Timeout: it ran for 1 s\nThe handler (most recent call last):\n  File "tasks.py", line 3, in slow\n    sleep(9)'
+    assert as_error(text).traceback == f"{text}\n"

@@ -139,7 +139,7 @@ def _outcome(entry: ScoreboardEntry, started: list[ScoreboardEntry], death: Deat
         delay = 0.0 if entry.has_completed_step else None
         return Outcome(JobEvent.CRASHED, f"its worker died while running it: {death.why}{trace}", delay, "crash")
     other_ids = ", ".join(str(other.job_id) for other in started if other.job_id != entry.job_id)[:200]
-    error = f"its worker died while running it and jobs {other_ids}: {death.why}"
+    error = f"its worker died while running it together with other jobs ({other_ids}): {death.why}"
     if entry.has_completed_step:
         return Outcome(JobEvent.INTERRUPTED, error, None, "progress")
     return Outcome(JobEvent.SUSPECT, error, later_starts * _SUSPECT_SPACING_S, "suspect")
