@@ -284,5 +284,5 @@ def test_commands_accept_the_id_of_a_result(site, db, tmp_path):
 
 
 def test_the_traceback_of_a_timeout_shows_where_the_task_was():
-    text = 'Timeout: it ran for 1 s\nThe handler (most recent call last):\n  File "tasks.py", line 3, in slow\n    sleep(9)'
+    text = 'Timeout: 1 s\nThe handler (most recent call last):\n  File "tasks.py", line 3, in slow\n    sleep(9)'
     assert as_error(text).traceback == f"{text}\n"
