@@ -819,6 +819,7 @@ create table schedule (
     plan_from    timestamptz,
     jitter       double precision not null default 0,
     set_jitter   double precision,
+    retimed_at   timestamptz,
     primary key (name)
 );
 create index schedule_next on schedule (next_at) where retired_at is null and paused_at is null;

@@ -113,8 +113,8 @@ def no_such_job(job_id: int, db: DatabaseOptions) -> CommandFailed:
     if elsewhere := explain_foreign_id(job_id, db.load_settings().database_name):
         return CommandFailed(f"job {job_id} is not in this database: {elsewhere}. Select that one with --database")
     return CommandFailed(
-        f"job {job_id} is not in schema {db.schema!r}: it never existed, or it was deleted after "
-        "SUPERVISOR_KEEP_HISTORY_DAYS (done) or SUPERVISOR_KEEP_DEAD_DAYS (dead)"
+        f"job {job_id} is not in schema {db.schema!r}: it never existed, or it was deleted by an operator or "
+        "after SUPERVISOR_KEEP_HISTORY_DAYS (done) or SUPERVISOR_KEEP_DEAD_DAYS (dead)"
     )
 
 

@@ -96,7 +96,7 @@ def _described(cause: CauseRow) -> JobCause:
         text = f"the schedule {cause.name!r}, {occasion} {format_utc(cause.tick)}"
         return JobCause(cause.type, None, None, None, cause.name, cause.tick.isoformat(), text)
     if cause.type in ("when_dead", "on_failure"):
-        text = f"failure {cause.number} of job {cause.parent} ({cause.type})"
+        text = f"failure {cause.number} of job {cause.parent}"
     elif cause.name is None:
         text = f"job {cause.parent}"
     else:

@@ -15,6 +15,7 @@ from supervisor import cancel_jobs, delete_jobs
 from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.errors import InvalidSchedule
 from supervisor.features.cron.backfill import enqueue_previewed
+from supervisor.features.cron.backfill_notes import notes_on
 from supervisor.runtime import encryption, exit_codes
 from supervisor.schedules import add_schedule, backfill_schedule, pause_schedule, run_schedule, set_schedule
 from tests.cron.test_cli import cli  # noqa: F401
@@ -145,6 +146,29 @@ def test_times_with_a_known_job_are_left_out_and_the_preview_changes_nothing(db,
     assert (again.new_runs, [run.job for run in again.runs]) == ([], [run.job for run in result.runs])
     fire(db, "daily", "2026-02-05T01:30Z")
     assert ticks(db) == [f"2026-02-0{day}T01:30:00Z" for day in (1, 4, 5)]
+
+
+def test_a_run_that_a_restored_history_lacks_is_marked(db, conn):
+    add_schedule(conn, "secondly", "k", every=1)
+    tick = db.value("select date_trunc('second', now()) - interval '1 minute'")
+    [run] = backfill_schedule(conn, "secondly", tick).runs
+    db.execute("delete from supervisor.job where id = %s", [run.job])
+    assert backfill_schedule(conn, "secondly", tick, dry_run=True).runs[0].is_older_than_history
+
+
+@pytest.mark.parametrize(
+    ("change", "is_retimed"),
+    [
+        ("set_schedule('daily', tz => 'Asia/Tokyo')", True),
+        ("set_schedule('daily', tz => 'Europe/Paris', missed => 3)", False),
+        ("add_schedule('daily', 'k', '0 3 * * *', tz => 'Europe/Paris')", True),
+        ("add_schedule('daily', 'other', '30 2 * * *', tz => 'Europe/Paris')", False),
+    ],
+)
+def test_the_preview_says_that_earlier_runs_had_another_timing(db, conn, change, is_retimed):
+    db.execute(f"select supervisor.{change}")
+    preview = backfill_schedule(conn, "daily", "2026-02-01", dry_run=True)
+    assert any("timing has changed" in note for note in notes_on(preview)) == is_retimed
 
 
 def test_runs_from_before_causes_were_recorded_are_left_out(db, conn):

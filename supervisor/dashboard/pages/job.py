@@ -144,8 +144,8 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
     if job is None:
         raise RequestRefused(
             404,
-            f"There is no job {job_id}. It never existed, or it was deleted after SUPERVISOR_KEEP_HISTORY_DAYS (done) "
-            "or SUPERVISOR_KEEP_DEAD_DAYS (dead)."
+            f"There is no job {job_id}. It never existed, or it was deleted by an operator or after "
+            "SUPERVISOR_KEEP_HISTORY_DAYS (done) or SUPERVISOR_KEEP_DEAD_DAYS (dead)."
             + (" It may also belong to another database." if job_id >= id_ranges.SIZE else ""),
         )
     row, step_rows, mailbox = job.row, job.steps, job.mailbox

@@ -54,6 +54,8 @@ class Backfill(NamedTuple):
         cron, tz: The timing from which the times were computed.
         runs: Every scheduled time in the range, oldest first.
         unique_key: The unique key of the schedule's jobs. If there is one, they run one after another.
+        is_retimed: Whether the schedule had another timing at one of the new runs. A job may then have run at a
+            nearby time, under other idempotency keys.
     """
 
     schedule: str
@@ -61,6 +63,7 @@ class Backfill(NamedTuple):
     tz: str
     runs: list[BackfillRun]
     unique_key: str | None
+    is_retimed: bool = False
 
     @property
     def new_runs(self) -> list[BackfillRun]:
@@ -167,4 +170,4 @@ def _send(
     )  # fmt: skip
     zone = check_zone(tz)
     runs = [BackfillRun(tick.astimezone(zone), row[0], row[1], row[2]) for tick, row in zip(ticks, rows, strict=True)]
-    return Backfill(name, cron, tz, runs, rows[0][3])
+    return Backfill(name, cron, tz, runs, rows[0][3], any(row[4] for row in rows))

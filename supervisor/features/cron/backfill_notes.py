@@ -20,6 +20,11 @@ def notes_on(result: Backfill) -> list[str]:
             f"{count_with_noun(old, 'time is', 'times are')} older than the history, which cannot tell whether a job "
             "has already run then. Only the handler's idempotency keys prevent a second effect."
         )
+    if result.is_retimed:
+        notes.append(
+            "The schedule's timing has changed since some of these times. Runs under the earlier timing are not left "
+            "out, and had other idempotency keys, so their effects could be repeated."
+        )
     if failed := sum(run.known_as in ("dead", "cancelled") for run in result.runs):
         notes.append(
             f"{count_with_noun(failed, 'time has', 'times have')} a dead or cancelled job. To run such a job, retry it."
@@ -36,6 +41,7 @@ def summary_of(result: Backfill) -> str:
     """How many runs were enqueued, or would be, and how many are left out."""
     new = result.new_runs
     verb = "would enqueue" if new and new[0].job is None else "enqueued"
-    text = f"{verb} {count_with_noun(len(new), 'run', 'runs')} of {result.schedule} ({result.cron}, {result.tz})"
+    action = f"{verb} {count_with_noun(len(new), 'run', 'runs')}" if new else "no new runs"
+    text = f"{action} of {result.schedule} ({result.cron}, {result.tz})"
     left_out = len(result.runs) - len(new)
     return text + (f"; {count_with_noun(left_out, 'time has', 'times have')} a job already" if left_out else "")

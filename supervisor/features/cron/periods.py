@@ -40,7 +40,7 @@ def read_period(field: str, when: object, timetable: Timetable, now: datetime) -
     try:
         start, end = _local_bounds(when, now)
     except (ValueError, OverflowError):
-        raise InvalidSchedule(field, f"must be {_FORMS}, not {str(when)[:60]!r}") from None
+        raise InvalidSchedule(field, f"must be {_FORMS}, and exist in the calendar, not {str(when)[:60]!r}") from None
     if start.year not in _YEARS:
         raise InvalidSchedule(field, f"has the year {start.year}, must be {_YEARS[0]} to {_YEARS[-1]}")
     first = start.astimezone(UTC) if start.tzinfo else timetable.wall_time_to_utc(start)

@@ -1,4 +1,4 @@
--- 0063_backfill: the runs of a backfill that wait for their schedule's unique key.
+-- 0063_backfill: the runs of a backfill that wait for their schedule's unique key, and when a timing changed.
 --
 -- Placeholders  {schema} is the quoted schema name; nothing else is replaced.
 
@@ -8,3 +8,6 @@ create table {schema}.backfill_turn (
     tick       timestamptz not null
 );
 create index backfill_turn_order on {schema}.backfill_turn (unique_key, tick, job_id);
+
+-- When its cron expression or time zone was last changed.
+alter table {schema}.schedule add column retimed_at timestamptz;

@@ -84,11 +84,12 @@ $fn$;
 -- Params   p_cron, p_tz: the timing from which the ticks were computed. p_ticks: in order. p_dry_run: change nothing.
 -- Returns  a row for each tick, in order. job, status: the job that was known, or job alone: the new one. is_old: the tick
 --          has no known job, but is older than the history. unique_key: that of the jobs, the same in each row.
+--          is_retimed: the tick has no known job, but the schedule had another timing then.
 -- Locks    the schedule's row, except in a dry run.
 -- Rights   those of its owner, as for the other commands of operators.
 create or replace function {schema}.backfill_ticks(
     p_name text, p_cron text, p_tz text, p_ticks timestamptz[], p_by text, p_dry_run boolean
-) returns table (job bigint, status text, is_old boolean, unique_key text)
+) returns table (job bigint, status text, is_old boolean, unique_key text, is_retimed boolean)
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 declare
     v_row     {schema}.schedule := (select s from {schema}.schedule s where s.name = p_name);
@@ -126,7 +127,8 @@ begin
     loop
         status := v_run.status;
         job := case when status is not null then v_run.id end;
-        is_old := job is null and v_run.tick < v_horizon;
+        is_old := job is null and (v_run.tick < v_horizon or v_run.id is not null);
+        is_retimed := job is null and (v_run.tick < v_row.retimed_at) is true;
         if job is null and not p_dry_run then
             if v_run.id is not null then  -- retention has removed that job, but its cause still reserves the keys
                 perform {schema}.forget_causes(array[v_run.id]);

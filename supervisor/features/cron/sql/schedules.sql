@@ -78,7 +78,8 @@ begin
                jitter = excluded.jitter, revision = s.revision + 1,
                plan_from = case when (s.cron, s.tz) = (excluded.cron, excluded.tz) then s.plan_from end,
                next_at = case when coalesce(s.set_cron, s.cron) = coalesce(s.set_cron, excluded.cron)
-                               and coalesce(s.set_tz, s.tz) = coalesce(s.set_tz, excluded.tz) then s.next_at end
+                               and coalesce(s.set_tz, s.tz) = coalesce(s.set_tz, excluded.tz) then s.next_at end,
+               retimed_at = {cron.retimed_at(s, coalesce(s.set_cron, excluded.cron), coalesce(s.set_tz, excluded.tz))}
          where s.added_at is null  -- the name belongs to the application
         returning s.name)
     select coalesce(array_agg(w.name), '{}') into v_changed from written w;
@@ -402,6 +403,7 @@ begin
            set_missed = coalesce(set_schedule.missed, s.set_missed), set_at = clock_timestamp(), set_by = set_schedule.by,
            set_jitter = coalesce(extract(epoch from set_schedule.jitter), s.set_jitter),
            next_at = case when set_schedule.cron is null and set_schedule.tz is null then s.next_at end,
+           retimed_at = {cron.retimed_at(s, coalesce(set_schedule.cron, s.set_cron, s.cron), coalesce(set_schedule.tz, s.set_tz, s.tz))},
            plan_from = case when set_schedule.cron is null and set_schedule.tz is null then s.plan_from else clock_timestamp() end,
            problem = null, revision = s.revision + 1, updated_at = clock_timestamp()
      where s.name = v_row.name
@@ -425,6 +427,7 @@ begin
     update {schema}.schedule s
        set set_cron = null, set_tz = null, set_missed = null, set_jitter = null, set_at = null, set_by = null, problem = null,
            next_at = case when s.set_cron is null and s.set_tz is null then s.next_at end,
+           retimed_at = {cron.retimed_at(s, s.cron, s.tz)},
            plan_from = case when s.set_cron is null and s.set_tz is null then s.plan_from else clock_timestamp() end,
            revision = s.revision + 1, updated_at = clock_timestamp()
      where s.name = v_row.name and s.set_at is not null;
@@ -502,6 +505,7 @@ begin
            unique_key = excluded.unique_key, payload = excluded.payload, options = excluded.options, jitter = excluded.jitter, problem = null,
            updated_at = clock_timestamp(), revision = s.revision + 1,
            next_at = case when (s.cron, s.tz) = (excluded.cron, excluded.tz) then s.next_at end,
+           retimed_at = {cron.retimed_at(s, coalesce(s.set_cron, excluded.cron), coalesce(s.set_tz, excluded.tz))},
            plan_from = case when (s.cron, s.tz) = (excluded.cron, excluded.tz) then s.plan_from else excluded.plan_from end
      where s.added_at is not null
     returning s.revision = 1 into v_is_new;
