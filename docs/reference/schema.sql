@@ -458,6 +458,7 @@ create table migration (
     roles        text,
     as_release   text,
     skipped_0_6  boolean,
+    salt         uuid,
     primary key (version)
 );
 

@@ -21,7 +21,6 @@ from supervisor import (
     retry_jobs,
     workflow,
 )
-from supervisor.db.schema.migrate import migrate
 from supervisor.errors import JobsFailed
 from supervisor.schedules import add_schedule, run_schedule
 from supervisor.testing import drain
@@ -92,19 +91,20 @@ def billed(shop, tick=TICK):
 
 
 def test_a_scheduled_run_has_the_keys_of_its_tick_and_its_database(shop, server):
+    add_schedule(shop.conn, "first", "charge", cron="0 0 1 * *")
     with shop.lost():
         lost = billed(shop)
     assert billed(shop) == lost != billed(shop, TICK.replace(month=3))
-    unrelated = Database.create(server, migrated=False)
+    of_the_same_template = Database.create(server)
     try:
-        shop.conn = unrelated.connect()
-        migrate(unrelated.conninfo)
+        shop.conn = of_the_same_template.connect()
         assert billed(shop) != lost
     finally:
-        unrelated.drop()
+        of_the_same_template.drop()
 
 
 def test_a_copy_of_the_database_gets_its_own_keys_by_the_manual(shop):
+    add_schedule(shop.conn, "first", "charge", cron="0 0 1 * *")
     with shop.lost():
         original = billed(shop)
     [statement] = examples("reference/workflows.md", __file__)
@@ -263,6 +263,7 @@ def test_a_handler_sees_only_the_documented_headers(shop):
 
 @pytest.mark.parametrize("statement", [OLD_SUPERVISOR, "select supervisor.prepare_rollback()"])
 def test_no_keys_are_derived_while_release_0_10_could_run_the_job(db, shop, statement):
+    add_schedule(shop.conn, "first", "charge", cron="0 0 1 * *")
     db.execute(statement)
     with shop.lost():
         lost = billed(shop)

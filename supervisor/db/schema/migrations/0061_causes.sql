@@ -24,3 +24,6 @@ create table {schema}.cause (
 create index cause_parent on {schema}.cause (parent, (type = 'gather'), (job_id + 0)) where parent is not null;
 create unique index cause_seed on {schema}.cause (seed) where seed is not null;
 create index cause_check on {schema}.cause (check_at);
+
+-- In the row of version 1: what the keys of this database's scheduled runs are derived from.
+alter table {schema}.migration add column salt uuid;

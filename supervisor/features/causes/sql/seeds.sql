@@ -1,6 +1,6 @@
 -- Seeds: what the jobs that the queue creates derive their idempotency keys from.
 --
---   a scheduled run      the database, the schedule's name and the tick
+--   a scheduled run      the database's salt, the schedule's name and the tick
 --   a child job          its gather, its own kind and arguments (durable/journal/keys.py), and earlier repetitions
 --   a failure handler    the failed job, the sort of handler, and how many of that sort the job has had
 --
@@ -26,13 +26,21 @@ language sql immutable as $fn$
     select case when split_part(p_headers ->> {seed_header}, ' ', 1) = p_id::text then split_part(p_headers ->> {seed_header}, ' ', 2) end
 $fn$;
 
--- tick_seed: the seed of a schedule's run. Internal.
+-- choose_salt: give the database the random value that tells its scheduled runs from those of others. Internal.
 --
--- The time of the first migration identifies the database: a backup keeps it, and an unrelated database has another.
+-- It is chosen with the first schedule, not with the schema. So a backup has it, but a template for tenants does not.
+-- Rights   those of its owner.
+create or replace function {schema}.choose_salt() returns void
+language sql security definer set search_path = pg_catalog, pg_temp as $fn$
+    update {schema}.migration m set salt = gen_random_uuid()
+     where m.version = (select x.version from {schema}.migration x where x.version = 1 and x.salt is null for update skip locked)
+$fn$;
+
+-- tick_seed: the seed of a schedule's run. Internal.
 create or replace function {schema}.tick_seed(p_name text, p_tick timestamptz) returns uuid
 language sql stable as $fn$
-    select {schema}.seed_from(concat_ws(' ', 'schedule', {schema}.time_text(m.applied_at), {schema}.time_text(p_tick), p_name))
-      from {schema}.migration m order by m.version limit 1
+    select {schema}.seed_from('schedule ' || m.salt || ' ' || {schema}.time_text(p_tick) || ' ' || p_name)
+      from {schema}.migration m where m.version = 1
 $fn$;
 
 -- derives_keys: whether new jobs get seeds. Internal.

@@ -89,6 +89,7 @@ begin
            and not exists (select from jsonb_array_elements(v_defined) x where x ->> 'name' = s.name)
         returning s.name)
     select coalesce(array_agg(r.name), '{}') into v_retired from retired r;
+    perform {schema}.choose_salt() where exists (select from {schema}.schedule s order by s.name);
     return v_changed || v_retired;
 end
 $fn$;
@@ -198,6 +199,7 @@ begin
       from {schema}.enqueue_many(jsonb_build_array({schema}.schedule_job(p_row, jsonb_build_object(
                'schedule', p_row.name, 'tick', {schema}.tick_header(p_tick))) || p_options)) e;
     if created then
+        perform {schema}.choose_salt();  -- the schedule may be older than the upgrade
         perform {schema}.record_causes('schedule', p_row.name, p_tick, array[id], null, null, array[{schema}.tick_seed(p_row.name, p_tick)]);
     end if;
 end
@@ -513,6 +515,7 @@ begin
         raise exception 'name: % is a schedule that a handler declares', quote_literal(add_schedule.name) using errcode = '22023',
             hint = 'choose another name, or change that schedule with set_schedule';
     end if;
+    perform {schema}.choose_salt();
     if exists (select from {schema}.waiting) and current_setting('pg_supervisor.notify', true) is distinct from 'off' then
         perform pg_notify({channel}, '{"schedules": true}');
     end if;
