@@ -155,8 +155,11 @@ def confirm_and_run(
             total: int | None = len(jobs)
         else:
             start = adapter.run(paging.initial_cursor(schema))
+            wanted = jobs
+            if "due" in jobs.statuses:  # more jobs become due while the user reads the question
+                jobs = replace(jobs, only_ids=tuple(adapter.run(paging.count(schema, jobs, start, kept=None)).ids))
             matches = adapter.run(paging.count(schema, jobs, start, max_count=MAX_COUNTED, kept=_MAX_IDS_SHOWN))
-            _print_skipped(adapter, schema, jobs, matches, start)
+            _print_skipped(adapter, schema, wanted, matches, start)
             total = _confirm(command, matches, yes)
         show_progress = console.is_terminal and (total is None or total > paging.BATCH)
         with Progress(*columns, console=console, transient=True, disable=not show_progress) as progress:

@@ -59,6 +59,17 @@ def test_jobs_that_start_or_die_after_the_question_are_left_alone(db: Database, 
         assert (data["next"], data["done"], data["asked"]) == (None, 0, 0)
 
 
+def test_jobs_that_become_due_after_the_question_are_left_alone(db: Database, dashboard: Start) -> None:
+    enqueue(db, "k")
+    [later] = enqueue(db, "k", delay=3600)
+    page = dashboard()
+    assert "Jobs that become due from now on are not affected" in page.get("/jobs/all?order=delete&status=due").text
+    asked = page.json("/jobs/all?order=delete&status=due")
+    db.execute("update supervisor.job set run_at = now() + interval '1.1 s' where id = %s", [later])
+    db.wait_for("select count(*) from supervisor.job where run_at <= now()", 2)
+    assert (asked["matching"], finish(page, asked)["done"], ids(db, "queued")) == (1, 1, [later])
+
+
 def test_a_cancel_that_fails_half_way_says_how_far_it_is_and_goes_on(db: Database, dashboard: Start) -> None:
     running, first = enqueue(db, "k", count=2)
     others = enqueue(db, "k", queue="other", count=1000)

@@ -1,13 +1,19 @@
 """A command by filter undoes no decision: it retries no cancelled job or orphan, and deletes no compensation."""
 
+import sys
+
 import pytest
+import typer
 
 from supervisor import cancel_jobs, delete_jobs, retry_jobs
+from supervisor.cli.matching_jobs import confirm_and_run
+from supervisor.control.job_commands import CancelJobs, DeleteJobs, RescheduleJobs
+from supervisor.settings import Settings
 from tests.dashboard.conftest import dashboard  # noqa: F401
 from tests.e2e.test_cli import cli  # noqa: F401
 from tests.follow_ups.test_child_jobs import Trip, refunded
 from tests.follow_ups.test_dependent_work import own_registry  # noqa: F401
-from tests.support.jobs import dead
+from tests.support.jobs import dead, enqueue
 
 # ruff: noqa: F811 - the fixtures
 
@@ -104,3 +110,19 @@ def test_a_cancelled_compensation_has_been_given_up(db):
     cancel_jobs(trip.conn, kind="trip.compensate")
 
     assert delete_jobs(trip.conn, queue="default") == (4, 0)
+
+
+@pytest.mark.parametrize("due_count", [0, 2])
+@pytest.mark.parametrize("command", [CancelJobs(), DeleteJobs(), RescheduleJobs(delay_s=60)], ids=lambda one: one.name)
+def test_a_command_leaves_the_jobs_that_become_due_during_its_question(db, monkeypatch, command, due_count):
+    for _ in range(due_count):
+        enqueue(db, "k")
+    enqueue(db, "k", delay=3600)
+    monkeypatch.setattr(sys.stdin, "isatty", lambda: True)
+    monkeypatch.setattr(typer, "confirm", lambda *_, **__: db.execute("update supervisor.job set run_at = now()"))
+
+    result = confirm_and_run(
+        command, Settings(database_url=db.conninfo), command.select({"status": "due"}), yes=False, dry_run=False
+    )
+
+    assert result.done == due_count

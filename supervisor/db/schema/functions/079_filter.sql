@@ -81,7 +81,7 @@ language sql immutable as $fn$
                 -- waiting.
                 and (not {is_waiting} or exists (
                          select from {schema}.gated g where g.job_id = x.id and g.gate is not null and not {in_step} offset 0))
-             or {p_filter} -> 'status' ? 'due' and x.run_at <= statement_timestamp()
+             or {p_filter} -> 'status' ? 'due' and x.run_at <= least(statement_timestamp(), to_timestamp(({p_filter} ->> 'at')::bigint + 1))
              or {p_filter} -> 'status' ? 'waiting' and {is_waiting}))
         and (not {p_filter} ? 'at' or {p_filter} -> 'status' ? 'queued' or x.status = 'queued'
              or coalesce(x.finished_at, x.started_at, '-infinity') < to_timestamp(({p_filter} ->> 'at')::bigint + 1))
