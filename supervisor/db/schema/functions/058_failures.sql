@@ -22,6 +22,7 @@ declare
     v_number      constant text := '[[:alnum:]_]*[0-9][[:alnum:]_.:+-]*';
 begin
     -- These regular expressions avoid capture groups and bounded repeats where they can, which are ten times slower.
+    -- `[h]ttp` keeps SQLAlchemy from reading a parameter after the colon.
     type := split_part(v_line, ':', 1);
     if length(type) > 100 or type !~ '^[A-Za-z_][A-Za-z0-9_.]*$' then
         type := '';
@@ -29,7 +30,7 @@ begin
     message := ltrim(substr(v_line, length(type) + 1), ': ');
     if message ~ '[345][0-9][0-9]' then
         message := regexp_replace(message,
-            '((?:http(?:/[0-9.]+)?|status|code|error|response|returned|responded with|got)[ :=''"(\[]+'
+            '((?:[h]ttp(?:/[0-9.]+)?|status|code|error|response|returned|responded with|got)[ :=''"(\[]+'
             || case when type ~* 'http|status|api|response' then '|^)' else ')' end
             || '(30[0-8]|4[0-5][0-9]|5[0-2][0-9])(?![0-9a-z_]|[.:-][0-9])', E'\\1\n\\2\n', 'i');
     end if;

@@ -21,7 +21,7 @@ update {schema}.failed_job f
           join {schema}.failed_job x on x.job_id = d.id
          cross join string_to_array(regexp_replace(
                    ltrim(substr(left(split_part(d.last_error, E'\n', 1), 400), length(x.type) + 1), ': '),
-                   '((?:http(?:/[0-9.]+)?|status|code|error|response|returned|responded with|got)[ :=''"(\[]+'
+                   '((?:[h]ttp(?:/[0-9.]+)?|status|code|error|response|returned|responded with|got)[ :=''"(\[]+'
                    || case when x.type ~* 'http|status|api|response' then '|^)' else ')' end
                    || '(30[0-8]|4[0-5][0-9]|5[0-2][0-9])(?![0-9a-z_]|[.:-][0-9])', E'\\1\n\\2\n', 'i'), E'\n') as parts
          where cardinality(parts) = 3) n
