@@ -11,6 +11,7 @@ reading the result (results.py).
 
 from __future__ import annotations
 
+import json
 from asyncio import CancelledError
 from collections.abc import Callable
 from inspect import iscoroutinefunction
@@ -112,7 +113,7 @@ def _sender(task: Task[..., Any]) -> type:
 
 def _running_result(task: Task[..., Any], job: Job, args: list[Any], kwargs: dict[str, Any]) -> TaskResult[..., Any]:
     database = worker_database() or queue_alias() if len(connections.settings) > 1 else DEFAULT_DB_ALIAS
-    secret = job.headers.get(RESULT_ID_HEADER)
+    secret = json.loads(run.job.headers).get(RESULT_ID_HEADER) if (run := _run_of(job)) else None
     return new_result(
         task, database, job.id, args, kwargs, secret=secret, enqueued_at=job.created_at, attempts=job.attempt
     )

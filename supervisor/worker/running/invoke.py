@@ -35,6 +35,7 @@ from supervisor.errors import LeaseLost
 from supervisor.model.claims import ClaimedJob
 from supervisor.model.handler import Handler, Job
 from supervisor.model.hooks import hooks
+from supervisor.model.inherited import RESULT_ID_HEADER
 from supervisor.model.job_timeout import effective_timeout
 from supervisor.model.outcome import COMMITTED, RECYCLED, REJECTED, WORKER_FROZEN_ERROR, Outcome
 from supervisor.model.retry_on import apply_retry_rules
@@ -61,6 +62,7 @@ def job_of(job: ClaimedJob, deadline: float | None, services: RunServices) -> Jo
     created_at = datetime.fromtimestamp(job.created_at, UTC)
     if headers := json.loads(job.headers) if job.headers != "{}" else {}:
         headers.pop(SEED_HEADER, None)
+        headers.pop(RESULT_ID_HEADER, None)
     return Job(
         id=job.id,
         kind=job.kind,
