@@ -24,7 +24,6 @@ from supervisor.errors import InvalidJob
 from supervisor.model.job_options import check_seconds
 from supervisor.model.options import check_tags
 from supervisor.model.payload import check_key, check_name, check_text, encode_value, parse_json
-from supervisor.model.result_ids import ResultId
 from supervisor.model.steps import WAIT_STEP_KINDS
 from supervisor.runtime.durations import parse_seconds
 
@@ -93,6 +92,8 @@ def _check_id(name: str, value: object) -> int:
 
 
 def _read_id(text: str) -> object:
+    from supervisor.model.result_ids import ResultId  # a worker reads no filters
+
     if (parts := ResultId.parse(text)) is not None and parts.database is None:
         return parts.job_id
     return int(text) if text.isascii() and text.isdigit() else text

@@ -24,7 +24,6 @@ from supervisor.model.outcome import Outcome
 from supervisor.runtime import log
 from supervisor.wire.messages import Message, NeedStates
 from supervisor.wire.worker_config import WorkerConfig
-from supervisor.worker.frameworks import orm_statements
 
 if TYPE_CHECKING:
     from supervisor.worker.state.run import Run, RunKey
@@ -55,6 +54,8 @@ class WorkerFeatures:
         """Called after the application's start hooks, before the first claim."""
         answer_requests(stack_socket, running)
         if any(handler.is_workflow or handler.expects_steps for handler in registry().values()):
+            from supervisor.worker.frameworks import orm_statements  # only steps need it
+
             orm_statements.watch_sqlalchemy()
 
     def on_message(self, message: Message) -> None:

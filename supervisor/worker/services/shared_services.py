@@ -19,7 +19,7 @@ from supervisor.model.handler import Handler
 from supervisor.model.hooks import Hooks, StartHook
 from supervisor.model.run_services import LibraryTransactionFactory
 from supervisor.patches import sync_to_async
-from supervisor.worker.frameworks import ORM_MODULE, frameworks, orm_statements
+from supervisor.worker.frameworks import ORM_MODULE, frameworks
 from supervisor.worker.frameworks.connections import atomic_blocks, close_all_connections
 from supervisor.worker.hooks.running_hooks import RunningHooks
 from supervisor.worker.hooks.tracing import Traces
@@ -149,6 +149,8 @@ class SharedServices:
 
     def watch_statements(self) -> None:
         """Make ORMs report their statements to workflows."""
+        from supervisor.worker.frameworks import orm_statements  # only steps need it
+
         orm_statements.watch_django()
         if self.steps.in_test:  # a worker has done this before its first job
             orm_statements.watch_sqlalchemy()
