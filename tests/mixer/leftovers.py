@@ -6,7 +6,17 @@ from typing import Final
 from tests.support.database import Database
 from tests.support.queue import pruning
 
-EMPTY: Final = ("job", "gate_note", "need", "need_job", "awaited", "key_hold", "set_aside", "kind_parking")
+EMPTY: Final = (
+    "job",
+    "gate_note",
+    "need",
+    "need_job",
+    "awaited",
+    "key_hold",
+    "set_aside",
+    "kind_parking",
+    "backfill_turn",
+)
 """The service empties these by itself."""
 WITH_DEAD_JOBS: Final = {"gated": "job_id", "step": "job_id", "past_step": "job_id", "job_after": "child"}
 """These keep rows of dead and cancelled jobs, for a retry. The column names the job."""
@@ -14,6 +24,7 @@ FOR_A_TIME: Final = {
     "dead_letter": "finished_at", "failed_job": "at", "result": "expires_at", "run_log": "expires_at",
     "signal": "expires_at", "unique_hold": "until", "rate": "until", "rate_owed": "until", "need_site": "at",
     "message": "check_at", "stream_part": "expires_at", "stack": "at", "celery_state": "expires_at",
+    "cause": "check_at",
 }  # fmt: skip
 """These are pruned by the time in this column."""
 WITH_PARTS: Final = ("stream_event",)
@@ -43,11 +54,17 @@ def leftovers(db: Database, deadline_s: float) -> list[str]:
         found += _rows(db, table, f"{column} not in (select id from supervisor.dead_letter)")
     db.execute("update supervisor.history set payload = null")  # a message that was not received stays as long
     db.execute(
-        "delete from supervisor.history where id in (select job_id from supervisor.stream_part)"
-    )  # as a day later
+        "delete from supervisor.history "
+        "where id in (select job_id from supervisor.stream_part union select job_id from supervisor.cause)"
+    )  # as when the history has had its time
     for table, column in FOR_A_TIME.items():
         db.execute(f"update supervisor.{table} set {column} = {column} - interval '100 days'")
     for _ in range(2):  # a row may have to wait for another one, which the same call removes later
+        while db.value(pruning(limit=100000)):
+            pass
+    causes = None
+    while causes != (causes := db.value("select count(*) from supervisor.cause")):  # one generation goes each day
+        db.execute("update supervisor.cause set check_at = check_at - interval '100 days'")
         while db.value(pruning(limit=100000)):
             pass
     return found + [row for table in (*EMPTY, *WITH_DEAD_JOBS, *FOR_A_TIME, *WITH_PARTS) for row in _rows(db, table)]
