@@ -94,10 +94,11 @@ def test_a_route_outside_of_task_queues_needs_a_choice(db):
         ("amqp://old", {"message_ttl": 60}, 60),
         ("supervisor://", {"queue_arguments": {"x-message-ttl": 0}}, 1),
         ("redis://old", {"message_ttl": 60}, None),
-        ("amqp://old", {"queue_arguments": {"x-message-ttl": 60_000, "x-dead-letter-exchange": "later"}}, None),
+        ("amqp://other", {"queue_arguments": {"x-message-ttl": 60_000, "x-dead-letter-exchange": "later"}}, None),
     ],
 )
 def test_a_task_must_start_within_the_ttl_that_its_broker_applied(db, url, options, seconds):
+    """Each case has its own URL, because kombu declares a queue once for each broker."""
     conf = {**shop.SETTINGS, "broker_url": url, "task_queues": [Queue("celery", **options)]}
     with Celery("ttl", set_as_current=False, fixups=[], changes=conf) as app:
         app.send_task("add", (1, 1), countdown=600)

@@ -7,6 +7,7 @@ import pytest
 from supervisor import Cron, Job, SyncJob, handler, workflow
 from supervisor.db.schema.test_databases import delete_all_jobs
 from supervisor.errors import InvalidJob
+from supervisor.model.handler import _registry
 from supervisor.schedules import add_schedule, next_ticks, pause_schedule, remove_schedule, set_schedule
 from supervisor.testing import drain
 from tests.cron.test_sql import declare
@@ -131,6 +132,7 @@ def test_too_many_runs_and_unknown_names_are_errors(conn, seen):
 
 
 async def test_all_schedules_fire_on_an_async_connection(db, seen):
+    _registry.clear()  # other modules have declared schedules that fire each second
     cron, ticks = daily()
     recorder(seen, "s.bill", cron=cron, queue="only")
     async with await db.aconnect() as conn:
