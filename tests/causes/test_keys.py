@@ -29,7 +29,10 @@ from tests.support.database import Database
 from tests.support.pages import examples
 
 TICK = datetime(2026, 2, 1, tzinfo=UTC)
-FIRE = "select (supervisor.enqueue_tick(s, %s, '{}')).id from supervisor.schedule s where s.name = 'bill:7'"
+FIRE = (
+    "select e.id from supervisor.schedule s, supervisor.enqueue_ticks(s, array[%s::timestamptz], '{}') e"
+    " where s.name = 'bill:7'"
+)
 OLD_SUPERVISOR = (
     "insert into supervisor.parent (id, name, host, pid, version, state, expires_at)"
     " values (1, 'old', 'h', 1, '0.10.0', 'running', now() - interval '1 minute')"

@@ -96,7 +96,10 @@ declare
     v_earlier jsonb;  -- ids by tick
     v_horizon timestamptz;
     v_job     jsonb;
-    v_run     record;
+    v_ids     bigint[];       -- for each tick, the job that it has had
+    v_states  text[];         -- for each tick, that job's status, if it is still known
+    v_missing timestamptz[];  -- the ticks without a known job
+    v_added   bigint[];       -- their new jobs
 begin
     -- This may take a while, and its result cannot change, so the schedule is not locked yet.
     select jsonb_object_agg({schema}.tick_header(r.tick), r.id) filter (where r.id is not null), max(r.tick) filter (where r.id is null)
@@ -113,33 +116,31 @@ begin
         raise exception 'ticks must be at most {max_backfill_ticks} times in the past' using errcode = '22023';
     end if;
     v_job := {schema}.manual_job(v_row);
-    unique_key := v_job ->> 'unique_key';
     v_horizon := greatest(v_horizon, {schema}.history_horizon(v_row, coalesce(v_job ->> 'queue', {default_queue})));
     v_row.options := v_row.options || jsonb_build_object('headers', coalesce(v_row.options -> 'headers', '{}')
                                                                     || jsonb_strip_nulls(jsonb_build_object('backfill', true, 'run_by', p_by)));
-    for v_run in
-        with runs as materialized (
-            select t.tick, t.ord, coalesce({schema}.job_of_tick(p_name, t.tick), (v_earlier -> {schema}.tick_header(t.tick))::bigint) as id
-              from unnest(p_ticks) with ordinality as t (tick, ord)),
-        statuses as materialized (
-            select jsonb_object_agg(j.id, j.status) as by_id from {schema}.jobs_of(array(select r.id from runs r where r.id is not null)) j)
-        select r.tick, r.id, s.by_id ->> r.id::text as status from runs r, statuses s order by r.ord
-    loop
-        status := v_run.status;
-        job := case when status is not null then v_run.id end;
-        is_old := job is null and (v_run.tick < v_horizon or v_run.id is not null);
-        is_retimed := job is null and (v_run.tick < v_row.retimed_at) is true;
-        if job is null and not p_dry_run then
-            if v_run.id is not null then  -- retention has removed that job, but its cause still reserves the keys
-                perform {schema}.forget_causes(array[v_run.id]);
-            end if;
-            job := ({schema}.enqueue_tick(v_row, v_run.tick, {schema}.without_unique_key(v_job) || '{"start_within": null}')).id;
-            if unique_key is not null then
-                insert into {schema}.backfill_turn (job_id, unique_key, tick) values (job, v_job ->> 'unique_key', v_run.tick);
-                perform {schema}.await_turns(array[job]);
-            end if;
+    with runs as materialized (
+        select t.tick, t.ord, coalesce({schema}.job_of_tick(p_name, t.tick), (v_earlier -> {schema}.tick_header(t.tick))::bigint) as id
+          from unnest(p_ticks) with ordinality as t (tick, ord)),
+    statuses as materialized (
+        select jsonb_object_agg(j.id, j.status) as by_id from {schema}.jobs_of(array(select r.id from runs r where r.id is not null)) j)
+    select array_agg(r.id order by r.ord), array_agg(s.by_id ->> r.id::text order by r.ord),
+           array_agg(r.tick order by r.ord) filter (where s.by_id ->> r.id::text is null)
+      into v_ids, v_states, v_missing from runs r, statuses s;
+    if v_missing is not null and not p_dry_run then
+        -- Retention has removed these jobs, but their causes still reserve the keys.
+        perform {schema}.forget_causes(array(select r.id from unnest(v_ids, v_states) as r (id, state) where r.id is not null and r.state is null));
+        v_added := array(select e.id from {schema}.enqueue_ticks(v_row, v_missing, {schema}.without_unique_key(v_job) || '{"start_within": null}') e);
+        if v_job ->> 'unique_key' is not null then
+            insert into {schema}.backfill_turn (job_id, unique_key, tick)
+            select a.id, v_job ->> 'unique_key', a.tick from unnest(v_added, v_missing) as a (id, tick);
+            perform {schema}.await_turns(v_added);
         end if;
-        return next;
-    end loop;
+    end if;
+    return query
+    select case when r.state is null then v_added[array_position(v_missing, r.tick)] else r.id end, r.state,
+           r.state is null and (r.tick < v_horizon or r.id is not null), v_job ->> 'unique_key',
+           r.state is null and (r.tick < v_row.retimed_at) is true
+      from unnest(p_ticks, v_ids, v_states) with ordinality as r (tick, id, state, ord) order by r.ord;
 end
 $fn$;

@@ -188,20 +188,27 @@ language sql immutable as $fn$
     select make_interval(secs => nullif(coalesce(p_row.set_jitter, p_row.jitter), 0) * (hashtextextended(p_row.name, 0) & 1048575) / 1048576)
 $fn$;
 
--- enqueue_tick: enqueue a schedule's job for one of its times. Internal; the caller has locked the schedule's row.
+-- enqueue_ticks: enqueue a schedule's job for each of these times. Internal; the caller has locked the schedule's row.
 --
--- Params   p_options: added to the job, in the format of enqueue_many.
--- Returns  as enqueue.
-create or replace function {schema}.enqueue_tick(p_row {schema}.schedule, p_tick timestamptz, p_options jsonb, out id bigint, out created boolean)
+-- Params   p_options: added to each job, in the format of enqueue_many.
+-- Returns  a row for each tick, in order, as enqueue.
+create or replace function {schema}.enqueue_ticks(p_row {schema}.schedule, p_ticks timestamptz[], p_options jsonb)
+returns table (id bigint, created boolean)
 language plpgsql as $fn$
+declare
+    c_jobs constant jsonb := (
+        select jsonb_agg({schema}.schedule_job(p_row, jsonb_build_object('schedule', p_row.name, 'tick', {schema}.tick_header(t.tick)))
+                         || p_options order by t.ord)
+          from unnest(p_ticks) with ordinality as t (tick, ord));
+    v_tick timestamptz;
 begin
-    select e.id, e.created into id, created
-      from {schema}.enqueue_many(jsonb_build_array({schema}.schedule_job(p_row, jsonb_build_object(
-               'schedule', p_row.name, 'tick', {schema}.tick_header(p_tick))) || p_options)) e;
-    if created then
-        perform {schema}.choose_salt();  -- the schedule may be older than the upgrade
-        perform {schema}.record_causes('schedule', p_row.name, p_tick, array[id], null, null, array[{schema}.tick_seed(p_row.name, p_tick)]);
-    end if;
+    for id, created, v_tick in select e.id, e.created, p_ticks[e.ord] from {schema}.enqueue_many(c_jobs) e order by e.ord loop
+        if created then
+            perform {schema}.choose_salt();  -- the schedule may be older than the upgrade
+            perform {schema}.record_causes('schedule', p_row.name, v_tick, array[id], null, null, array[{schema}.tick_seed(p_row.name, v_tick)]);
+        end if;
+        return next;
+    end loop;
 end
 $fn$;
 
@@ -218,7 +225,7 @@ begin
     if {schema}.job_of_tick(p_row.name, p_tick) is not null then
         return;
     end if;
-    select e.id, e.created into id, created from {schema}.enqueue_tick(p_row, p_tick, c_options) e;
+    select e.id, e.created into id, created from {schema}.enqueue_ticks(p_row, array[p_tick], c_options) e;
     if not created then
         v_successor := {schema}.enqueue_behind_backfill(p_row, p_tick, c_options);
         id := coalesce(v_successor, id);

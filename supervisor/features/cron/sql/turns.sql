@@ -8,7 +8,7 @@
 --                  goes before the rest of the backfill.
 -- Elsewhere        successors (features/keys/sql/successors.sql).
 
--- without_unique_key: the options of a completed job without its unique key, for enqueue_tick. Internal.
+-- without_unique_key: the options of a completed job without its unique key, for enqueue_ticks. Internal.
 create or replace function {schema}.without_unique_key(p_job jsonb) returns jsonb
 language sql immutable as $fn$
     select p_job - 'headers' || '{"as_given": true, "unique_key": null, "unique_for": null, "unique_states": null, "max_delay": null}'
@@ -83,7 +83,7 @@ begin
     end if;
     v_states := (select array_agg(s) || case when not bool_or(s = 'queued') then array['queued'] end
                    from jsonb_array_elements_text(nullif(c_job -> 'unique_states', 'null')) s);
-    v_id := ({schema}.enqueue_tick(p_row, p_tick, {schema}.without_unique_key(c_job) || p_options)).id;
+    select e.id into v_id from {schema}.enqueue_ticks(p_row, array[p_tick], {schema}.without_unique_key(c_job) || p_options) e;
     if not {schema}.hold_key(c_key, v_id, p_row.kind, (select j.created_at from {schema}.job j where j.id = v_id),
                              make_interval(secs => (c_job ->> 'unique_for')::float8), v_states, null) then
         raise sqlstate 'QS003';  -- another job has become the successor, so this run is a duplicate after all
