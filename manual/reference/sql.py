@@ -89,6 +89,7 @@ RELATIONS: Final = {
         ("set_at, paused_at", _TIME, "When it was overridden, and when it was paused."),
         ("set_by, paused_by", "text", "Who overrode it, and who paused it."),
         ("retired_at", _TIME, "When it was retired because no running supervisor declares it."),
+        ("retimed_at", _TIME, "When its timing was last changed."),
         ("revision", "bigint", "A counter that increases whenever the schedule is changed."),
         ("next_at", _TIME, "Its next scheduled time. Null until a supervisor has computed it."),
         ("plan_from", _TIME, "The time from which `next_at` will be computed."),
