@@ -46,6 +46,7 @@ class HostedRun(Protocol):
     finishing_conn: Any
 
     # It sets these:
+    awaits_journal: bool
     suspend_outcome: Outcome | None
     handled_failed_step: str | None
     diverged: bool

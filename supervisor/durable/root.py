@@ -109,7 +109,9 @@ class Root:
         try:
             try:
                 if self._has_history:
+                    self._run.awaits_journal = True
                     await self._read_first(coroutine.close)
+                    self._run.awaits_journal = False
                 value = await follow(root, coroutine)
                 if self._may_leave_tasks:
                     await asyncio.sleep(0)  # so that its step is refused while that can still fail the job
@@ -152,7 +154,9 @@ class Root:
         try:
             try:
                 if self._has_history and asyncio._get_running_loop() is None:
+                    self._run.awaits_journal = True
                     self._host.steps.finish(self._read_first())
+                    self._run.awaits_journal = False
                 value = call()
             except BaseException as error:
                 if isinstance(error, Exception):

@@ -1,11 +1,13 @@
 """A job goes where it can make progress: to an idle interpreter, and not into a line for connections."""
 
+import asyncio
 import math
 from collections import Counter
 from pathlib import Path
 
 import pytest
 
+from supervisor.durable.worker.step_store import StepStore
 from supervisor.model.claims import Lane, mark_at
 from supervisor.queues import set_queue
 from supervisor.worker.pacing import rule
@@ -33,6 +35,35 @@ def test_the_first_burst_of_computing_jobs_is_spread_over_the_workers(db, servic
     enqueue(db, kind, {"seconds": SECONDS, "notes": str(open_dir / "notes")}, count=6)
     found = shares(db, open_dir / "notes")
     assert (len(found), max(found) <= 3) == (3, True), found
+
+
+@pytest.mark.parametrize("kind", ["p.workflow", "p.async_workflow"])
+@pytest.mark.parametrize(("claims", "statement"), [(0, "store"), (1, "load"), (1, "store")])
+async def test_a_wait_for_the_journal_before_the_first_step_lets_no_further_job_start(
+    db, monkeypatch, kind, claims, statement
+):
+    """A worker's first statement for steps is slow, because it also opens a connection."""
+    monkeypatch.setattr(rule, "RECENT_S", math.inf)
+    send_batch, is_sending, may_send = StepStore._send_batch, asyncio.Event(), asyncio.Event()
+
+    async def send_late(store, batch):
+        if batch[0].method == statement:
+            is_sending.set()
+            await may_send.wait()
+        await send_batch(store, batch)
+
+    monkeypatch.setattr(StepStore, "_send_batch", send_late)
+    enqueue(db, kind)
+    db.execute("update supervisor.job set claims = %s", [claims])
+    async with inside.worker(db.conninfo, prefetch=None) as one:
+        try:
+            await asyncio.wait_for(is_sending.wait(), 60)
+            for _ in range(5):
+                await asyncio.sleep(rule.PERIOD_S)
+                assert not one.can_claim()
+        finally:
+            may_send.set()
+        await wait_until_async(lambda: db.statuses() == {"done": 1}, 60)
 
 
 @pytest.mark.timeout(300)

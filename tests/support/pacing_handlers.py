@@ -37,6 +37,11 @@ def in_step(job: Job, seconds: float = 0.0, notes: str | None = None) -> None:
     job.step("burn", burn, seconds, notes)
 
 
+@handler("p.async_workflow")
+async def in_async_step(job: Job) -> None:
+    await job.step("burn", burn, 0.0, None)
+
+
 @handler("p.empty")
 async def empty() -> None:
     pass

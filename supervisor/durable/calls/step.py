@@ -99,7 +99,11 @@ class StepFunction:
         receiver = steps.enter(call)
         try:
             if (scheduling := sequential.schedule_call(steps.conductor, call)) is not None:
-                await self._at_conductor(scheduling)
+                steps.run.awaits_journal = not steps.calls.any_ended
+                try:
+                    await self._at_conductor(scheduling)
+                finally:
+                    steps.run.awaits_journal = False
             elif call.delivered and steps.should_yield_loop(call):
                 await asyncio.sleep(0)
             value, is_replayed = None, call.delivered

@@ -32,11 +32,12 @@ _StepCall = tuple[str, str]
 class StepCalls:
     """The calls of step functions in one run."""
 
-    __slots__ = ("_failed", "_last_call", "_succeeded", "replayed")
+    __slots__ = ("_failed", "_last_call", "_succeeded", "any_ended", "replayed")
 
     def __init__(self) -> None:
         self.replayed = False
         """Whether the run found recorded steps, in which case an earlier run may have made the calls."""
+        self.any_ended = False
         self._succeeded: dict[_StepCall, float] = {}
         self._failed: dict[_StepCall, tuple[bool, bool]] = {}
         self._last_call: tuple[_StepCall | None, float] = (None, 0.0)
@@ -54,7 +55,7 @@ class StepCalls:
         """
         call = (name, _name_of(function))
         now = time.monotonic()
-        self._last_call = (call, now)
+        self._last_call, self.any_ended = (call, now), True
         if self._failed:
             self._failed = {failure: rank for failure, rank in self._failed.items() if _site(failure) != _site(call)}
         if error is None:

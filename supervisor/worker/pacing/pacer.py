@@ -230,9 +230,11 @@ class Pacer:
         paced = [running[key] for key in interpreter.recent_jobs]
         paced = paced or [run for run in running.values() if run.job.kind in interpreter.heavy]
         # Until a wait for a connection has lasted long enough to set a limit, more jobs would only join it,
-        # unless they have something else to do first.
+        # unless they have something else to do first. A job that waits for its journal has yet to show what it does.
         unlimited = waits_s.keys() - self.connections.limits if waits_s else ()
-        undecided = any(run.job.kind in unlimited and leads_s[run.job.kind] < LONG_WAIT_S for run in paced)
+        undecided = any(
+            run.awaits_journal or (run.job.kind in unlimited and leads_s[run.job.kind] < LONG_WAIT_S) for run in paced
+        )
         interpreter.observed(now, is_busy=undecided or self.meter.is_busy_with(paced, used))
 
     def _learn_from_running(self, computing: list[Run]) -> None:

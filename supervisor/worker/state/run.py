@@ -86,6 +86,7 @@ class Run:
     __slots__ = (
         "_batch_key",
         "awaited_task",
+        "awaits_journal",
         "batch_runs",
         "conn",
         "context",
@@ -176,6 +177,8 @@ class Run:
         """The last reading of that thread's processor time."""
         self.is_admitted_by_pacing = False
         """Whether pacing allowed its start when it was claimed."""
+        self.awaits_journal = False
+        """Whether it waits for its steps to be read or recorded, before the function of any step has run."""
         self.start_recorded = False
         """Whether the database knows that it may have started (running/start_recorder.py)."""
         self.start_record_wait_s = 0.0
