@@ -138,6 +138,11 @@ def test_a_step_that_times_out_is_tried_again_and_replays_see_its_error(stage, i
 def test_a_transaction_that_takes_too_long_is_rolled_back(stage, in_handler, hangs):
     stage.conn.execute("create table booked (n int)")
     statement = "select pg_sleep(600)" if hangs == "in a statement" else "select"
+    limits, tried = (0.1, 1, 10), []  # on a busy machine, the time can be up before the transaction has begun
+
+    def began(limit):
+        tried.append(limit)
+        return bool(stage.effects)
 
     def wait(job):
         while not job.cancelled:
@@ -152,8 +157,11 @@ def test_a_transaction_that_takes_too_long_is_rolled_back(stage, in_handler, han
         async def book(conn):
             await conn.execute("insert into booked values (2)")
 
-        with pytest.raises(StepTimeout) as caught:
-            await job.step_transaction("book", hang, timeout=0.1)
+        for limit in limits:
+            with pytest.raises(StepTimeout) as caught:
+                await job.step_transaction("book", hang, timeout=limit)
+            if await job.step("began", began, limit):
+                break
         await job.step_transaction("book", book, timeout=600)
         await job.sleep("rest", DAY)
         return [str(caught.value), job.cancelled]
@@ -167,14 +175,17 @@ def test_a_transaction_that_takes_too_long_is_rolled_back(stage, in_handler, han
         def book(conn):
             conn.execute("insert into booked values (2)")
 
-        with pytest.raises(StepTimeout) as caught:
-            job.step_transaction("book", hang, timeout=0.1)
+        for limit in limits:
+            with pytest.raises(StepTimeout) as caught:
+                job.step_transaction("book", hang, timeout=limit)
+            if job.step("began", began, limit):
+                break
         job.step_transaction("book", book, timeout=600)
         job.sleep("rest", DAY)
         return [str(caught.value), job.cancelled]
 
     stage.play(order if in_handler == "async" else plainly)
-    assert stage.result == ["step 'book' took longer than its timeout of 0.1 s", False]
+    assert stage.result == [f"step 'book' took longer than its timeout of {tried[-1]} s", False]
     assert (stage.effects, stage.conn.execute("select n from booked").fetchall()) == (["began"], [(2,)])
 
 

@@ -84,7 +84,6 @@ def test_a_task_stores_its_own_marks_and_none_of_another_job(subject, way):
 
     [stored] = subject.results()
     assert stored.pop("supervisor-inherited", None) == (["tenant"] if way == "hook" else None)
-    assert bool(stored.pop("supervisor-result-id", None)) == (way != "new_job")
     assert stored == {"supervisor-declared-timeout": "true", "tenant": "a"}
 
 
