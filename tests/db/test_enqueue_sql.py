@@ -270,6 +270,45 @@ def test_a_cancel_of_many_and_a_bulk_enqueue_that_replaces_them_cannot_deadlock(
         assert cancelling.result(30) == [(first, "cancelled"), (later, "cancelled")]
 
 
+def test_a_bulk_enqueue_starts_over_if_it_meets_a_session_that_locks_in_another_order(db, conn):
+    """As a claim does, in the rare case that the server makes it wait."""
+    a, b, c = (enqueue(conn, unique_key=key)[0] for key in "abc")
+    gate, other = db.connect(autocommit=False), db.connect()
+    gate.execute("select from supervisor.job where id = %s for update", [b])
+    bulk = [{"kind": "k", "unique_key": key, "on_conflict": "replace"} for key in "abc"]
+    has_looked_for_a_deadlock = """select count(*) from pg_locks where pid = %s and not granted
+        and waitstart < clock_timestamp() - 2 * current_setting('deadlock_timeout')::interval"""
+    with ThreadPoolExecutor(2) as pool:
+        replacing = pool.submit(many, conn, bulk)
+        db.wait_for(
+            "select wait_event_type from pg_stat_activity where pid = %s", "Lock", params=[conn.info.backend_pid]
+        )
+        locking = pool.submit(
+            other.execute, f"select from supervisor.job where id in ({a}, {c}) order by id desc for update"
+        )
+        db.wait_for(has_looked_for_a_deadlock, 1, params=[other.info.backend_pid])
+        gate.rollback()
+        assert replacing.result(30) == [(a, False), (b, False), (c, False)]
+        assert locking.result(30).rowcount == 2
+
+
+def test_a_producer_that_comes_second_to_a_running_job_does_not_keep_the_keys_row_locked(db, conn):
+    """It goes on to lock the first one's successor, and whoever has that lock needs the row next."""
+    enqueue(conn, unique_key="a")
+    Holder(db).claim(1)
+    first, second = db.connect(autocommit=False), db.connect(autocommit=False)
+    [successor] = enqueue(first, unique_key="a", on_conflict="replace")
+    db.execute("select supervisor.cancel_job(array(select id from supervisor.job))")
+    with ThreadPoolExecutor(1) as pool:
+        skipping = pool.submit(enqueue, second, unique_key="a", on_conflict="skip")
+        db.wait_for(
+            "select wait_event_type from pg_stat_activity where pid = %s", "Lock", params=[second.info.backend_pid]
+        )
+        first.commit()
+        assert skipping.result(30) == [successor]
+    assert db.rows("select job_id from supervisor.unique_hold for update skip locked") == [(successor,)]
+
+
 @pytest.mark.pg("15", "16", "18")
 def test_bulk_enqueues_with_keys_in_common_workers_and_operators_never_deadlock(db: Database) -> None:
     """Keys are locked one by one in the order of keys. Running jobs are locked in the order of ids.

@@ -188,9 +188,15 @@ begin
                 exit when v_refusal is not null;
             end if;
             v_id := coalesce(v_id, nextval('{schema}.job_id_seq'));
-            continue when not {schema}.hold_key(
-                p.unique_key, v_id, p.kind, p.created_at, p.unique_for,
-                case when 'queued' <> all (p.unique_states) then p.unique_states || array['queued'] else p.unique_states end, v_holder);
+            begin
+                if not {schema}.hold_key(
+                    p.unique_key, v_id, p.kind, p.created_at, p.unique_for,
+                    case when 'queued' <> all (p.unique_states) then p.unique_states || array['queued'] else p.unique_states end, v_holder) then
+                    raise exception 'another successor' using errcode = 'QS003';
+                end if;
+            exception when sqlstate 'QS003' then  -- release the key's row, because a replacement locks the job before it
+                continue;
+            end;
             insert into {schema}.job (id, run_at, gated, {new_columns}, {column_option_names})
             values (v_id, v_run_at, nullif(p_gated, false), {p.new_columns}, {p.column_option_stored});
             {seam.inserted(v_id, p, p_gated, p_gate)}

@@ -177,7 +177,7 @@ begin
                     raise;
                 end if;
                 v_all_new := false;
-            when sqlstate 'QS003' then
+            when sqlstate 'QS003' or deadlock_detected then
                 ids := null;
                 queues := null;
                 priorities := null;
@@ -219,7 +219,8 @@ $fn$;
 --          "unique_key": [...]}}`. A key in `each` must also be set in `like`, and overrides it. An unknown option is an error.
 -- Returns  one row per job, with its position `ord` (from 1), its `id` and whether it was `created`.
 -- Order    Ids increase with the position. Jobs with a unique_key are inserted sorted by key, so two calls with
---          overlapping keys cannot deadlock.
+--          overlapping keys cannot deadlock. A claim or a sweep can, in spite of SKIP LOCKED: if a job's replacement
+--          commits just as they lock the job, the server makes them wait for the next one. Then this call starts over.
 -- Sends    at most one notification per queue, and one for gates.
 -- Rights   as enqueue.
 create or replace function {schema}.enqueue_many(jobs jsonb) returns table (ord integer, id bigint, created boolean)
@@ -396,14 +397,22 @@ begin
     if v_one_by_one and v_has.keyed = 1 then  -- a refusal has nothing to undo, so this needs no subtransaction
         {core.add_keyed_jobs()}
     elsif v_one_by_one then
-        begin
-            {core.add_keyed_jobs()}
-            if v_added.created is null then
-                raise exception 'refused' using errcode = 'QS003';
-            end if;
-        exception when sqlstate 'QS003' then
-            null;  -- v_added still has the refusal
-        end;
+        for attempt in 1 .. 3 loop
+            begin
+                {core.add_keyed_jobs()}
+                if v_added.created is null then
+                    raise exception 'refused' using errcode = 'QS003';
+                end if;
+                exit;
+            exception
+                when sqlstate 'QS003' then
+                    exit;  -- v_added still has the refusal
+                when deadlock_detected then  -- the block has released its keys, so the other side goes on
+                    if attempt = 3 then
+                        raise;
+                    end if;
+            end;
+        end loop;
     end if;
     if v_one_by_one then
         if v_added.created is null then
