@@ -1,17 +1,16 @@
 """The HTTP server for /livez, /readyz and /metrics of a supervisor, a relay or a consumer.
 
-    main loop --facts--> Health <--reads-- health thread <--HTTP-- probes, Prometheus
+    main loop --facts--> Health <--reads-- a thread for each client <--HTTP-- probes, Prometheus
 
-The server runs in its own thread, with its own event loop, and another thread renders the metrics. It never waits for
-the database, other processes or the main loop, so it always responds promptly. It knows only the state that the main
-loop last recorded, and how old that is.
+The server never waits for the database, other processes or the main loop, so it always responds promptly. It knows
+only the state that the main loop last recorded, and how old that is.
 
     /livez    200 while the main loop runs. The database does not matter here: a restart would not repair it
     /readyz   200 while the process does its work; else 503 with the reasons
     /metrics  the metrics of all processes
 
-Always true: the server has at most `MAX_CONNECTIONS` clients. It drops a slow client after `CLIENT_TIMEOUT_S`, or
-earlier to make room for a new one. No response contains a name, an address or any external text, except in
+Always true: the server has at most `MAX_CONNECTIONS` clients. It drops a silent client after `CLIENT_TIMEOUT_S`, and
+the oldest to make room for a new one. No response contains a name, an address or any external text, except in
 `start_errors`.
 
 Elsewhere: the metrics (metrics/); what counts as healthy (parent/health.py, outbox/standalone.py).
@@ -19,14 +18,15 @@ Elsewhere: the metrics (metrics/); what counts as healthy (parent/health.py, out
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
 import errno
 import json
 import socket
 import threading
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
+from http.server import BaseHTTPRequestHandler
+from socketserver import ThreadingTCPServer
 from typing import Any, Final, Protocol
 
 from supervisor.errors import SettingsInvalid
@@ -34,13 +34,11 @@ from supervisor.errors import SettingsInvalid
 STALE_S: Final = 10.0  # a main loop that has not run for so long is stuck
 CLIENT_TIMEOUT_S: Final = 10.0
 MAX_CONNECTIONS: Final = 64
-MAX_REQUEST: Final = 8192
-JSON_TYPE: Final = "application/json"
 METRICS_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
 
 class Health(Protocol):
-    """The facts behind /livez and /readyz. The server calls these methods from its own thread."""
+    """The facts behind /livez and /readyz. The server calls these methods from its own threads."""
 
     def live(self) -> tuple[bool, dict[str, Any]]:
         """Whether the main loop runs, and the answer of /livez."""
@@ -49,7 +47,7 @@ class Health(Protocol):
         """Whether the process does its work, and the answer of /readyz."""
 
 
-class HealthServer:
+class HealthServer(ThreadingTCPServer):  # HTTPServer would look up the machine's name
     """The server; `start` binds its port and returns, `stop` closes it.
 
     Args:
@@ -58,154 +56,133 @@ class HealthServer:
         port: 0 picks a free port; the attribute `port` then has its number.
     """
 
+    daemon_threads = True
+    timeout = 2.0  # for noticing a stop, on systems that cannot interrupt the wait for a client
+
     def __init__(self, state: Health, render: Callable[[], bytes], *, host: str, port: int) -> None:
-        self._state = state
-        self._render = render
+        super().__init__((host, port), _Request, bind_and_activate=False)
+        self.socket.close()  # `start` makes one that fits the address
         self._host = host
-        self._wanted_port = port
-        self.port = 0
-        self._socket: socket.socket | None = None
-        self._thread: threading.Thread | None = None
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._stop: asyncio.Event | None = None
-        self._clients: dict[asyncio.Task[None], asyncio.StreamWriter] = {}
-        self._render_executor = ThreadPoolExecutor(max_workers=1, thread_name_prefix="metrics-page")
-        self._pending_page: asyncio.Future[bytes] | None = None
+        self.port = port
+        self.state = state
+        self._render = render
+        self._renderer = ThreadPoolExecutor(max_workers=1, thread_name_prefix="metrics-page")
+        self._page: Future[bytes] | None = None
+        self._clients: list[socket.socket] = []
+        self._lock = threading.Lock()
+        self._is_stopped = False
+        self._thread = threading.Thread(target=self._serve, name="health", daemon=True)
 
     def start(self) -> None:
-        """Bind the port, and serve from a thread.
-
-        Raises:
-            SettingsInvalid: The address cannot be bound.
-        """
-        self._socket = self._bind()
-        self.port = self._socket.getsockname()[1]
-        started = threading.Event()
-        self._thread = threading.Thread(target=self._run, args=(started,), name="health", daemon=True)
+        """Bind the port, and serve from a thread. Raises SettingsInvalid."""
+        self.socket = _listen(self._host, self.port)
+        self.port = self.socket.getsockname()[1]
         self._thread.start()
-        started.wait(10)
 
     def stop(self) -> None:
         """Close the server; clients that still wait for an answer are disconnected."""
-        if self._thread is None or self._loop is None or self._stop is None:
-            return
-        with contextlib.suppress(RuntimeError):  # its loop is closed already
-            self._loop.call_soon_threadsafe(self._stop.set)
-        self._thread.join(5)
-        self._thread = None
-        self._render_executor.shutdown(wait=False, cancel_futures=True)
+        self._is_stopped = True
+        _disconnect(self.socket)
+        if self._thread.is_alive():
+            self._thread.join(5)
+        self.server_close()
+        with self._lock:
+            for client in self._clients:
+                _disconnect(client)
+        self._renderer.shutdown(wait=False, cancel_futures=True)
 
-    def _bind(self) -> socket.socket:
-        try:
-            addresses = socket.getaddrinfo(
-                self._host, self._wanted_port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
-            )
-        except (OSError, UnicodeError):
-            raise SettingsInvalid([f"SUPERVISOR_HEALTH_HOST={self._host}: no such address"]) from None
-        family, _, _, _, address = addresses[0]
-        sock = socket.socket(family, socket.SOCK_STREAM)
-        try:
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            if family == socket.AF_INET6:
-                sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0 if address[0] == "::" else 1)
-            sock.bind(address)
-            sock.listen(128)
-        except OSError as error:
-            sock.close()
-            raise SettingsInvalid([self._bind_error(error)]) from None
-        sock.setblocking(False)
-        return sock
-
-    def _bind_error(self, error: OSError) -> str:
-        port = f"SUPERVISOR_HEALTH_PORT={self._wanted_port}"
-        if error.errno == errno.EADDRINUSE:
-            return f"{port}: in use on {self._host}: choose another, or auto for a free one, or off for none"
-        if error.errno == errno.EACCES:
-            return f"{port}: permission denied: ports below 1024 need a privilege"
-        return f"SUPERVISOR_HEALTH_HOST={self._host}: cannot be bound: {error.strerror}"
-
-    def _run(self, started: threading.Event) -> None:
-        # Not uvloop: the standard loop is fast enough here, and its failures are well known.
-        with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
-            runner.run(self._serve(started))
-
-    async def _serve(self, started: threading.Event) -> None:
-        self._loop = asyncio.get_running_loop()
-        self._loop.set_exception_handler(lambda *_: None)  # a probe that breaks its connection is not worth a log line
-        self._stop = asyncio.Event()
-        server = await asyncio.start_server(self._handle_client, sock=self._socket, limit=MAX_REQUEST)
-        started.set()
-        await self._stop.wait()
-        # Connections that were just accepted must reach `_handle_client` first. Otherwise nothing closes them, and
-        # Python 3.13 prints an error from their destructors.
-        self._loop.remove_reader(server.sockets[0].fileno())
-        while asyncio.all_tasks() - {asyncio.current_task(), *self._clients}:  # noqa: ASYNC110 - only a few turns
-            await asyncio.sleep(0)
-        server.close()
-        for task, writer in list(self._clients.items()):
-            writer.transport.abort()
-            task.cancel()
-        await asyncio.gather(*self._clients, return_exceptions=True)
-
-    async def _handle_client(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        task = asyncio.current_task()
-        assert task is not None
-        while len(self._clients) >= MAX_CONNECTIONS:  # drop the oldest client: it is the slowest
-            oldest = next(iter(self._clients))
-            self._clients.pop(oldest).transport.abort()
-            oldest.cancel()
-        self._clients[task] = writer
-        try:
-            async with asyncio.timeout(CLIENT_TIMEOUT_S):
-                head = await reader.readuntil(b"\r\n\r\n")
-                writer.write(await self._respond(head))
-                await writer.drain()
-                writer.close()
-                await writer.wait_closed()
-        except (OSError, TimeoutError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
-            writer.transport.abort()
-        finally:
-            self._clients.pop(task, None)
-
-    async def _respond(self, head: bytes) -> bytes:
-        method, _, target = head.partition(b"\r\n")[0].partition(b" ")
-        path = target.partition(b" ")[0].partition(b"?")[0]
-        if method not in (b"GET", b"HEAD"):
-            return _response(405, JSON_TYPE, _json({"error": "GET or HEAD only"}))
-        body_wanted = method == b"GET"
-        if path == b"/metrics":
-            try:
-                return _response(200, METRICS_TYPE, await self._metrics(), body_wanted)
-            except Exception as error:
-                return _response(500, JSON_TYPE, _json({"error": type(error).__name__}), body_wanted)
-        if path == b"/livez":
-            ok, answer = self._state.live()
-        elif path == b"/readyz":
-            ok, answer = self._state.ready()
-        else:
-            return _response(404, JSON_TYPE, _json({"paths": ["/livez", "/readyz", "/metrics"]}), body_wanted)
-        return _response(200 if ok else 503, JSON_TYPE, _json(answer), body_wanted)
-
-    async def _metrics(self) -> bytes:
+    def metrics(self) -> bytes:
         """The page of /metrics; clients that ask at the same time share one page."""
-        if self._pending_page is None or self._pending_page.done():
-            assert self._loop is not None
-            self._pending_page = self._loop.run_in_executor(self._render_executor, self._render)
-        return await asyncio.shield(self._pending_page)
+        with self._lock:
+            if self._page is None or self._page.done():
+                self._page = self._renderer.submit(self._render)
+            page = self._page
+        return page.result(CLIENT_TIMEOUT_S)
+
+    def process_request(self, request: Any, client_address: Any) -> None:
+        """Start the thread of a new client, at the cost of the oldest one if there are too many."""
+        with self._lock:
+            if len(self._clients) >= MAX_CONNECTIONS:
+                _disconnect(self._clients.pop(0))
+            self._clients.append(request)
+        super().process_request(request, client_address)
+
+    def close_request(self, request: Any) -> None:
+        """Forget a client."""
+        with self._lock, suppress(ValueError):  # it has made room for another
+            self._clients.remove(request)
+        super().close_request(request)
+
+    def _serve(self) -> None:
+        while not self._is_stopped:
+            self.handle_request()
 
 
-_REASONS: Final = {
-    200: "OK", 404: "Not Found", 405: "Method Not Allowed", 500: "Internal Server Error", 503: "Service Unavailable",
-}  # fmt: skip
+class _Request(BaseHTTPRequestHandler):
+    server: HealthServer
+    timeout = CLIENT_TIMEOUT_S
+    protocol_version = "HTTP/1.1"
+
+    def handle(self) -> None:
+        with suppress(OSError):  # a probe that breaks its connection is not worth a log line
+            self.handle_one_request()
+
+    def log_message(self, *_args: Any) -> None:
+        """Log no requests."""
+
+    def send_error(self, code: int, *_texts: Any) -> None:  # the default quotes the request
+        self._send_json(405 if code == 501 else code, {"error": "GET or HEAD only"})
+
+    def do_GET(self) -> None:
+        path = self.path.partition("?")[0]
+        if path == "/metrics":
+            try:
+                page = self.server.metrics()
+            except Exception as error:
+                self._send_json(500, {"error": type(error).__name__})
+            else:
+                self._send(200, METRICS_TYPE, page)
+        elif path in ("/livez", "/readyz"):
+            ok, answer = self.server.state.live() if path == "/livez" else self.server.state.ready()
+            self._send_json(200 if ok else 503, answer)
+        else:
+            self._send_json(404, {"paths": ["/livez", "/readyz", "/metrics"]})
+
+    do_HEAD = do_GET
+
+    def _send_json(self, status: int, answer: dict[str, Any]) -> None:
+        self._send(status, "application/json", json.dumps(answer).encode() + b"\n")
+
+    def _send(self, status: int, content_type: str, body: bytes) -> None:
+        self.send_response_only(status)
+        self.send_header("Content-Type", content_type)
+        self.send_header("Content-Length", str(len(body)))
+        self.send_header("Cache-Control", "no-store")
+        self.send_header("X-Content-Type-Options", "nosniff")
+        self.send_header("Connection", "close")
+        self.end_headers()
+        if self.command != "HEAD":
+            self.wfile.write(body)
 
 
-def _response(status: int, content_type: str, body: bytes, body_wanted: bool = True) -> bytes:
-    head = (
-        f"HTTP/1.1 {status} {_REASONS[status]}\r\nContent-Type: {content_type}\r\nContent-Length: {len(body)}\r\n"
-        "Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\nConnection: close\r\n\r\n"
-    )
-    return head.encode() + (body if body_wanted else b"")
+def _listen(host: str, port: int) -> socket.socket:
+    try:
+        family, _, _, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)[0]
+    except (OSError, UnicodeError):
+        raise SettingsInvalid([f"SUPERVISOR_HEALTH_HOST={host}: no such address"]) from None
+    try:
+        return socket.create_server(address, family=family, backlog=128, dualstack_ipv6=address[0] == "::")
+    except (OSError, ValueError) as error:
+        setting = f"SUPERVISOR_HEALTH_PORT={port}"
+        problems = {
+            errno.EADDRINUSE: f"{setting}: in use on {host}: choose another, or auto for a free one, or off for none",
+            errno.EACCES: f"{setting}: permission denied: ports below 1024 need a privilege",
+        }
+        other = f"SUPERVISOR_HEALTH_HOST={host}: cannot be bound: {error}"
+        raise SettingsInvalid([problems.get(getattr(error, "errno", 0), other)]) from None
 
 
-def _json(answer: dict[str, Any]) -> bytes:
-    return json.dumps(answer).encode() + b"\n"
+def _disconnect(sock: socket.socket) -> None:
+    """End the socket's connection, which wakes the thread that waits on it."""
+    with suppress(OSError):
+        sock.shutdown(socket.SHUT_RDWR)

@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import gc
 import http.client
 import json
 import socket
@@ -119,7 +118,7 @@ def test_metrics_are_served_as_prometheus_reads_them(served: Served) -> None:
 
 
 def test_a_page_that_fails_is_a_500_and_the_server_goes_on(served: Served) -> None:
-    served.page = None  # type: ignore[assignment]
+    del served.page
     assert served.ask("/metrics")[0] == 500
     assert served.get("/livez")[0] == 200
 
@@ -159,7 +158,7 @@ def test_clients_that_never_finish_asking_cannot_keep_probes_out(served: Served)
     for _ in range(20):
         assert served.get("/livez")[0] == 200
     assert time.monotonic() - began < 5
-    assert threading.active_count() < threads + 10
+    wait_until(lambda: threading.active_count() <= threads + MAX_CONNECTIONS)
     assert len(served.server._clients) <= MAX_CONNECTIONS
     for client in slow:
         client.close()
@@ -242,18 +241,21 @@ def test_after_stop_the_port_is_free_and_no_thread_is_left(served: Served) -> No
     assert "health" not in [thread.name for thread in threading.enumerate()]
 
 
-def test_a_connection_that_arrives_during_the_stop_is_closed(served):
-    server, clients = served.server, []
+def test_a_stop_disconnects_the_clients(served):
+    with served.connect() as client:
+        wait_until(lambda: served.server._clients)
+        served.server.stop()
+        assert client.recv(1) == b""
 
-    def stop_and_connect():
-        clients.append(served.connect())
-        server._loop.call_soon(server._stop.set)
 
-    server._loop.call_soon_threadsafe(stop_and_connect)
-    gc.disable()  # the collector would close it too, but with an error on Python 3.13
-    try:
-        server._thread.join(30)
-        with clients[0] as client, contextlib.suppress(ConnectionResetError):
-            assert client.recv(1) == b""
-    finally:
-        gc.enable()
+def test_a_silent_client_is_dropped_and_frees_its_thread(served, monkeypatch):
+    monkeypatch.setattr(served.server.RequestHandlerClass, "timeout", 0.01)
+    with served.connect() as client:
+        assert client.recv(1) == b""
+    wait_until(lambda: not served.server._clients)
+
+
+def test_no_answer_quotes_the_request(served):
+    with served.connect() as client:
+        client.sendall(b"<hush> /<hush> HTTP/1.1\r\n\r\n")
+        assert b"hush" not in client.makefile("rb").read()
