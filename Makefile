@@ -95,7 +95,7 @@ verify:
 
 .PHONY: newest-python
 newest-python:
-	@sh scripts/on-python.sh 3.15 $(if $(TEST_VOIDED),,demo) test
+	@sh scripts/on-python.sh 3.15 demo test
 
 test-all:
 	@sh scripts/venv.sh dev

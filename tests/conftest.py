@@ -40,7 +40,7 @@ from tests.support.service import Service
 from tests.support.sizes import FULL
 from tests.upgrade import releases
 
-pytest_plugins = ["tests.support.second_try", "tests.support.skips", "tests.verify.voided"]
+pytest_plugins = ["tests.support.second_try", "tests.support.skips"]
 
 VERSION = os.environ.get("TEST_PG", "18")
 SERVICES = pytest.StashKey[list[Service]]()

@@ -12,7 +12,6 @@ from bench.peers.env import python_for
 from tests.django.test_tests_of_django import source
 from tests.support.packages import CONSTRAINTS, ROOT, TOOLS, python_of, run
 from tests.support.proc import OWN_SHARE
-from tests.verify import voided
 
 pytestmark = pytest.mark.other_versions
 
@@ -56,7 +55,7 @@ def test_the_tests_of_django_pass(release: str, part: int, python: str, tmp_path
     done = subprocess.run(
         [tmp_path / "bin/python", "-m", "pytest", "-q", "--tb=short", "-p", "no:cacheprovider", *tests],
         cwd=ROOT,
-        env=kept | voided.for_inner_run(),
+        env=kept,
         capture_output=True,
         text=True,
         timeout=800,

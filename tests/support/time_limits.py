@@ -17,7 +17,6 @@ import pytest
 
 from tests.support.service import ROOT
 from tests.support.usage import Suite
-from tests.verify import voided
 
 
 def timed_tests(sources: Mapping[str, str]) -> list[str]:
@@ -28,8 +27,6 @@ def timed_tests(sources: Mapping[str, str]) -> list[str]:
 def main() -> int:
     gc.disable()  # collections among a million syntax nodes would take half of the time
     tests = timed_tests({str(file.relative_to(ROOT)): file.read_text() for file in sorted(ROOT.glob("tests/**/*.py"))})
-    if voided.GIVEN and not (tests := [*filter(voided.is_due, tests)]):
-        return 0
     with tempfile.TemporaryDirectory(prefix="time-limits-") as cache:
         command = [sys.executable, "-m", "pytest", "--one-version", "-o", f"cache_dir={cache}"]
 

@@ -1,12 +1,8 @@
 """`make verify`: every check and test that this machine can run, with a record of what has passed.
 
-    parts.py     what runs, and the long runs that do not
-    runner.py    runs the last failures, and then each part that has not passed
-    plugin.py    selects a part's tests inside pytest, and records each result
-    record.py    the results for one state of the source, in build/verify
-    changes.py   keeps the earlier results that a change cannot affect
-    readers.py   which tests may read a file; paths.py finds the paths in their source
-    voided.py    lets pytest run only those tests
-
-Always true: a result counts only while each file that it may depend on is unchanged.
+parts.py     what runs, and the long runs that do not
+runner.py    runs the last failures, and then each part that has not passed
+plugin.py    selects a part's tests inside pytest, and records each result
+record.py    the results for one state of the source, in build/verify
+changes.py   the rule for which earlier results count after a small change
 """

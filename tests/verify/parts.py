@@ -10,20 +10,13 @@ from typing import Final
 class Command:
     """A part that passes or fails as a whole. It is skipped unless one of the programs in *needs* is installed.
 
-    The other fields say what a change to a page, a test file or a benchmark voids (changes.py).
-
-    Attributes:
-        reads: Patterns of the files after whose change the whole command runs again. By default, any file.
-        tests: The paths of the tests that the command runs. It runs again for those that are voided (voided.py).
-        lists: Files in which the paths of such tests are written.
+    After a small change (changes.py), it keeps its result unless it *is_always_repeated*.
     """
 
     name: str
     command: str
     needs: tuple[str, ...] = ()
-    reads: tuple[str, ...] = ("*",)
-    tests: tuple[str, ...] = ()
-    lists: tuple[str, ...] = ()
+    is_always_repeated: bool = False
 
     @property
     def reason_to_skip(self) -> str | None:
@@ -43,27 +36,21 @@ class Suite:
 Part = Command | Suite
 
 PARTS: Final[tuple[Part, ...]] = (
-    Command("checks", "make lint site"),
-    Command("types", "make types", reads=("*.py",)),
-    Command("demo", "make demo", reads=()),
+    Command("checks", "make lint site", is_always_repeated=True),
+    Command("types", "make types", is_always_repeated=True),
+    Command("demo", "make demo"),
     Suite("tests", 6),
     Suite("contract", 3, ("tests/contract",), split_files=True),
     Suite("upgrades", 3, ("tests/upgrade",)),
-    Command("forms", "make forms", reads=()),
-    Command("time-limits", "make time-limits", reads=(), tests=("tests/",)),
-    Command(
-        "newest-python",
-        "make newest-python",
-        ("python3.15", "micromamba", "mamba", "conda"),
-        reads=(),
-        lists=("tests/quick.txt",),
-    ),
+    Command("forms", "make forms"),
+    Command("time-limits", "make time-limits"),
+    Command("newest-python", "make newest-python", ("python3.15", "micromamba", "mamba", "conda")),
     # Without a path, conftest.py would schedule the tests by file, and two files take nearly all of the time.
     Suite("other-versions", 4, ("tests",), split_files=True),
-    Command("lowest", "make lowest", reads=(), lists=("scripts/lowest.sh",)),
-    Command("portable", "make portable", reads=(), lists=("scripts/portable.sh",)),
+    Command("lowest", "make lowest"),
+    Command("portable", "make portable"),
     Suite("deployment", 2),
-    Command("debezium", "make debezium", ("javac",), reads=(), tests=("tests/debezium/",)),
+    Command("debezium", "make debezium", ("javac",)),
 )
 
 LONG_RUNS: Final = {

@@ -1,7 +1,6 @@
 """What has passed and failed for one state of the source. The files are in build/verify.
 
     TREE/PART.jsonl   a line for each result of the part or of one of its tests; a later line replaces an earlier one
-    TREE/PART.voided  if it exists, the part has passed except for these tests (voided.py)
     TREE/environment  the Python and the packages with which the results were obtained
     TREE/complete     the summary, once every part has passed or was skipped; scripts/release.py requires this file
     failures.json     what has failed and not passed since, on any tree
@@ -20,8 +19,6 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from typing import Final, Literal, NamedTuple
-
-from tests.verify.voided import Voided
 
 WHOLE_PART: Final = ""
 Outcome = Literal["passed", "failed", "skipped", "unfinished"]
@@ -56,16 +53,12 @@ class PartRecord:
 
     def __init__(self, file: Path) -> None:
         self.file = file
-        self.voided_file = file.with_suffix(".voided")
 
     def begin_with(self, results: Iterable[Result]) -> None:
         """Write all of *results* or none, so that a kill cannot leave a pass without the failure that followed it."""
         new = self.file.with_suffix(".new")
         new.write_text("\n".join(map(json.dumps, results)))
         new.replace(self.file)
-
-    def voided(self) -> Voided | None:
-        return Voided.read(self.voided_file) if self.voided_file.exists() else None
 
     def add(self, result: Result) -> None:
         with self.file.open("a") as lines:

@@ -6,7 +6,6 @@ import re
 import shlex
 import subprocess
 import sys
-import textwrap
 import time
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
@@ -16,7 +15,6 @@ from typing import Final
 
 import pytest
 
-from tests.verify import voided
 from tests.verify.changes import keep_results
 from tests.verify.parts import LONG_RUNS, Command, Part, Suite
 from tests.verify.record import WHOLE_PART, PartRecord, Record, Result, tree_hash
@@ -50,9 +48,6 @@ class Runner:
     def run(self, only: Collection[str] = (), *, skipped_too: bool = False) -> bool:
         """Run all parts, or *only* these. Return whether none of them has failed."""
         self.keep_earlier_results()
-        for part in self._parts if skipped_too else ():
-            if self.record.of(part.name).latest("skipped"):
-                self.record.of(part.name).voided_file.unlink(missing_ok=True)
         pending = [part for part in self._parts if (not only or part.name in only) and self._is_due(part, skipped_too)]
         pending.sort(key=lambda part: (0, isinstance(part, Suite)) if self.record.last_failures(part.name) else (1, 0))
         self.record.complete.unlink(missing_ok=True)
@@ -61,8 +56,6 @@ class Runner:
             with self._running(part, f"part {number} of {len(pending)}") as record:
                 result = self._run_suite(part, failed_again[part]) if isinstance(part, Suite) else self._run(part)
             record.add(result)
-            if result.outcome == "passed":
-                record.voided_file.unlink(missing_ok=True)
             self.record.remember_failures(part.name)
             print(f"==== {part.name}: {result.outcome}", flush=True)
         if all(self.record.of(part.name).outcome() in ("passed", "skipped") for part in self._parts):
@@ -95,7 +88,6 @@ class Runner:
             record.add(Result(WHOLE_PART, "unfinished", time.monotonic() - started))
             self.record.remember_failures(part.name)
             if tree_hash(self._root) != self.record.tree:
-                record.voided_file.unlink(missing_ok=True)
                 record.file.unlink()
                 raise SourceChanged(f"A file changed during the part {part.name}, so its results do not count.")
 
@@ -104,17 +96,13 @@ class Runner:
             return Result(WHOLE_PART, "failed" if os.environ.get("CI") else "skipped", reason=reason)
         record, listed = self.record.of(part.name), self.record.directory / "skipped.txt"
         listed.write_text("")
-        env = self._env_of(part) | {"TEST_SKIPPED_TO": str(listed)}
+        env = self._env | {"TEST_SKIPPED_TO": str(listed)}
         if subprocess.call(shlex.split(part.command), cwd=self._root, env=env) != 0:
             return Result(WHOLE_PART, "failed")
         skipped = set(listed.read_text().splitlines())
-        for test in skipped if record.voided() else skipped | record.latest("skipped").keys():
+        for test in skipped | record.latest("skipped").keys():
             record.add(Result(test, "skipped" if test in skipped else "passed"))
         return Result(WHOLE_PART, "passed")
-
-    def _env_of(self, part: Part) -> dict[str, str]:
-        file = self.record.of(part.name).voided_file
-        return self._env | {voided.VARIABLE: str(file)} if file.exists() else self._env
 
     def _run_last_failures(self, suite: Suite) -> set[str]:
         """Return those that have failed again."""
@@ -139,18 +127,16 @@ class Runner:
         plan, record = self.record.directory / "plan.json", self.record.of(suite.name).file
         plan.write_text(json.dumps({"suite": suite.name, "record": str(record), "only": [*only], "done": [*done]}))
         command = [sys.executable, "-m", "pytest", "-q", f"--verify-plan={plan}"]
-        command += ["-p", "tests.verify.voided", "-p", "tests.verify.plugin"]
+        command += ["-p", "tests.verify.plugin"]
         if processes > 1:
             command.append(f"-n{processes}")
             command += ["--maxschedchunk=1"] if suite.split_files else ["--dist=loadfile", "--no-loadscope-reorder"]
-        return subprocess.call([*command, *paths], cwd=self._root, env=self._env_of(suite))
+        return subprocess.call([*command, *paths], cwd=self._root, env=self._env)
 
 
 def _remarks(record: PartRecord) -> Iterator[str]:
     failures = (result.test or result.reason for result in record.latest("failed").values())
     yield from (f"failed: {failure}" for failure in sorted(filter(None, failures)))
-    if record.outcome() != "passed" and (due := record.voided()):
-        yield f"passed earlier, except for what reads {textwrap.shorten(', '.join(due.changed), 200)}"
     if repeated := record.passed_when_repeated():
         yield from (f"passed only when repeated: {test}" for test in sorted(repeated - {WHOLE_PART}) or ["this part"])
     skipped = Counter((test.partition("::")[0], result.reason) for test, result in record.latest("skipped").items())

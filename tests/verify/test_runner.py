@@ -33,8 +33,8 @@ import pathlib, sys
 from tests.verify.parts import Command, Suite
 from tests.verify.runner import Runner
 parts = [
-    Command("checks", "sh -c 'echo checks >> build/ran'"),
-    Suite("tests", 1, ("tests/test_it.py",)),
+    Command("checks", "sh -c 'echo checks >> build/ran'", is_always_repeated=True),
+    Suite("tests", 1, ("tests",)),
     Command("last", "sh -c 'echo last >> build/ran; ! test -e build/fail-last'"),
     Command("java", "false", ("no-such-program",)),
 ]
@@ -44,48 +44,11 @@ print(runner.summary())
 sys.exit(not passed)
 """
 EVERYTHING = "checks a b c last"
-READING = """
-import os, pathlib, subprocess
-
-def ran(name):
-    with open("build/ran", "a") as file:
-        print(os.environ.get("PREFIX", "") + name, file=file)
-    assert not pathlib.Path(f"build/fail-{name}").exists()
-
-def test_one():
-    ran("one")
-    assert "wrong" not in (pathlib.Path(__file__).parents[1] / "docs/page_one.md").read_text()
-
-def test_two():
-    ran("two")
-    subprocess.run(["cat", "docs/page_two.md"], check=True)
-"""
-NESTING = """
-import os, pathlib, subprocess, sys, pytest
-from tests.verify import voided
-
-def test_outer():
-    if pathlib.Path("build/skip-outer").exists():
-        pytest.skip("another Python is missing")
-    env = os.environ | {"PREFIX": "inner-"} | voided.for_inner_run()
-    subprocess.run([sys.executable, "-m", "pytest", "tests/test_pages.py"], env=env, check=True)
-"""
-WITH_PAGES = re.sub(
-    r"(?s)parts = \[.*?\n]",
-    """parts = [
-    Command("checks", "sh -c 'echo checks >> build/ran'"),
-    Suite("tests", 1, ("tests/test_it.py", "tests/test_pages.py", "tests/test_nested.py")),
-    Command("demo", "sh -c 'echo demo >> build/ran'", reads=()),
-    Command("lowest", "sh lowest.sh", reads=(), lists=("lowest.sh",)),
-]""",
-    VERIFY,
-)
-ALL_WITH_PAGES = "checks a b c one two inner-one inner-two demo lowest old-one old-two"
 
 
 class Project:
     def __init__(self, root):
-        self.root, self.script = root, VERIFY
+        self.root = root
         ignored = shutil.ignore_patterns("__pycache__", "test_*")
         shutil.copytree(ROOT / "tests/verify", root / "tests/verify", ignore=ignored)
         (root / "build").mkdir()
@@ -108,7 +71,7 @@ class Project:
         files = [self.root / "build" / name for name in ("ran", *switches)]
         for file in files:
             file.touch()
-        command = [sys.executable, "-c", self.script, *switches]
+        command = [sys.executable, "-c", VERIFY, *switches]
         done = subprocess.run(command, cwd=self.root, capture_output=True, text=True, start_new_session=True)
         self.output, ran = done.stdout + done.stderr, " ".join(files[0].read_text().split())
         for file in files:
@@ -170,49 +133,36 @@ def test_a_part_during_which_a_file_changes_does_not_count(project):
     assert project.verify() == (0, "a b c last")
 
 
-@pytest.fixture
-def with_pages(project):
-    """A project whose tests read pages: in a suite, inside another test, and in a command."""
-    project.script = WITH_PAGES
-    project.edit("tests/conftest.py", 'pytest_plugins = ["tests.verify.voided"]')
-    project.edit("tests/test_pages.py", READING)
-    project.edit("tests/test_nested.py", NESTING)
-    project.edit("lowest.sh", f"echo lowest >> build/ran; PREFIX=old- {sys.executable} -m pytest tests/test_pages.py")
-    project.edit("docs/reference/roles.md", "# Roles\n\n## Commands\n")
-    for name in ("docs/page_one.md", "docs/page_two.md", "docs/page_unread.md"):
-        project.edit(name)
-    return project
+def add_test(project, file, name):
+    project.edit(file, f"def test_{name}():\n    print({name!r}, file=open('build/ran', 'a'))\n")
 
 
-def test_a_page_or_a_test_file_voids_only_what_reads_it_and_the_product_voids_all(with_pages):
-    project = with_pages
-    assert project.verify() == (0, ALL_WITH_PAGES)
+def test_a_small_change_repeats_the_checks_and_its_own_tests_and_any_other_repeats_all(project):
+    add_test(project, "tests/manual/test_pages.py", "pages")
+    add_test(project, "tests/bench/test_sizes.py", "bench")
+    assert project.verify() == (0, "checks bench pages a b c last")
 
-    project.edit("docs/page_unread.md")
-    assert project.verify() == (0, "checks")
-    project.edit("docs/page_two.md")
-    assert project.verify() == (0, "checks two inner-two lowest old-two")
-    project.edit("tests/test_it.py")
-    assert project.verify() == (0, "checks a b c")
+    for file, repeated in (("docs/page.md", "pages"), ("bench/drain.py", "bench"), ("tests/test_it.py", "a b c")):
+        project.edit(file)
+        assert project.verify() == (0, f"checks {repeated}")
+    add_test(project, "tests/test_new.py", "new")
+    assert project.verify() == (0, "checks new")
     project.commit()
     assert project.is_complete()
     assert "6 tests passed" in project.output
 
-    project.edit("docs/page_two.md")
+    project.edit("docs/page.md")
     project.edit("source.py")
-    assert project.verify() == (0, ALL_WITH_PAGES)
+    assert project.verify() == (0, "checks bench pages a b c new last")
 
 
-def test_a_voided_test_that_has_failed_or_has_not_run_stays_due_after_further_changes(with_pages):
-    project = with_pages
-    assert project.verify("skip-outer")[0] == 0
+def test_what_has_failed_stays_due_after_a_small_change(project):
+    assert project.verify("fail-b", "fail-last") == (1, EVERYTHING)
 
-    project.edit("docs/page_one.md")
-    assert project.verify("fail-one") == (1, "checks one inner-one inner-two lowest old-one")
-    project.edit("docs/page_unread.md")
+    project.edit("docs/page.md")
     code, ran = project.verify()
-    assert (code, sorted(ran.split())) == (0, ["checks", "inner-one", "inner-two", "lowest", "old-one", "one"])
-    assert "passed only when repeated: tests/test_pages.py::test_one" in project.output
+    assert (code, sorted(ran.split())) == (0, ["b", "checks", "last"])
+    assert "passed only when repeated: tests/test_it.py::test_it[b]" in project.output
 
 
 @pytest.mark.parametrize(
@@ -224,10 +174,10 @@ def test_a_voided_test_that_has_failed_or_has_not_run_stays_due_after_further_ch
         *((file, False) for file in ("bench/tools/ports.py", "docs/examples/a.py", "docs/reference/roles.md")),
     ],
 )
-def test_only_pages_test_files_and_benchmarks_make_a_small_change(with_pages, file, is_small):
-    before = tree_hash(with_pages.root)
-    with_pages.edit(file, "| a row |\n")
-    assert small_changes(with_pages.root, before, tree_hash(with_pages.root)) == ((file,) if is_small else None)
+def test_only_pages_test_files_and_benchmarks_make_a_small_change(project, file, is_small):
+    before = tree_hash(project.root)
+    project.edit(file, "| a row |\n")
+    assert small_changes(project.root, before, tree_hash(project.root)) == ((file,) if is_small else None)
 
 
 def test_no_result_is_kept_from_other_packages_or_from_a_tree_that_git_has_lost(project):
