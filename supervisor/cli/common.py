@@ -60,7 +60,7 @@ def set_up_log(settings: Settings) -> None:
     log.bind_process(**settings.log_fields)
     for line in unknown_variables():
         log.get_logger("settings").warning("setting.unknown", reason=line)
-    for line in [*settings.odd_words(), *settings.odd_lists()]:
+    for line in settings.odd_words():
         log.get_logger("settings").warning("setting.odd", reason=line)
 
 

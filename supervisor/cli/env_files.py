@@ -12,7 +12,6 @@ Elsewhere: the syntax of the files (settings/env_file.py); manage.py (django/man
 from __future__ import annotations
 
 import os
-import re
 import sys
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -166,7 +165,7 @@ def read(paths: Iterable[str], environ: Mapping[str, str]) -> tuple[dict[str, st
     added: dict[str, str] = {}
     overruled = set()
     for path in paths:
-        file_values = read_env_file(Path(path).expanduser(), {**added, **environ})
+        file_values = read_env_file(Path(path).expanduser(), {**added, **environ}, print_notice)
         new_values = {name: value for name, value in file_values.items() if _canonical_name(name) not in existing}
         overruled |= {
             name for name, value in file_values.items() if existing.get(_canonical_name(name), value) != value
@@ -220,24 +219,19 @@ def warn() -> None:
 def _unread_dotenv_settings() -> list[str]:
     """Our settings in the `.env` of this directory, unless a shell or a tool has put them into the environment."""
     from supervisor.settings import Settings, variable
-    from supervisor.settings.env_file import read_env_file, text_of
+    from supervisor.settings.env_file import read_env_file
 
     if not os.path.isfile(_DOTENV):  # it may be a virtual environment, or the pipe of a password manager
         return []
     try:
-        text = text_of(_DOTENV)
+        values = read_env_file(_DOTENV, os.environ, skipped=lambda _line: None)
     except SettingsInvalid:  # nobody has asked for this file, so it may be anything
         return []
     setting_names = set(map(variable, Settings.model_fields))
-    assigned_names = re.findall(r"^[\s\ufeff]*(?:export\s+)?(\w+)\s*=", text, re.MULTILINE)
-    names = [name for name in dict.fromkeys(assigned_names) if _canonical_name(name) in setting_names]
+    names = [name for name in values if _canonical_name(name) in setting_names]
     environment_names = set(map(_canonical_name, os.environ))
     if missing := [name for name in names if _canonical_name(name) not in environment_names]:
         return missing
-    try:
-        values = read_env_file(_DOTENV, os.environ)
-    except SettingsInvalid:  # a shell can read more than we do
-        return []
     return [] if any(os.environ.get(name) == values.get(name) for name in names) else names
 
 

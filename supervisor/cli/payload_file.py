@@ -5,14 +5,14 @@ Elsewhere: the command that enqueues them (enqueue_lines.py).
 
 from __future__ import annotations
 
-import codecs
 import json
 import re
 import sys
 from array import array
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager, nullcontext
-from itertools import chain
+from contextlib import closing, contextmanager
+from functools import partial
+from io import TextIOWrapper
 from tempfile import TemporaryFile
 from typing import IO, Final
 
@@ -21,9 +21,7 @@ from supervisor.errors import InvalidJob
 from supervisor.model.payload import MAX_PAYLOAD_BYTES, NOT_AN_OBJECT, JsonText, check_json, syntax_problem
 
 _IN_MEMORY_BYTES: Final = 32 * 1024 * 1024
-_CHUNK_BYTES: Final = 256 * 1024
 _MAX_LINE_CHARS: Final = 3 * MAX_PAYLOAD_BYTES  # an escape such as \u00e9 is stored in a third of its length
-_LINE_END: Final = re.compile(r"\r*\n|\r")  # splitlines would also split inside of strings
 
 
 class PayloadFile:
@@ -94,11 +92,14 @@ class PayloadFile:
 def read_payloads(path: str, progress: Callable[[int], None]) -> Iterator[PayloadFile]:
     """Read *path*, or the standard input for -. *progress* gets the number of payloads so far."""
     with closing(PayloadFile()) as payloads:
-        for first_number, lines in _read_lines(path):
-            for number, line in enumerate(lines, first_number):
-                if line.removeprefix("\ufeff").strip():
-                    payloads.append(number, line)
-            progress(len(payloads))
+        for number, line in enumerate(_read_lines(path), 1):
+            if len(line) > _MAX_LINE_CHARS:
+                limit = f"is far above the limit of {MAX_PAYLOAD_BYTES // 2**20} MiB"
+                raise bad_line(number, "payload", f"{limit}. Write one JSON object on each line")
+            if line.removeprefix("\ufeff").strip():
+                payloads.append(number, line.removesuffix("\n"))
+            if not number % 1000:
+                progress(len(payloads))
         yield payloads
 
 
@@ -107,46 +108,19 @@ def bad_line(number: int, field: str, reason: str) -> CommandFailed:
     return usage_error(f"line {number}:", f"{field}: {reason}. No job was enqueued")
 
 
-def _read_chunks(path: str) -> Iterator[bytes]:
-    """Yield the content of *path*, and then an empty chunk."""
+def _read_lines(path: str) -> Iterator[str]:
     try:
-        with nullcontext(sys.stdin.buffer) if path == "-" else open(path, "rb") as file:
-            while len(chunk := file.read(_CHUNK_BYTES)) == _CHUNK_BYTES:
-                yield chunk
+        source = sys.stdin.buffer if path == "-" else open(path, "rb")  # noqa: SIM115 - the wrapper closes it
+        with TextIOWrapper(source, "utf-8-sig", "surrogateescape") as file:  # so that an error can name its line
+            yield from iter(partial(file.readline, _MAX_LINE_CHARS + 1), "")
     except OSError as error:
         raise usage_error("--lines", f"{path} cannot be read: {error.strerror}") from None
-    yield from (chunk, b"") if chunk else (b"",)
-
-
-def _read_lines(path: str) -> Iterator[tuple[int, list[str]]]:
-    """Yield consecutive lines of UTF-8, UTF-16 or UTF-32 text, with the number of the first."""
-    chunks = _read_chunks(path)
-    start = next(chunks)
-    encoding = json.detect_encoding(start)
-    decoder = codecs.getincrementaldecoder(encoding)()
-    number, partial_line = 1, list[str]()
-    for chunk in chain([start], chunks):
-        try:
-            text = decoder.decode(chunk, final=not chunk)
-        except UnicodeDecodeError as error:
-            valid_text = "".join(partial_line) + error.object[: error.start].decode(error.encoding)
-            location = f"byte 0x{error.object[error.start]:02x} in line {number + len(_LINE_END.findall(valid_text))}"
-            reason = f"is not {encoding.upper().removesuffix('-SIG')} text ({location}): write it in UTF-8"
-            raise usage_error("--lines", f"{reason}. No job was enqueued") from None
-        end = max(text.rfind("\n"), text.rstrip("\r").rfind("\r")) + 1  # a last \r may be half of a line end
-        if end:
-            lines = _LINE_END.split("".join(partial_line) + text[:end])[:-1]
-            yield number, lines
-            number, partial_line = number + len(lines), []
-        partial_line.append(text[end:])
-        if sum(map(len, partial_line)) > _MAX_LINE_CHARS:
-            reason = f"is far above the limit of {MAX_PAYLOAD_BYTES // 2**20} MiB. Write one JSON object on each line"
-            raise bad_line(number, "payload", reason)
-    yield number, _LINE_END.split("".join(partial_line))
 
 
 def _format_problem(line: str) -> str | None:
     """Why *line* is not a JSON object, and what to do. None if its format is not the problem."""
+    if re.search("[\0\udc80-\udcff]", line):
+        return "is not UTF-8 text: save it as UTF-8"
     try:
         if isinstance(json.loads(line.removeprefix("\ufeff"), parse_int=str), dict):  # `int` rejects long numbers
             return None

@@ -18,7 +18,7 @@ def write(path: str, ids: Iterable[int]) -> None:
 
 
 def read(path: str) -> frozenset[int]:
-    """Read the ids of a plan. An editor or a shell may have saved it in UTF-16, or added empty lines."""
+    """Read the ids of a plan. An editor or a shell may have added empty lines or quotes."""
     from supervisor.model.payload import json_text
     from supervisor.settings.quoting import strip_quotes_and_blanks
 

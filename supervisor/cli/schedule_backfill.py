@@ -91,11 +91,13 @@ def backfill(
 
 def _apply_plan(preview: Backfill, path: Path, *, dry_run: bool) -> Backfill:
     """Write the new runs of *preview* to the file, or drop those that it does not list."""
+    from supervisor.runtime.secrets import file_text
+
     try:
         if dry_run:
             path.write_text("".join(f"{run.tick.isoformat()}\n" for run in preview.new_runs), encoding="utf-8")
             return preview
-        planned = set(path.read_text(encoding="utf-8", errors="replace").split())
+        planned = set(file_text(path).split())
     except OSError as error:
         raise usage_error("--plan", f"{path}: {error.strerror}") from None
     if unknown := planned - {run.tick.isoformat() for run in preview.runs}:

@@ -149,20 +149,20 @@ def encode_headers(headers: Mapping[str, Any] | None) -> JsonText:
     return EMPTY_JSON_OBJECT if headers is None else encode(headers, field="headers", max_bytes=MAX_HEADERS_BYTES)
 
 
-def json_text(data: bytes, field: str = "payload") -> str:
-    """Decode a JSON document from a file or another program, detecting UTF-8, UTF-16 or UTF-32.
+def json_text(data: bytes, encoding: str = "utf-8-sig") -> str:
+    """Decode a JSON document from a file or another program, which may begin with a byte-order mark.
 
     Raises:
-        InvalidJob: The data is not valid in the detected encoding.
+        InvalidJob: The data is not UTF-8.
     """
-    encoding = json.detect_encoding(data)
     try:
-        return data.decode(encoding).removeprefix("\ufeff")
+        text = data.decode(encoding)
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
-        name = encoding.upper().removesuffix("-SIG")
-        location = f"byte 0x{data[error.start]:02x} in line {line}"
-        raise InvalidJob(field, f"is not {name} text ({location}): write it in UTF-8") from None
+        raise InvalidJob("payload", f"is not UTF-8 text (line {line}): save it as UTF-8") from None
+    if "\0" in text:  # UTF-16 without a byte-order mark is valid UTF-8
+        raise InvalidJob("payload", "is not UTF-8 text (it has a zero byte): save it as UTF-8")
+    return text
 
 
 def parse_json(text: str, field: str) -> Any:

@@ -30,7 +30,7 @@ def decode_content(delivery: Delivery) -> tuple[str, dict[str, str]]:
     Raises:
         InvalidJob: The body is not text, or it is not the envelope that its content type declares.
     """
-    text = json_text(delivery.body)
+    text = json_text(delivery.body, json.detect_encoding(delivery.body))
     envelope = _envelope(delivery, text)
     if envelope is None:
         return text, delivery.attributes

@@ -31,7 +31,7 @@ class _FromFile(Generic[Client]):
         try:
             if (address := Address.parse(self._read_url(), setting)).text != self._address.text:
                 self._address, self._next_client = address, self._make_client(address)
-        except (OSError, UnicodeDecodeError, BrokerRefused) as error:
+        except (OSError, BrokerRefused) as error:
             self._log_throttle.emit(
                 log.warning,
                 "broker.url_unusable",

@@ -1,8 +1,6 @@
 """Warns of input that is valid, but probably does not mean what its author expects.
 
 Always true: a warning never raises. Python's `warnings` would stop a program that runs with `-W error`.
-
-Elsewhere: the same for settings (settings/odd_lists.py).
 """
 
 import sys

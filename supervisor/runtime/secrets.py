@@ -19,6 +19,7 @@ Elsewhere: where the address comes from (settings/); connecting (db).
 from __future__ import annotations
 
 import errno
+import os
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -233,19 +234,23 @@ def _parse_pairs(text: str) -> CheckedAddress:
     return CheckedAddress(text, values.get("user"), values.get("dbname"), secrets, " ".join(shown))
 
 
-_MAX_FILE_BYTES: Final = 4 * 2**20
+_MAX_FILE_CHARS: Final = 4 * 2**20
 _COMMON_WORDS: Final = ("postgres", "postgresql", "password", "passwd", "secret", "supervisor")
 _known: set[str] = set()  # the secrets that `mask` hides wherever they appear
 
 
-def file_text(path: str) -> str:
-    """The text of a file with a secret. Raises OSError or UnicodeDecodeError."""
-    with open(path, "rb") as file:
-        content = file.read(_MAX_FILE_BYTES + 1)
-    if len(content) > _MAX_FILE_BYTES:
+def file_text(path: str | os.PathLike[str]) -> str:
+    """The text of a small file, such as one with a secret. Raises OSError, whose `strerror` names the cause."""
+    try:
+        with open(path, encoding="utf-8-sig") as file:
+            text = file.read(_MAX_FILE_CHARS + 1)
+    except UnicodeDecodeError:
+        text = "\0"
+    if "\0" in text:  # UTF-16 without a byte-order mark is valid UTF-8
+        raise OSError(errno.EILSEQ, "save it as UTF-8")
+    if len(text) > _MAX_FILE_CHARS:
         raise OSError(errno.EFBIG, "the file is larger than 4 MiB")
-    # Shells on Windows write UTF-16 when they redirect text to a file.
-    return content.decode("utf-16" if content[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8")
+    return text
 
 
 def remember(address: CheckedAddress) -> None:

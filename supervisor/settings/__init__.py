@@ -8,7 +8,6 @@ and the numbers. Workers get a pickled copy of the settings.
     fields.py       the settings, with their types, defaults and descriptions
     quoting.py      removes quotes and other leftovers of shells and tools around a value; reads units
     values.py       turns texts into values
-    odd_lists.py    finds lists that are valid but look like mistakes
     databases.py    reads a list of named addresses
     environment.py  reads variables and files with secrets; describes those that are invalid
     rules.py        the class Settings: checks the settings together, loads and shows them

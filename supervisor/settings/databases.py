@@ -11,7 +11,6 @@ Elsewhere: a single address (runtime/secrets.py); the ids of a name (runtime/id_
 
 from __future__ import annotations
 
-import ast
 import json
 import re
 from collections.abc import Iterator
@@ -71,12 +70,7 @@ def _parse_object(text: str) -> list[tuple[str, str]]:
     try:
         pairs = json.loads(text, object_pairs_hook=list)
     except ValueError:
-        try:
-            pairs = list(ast.literal_eval(text).items())
-        except (ValueError, SyntaxError, AttributeError, TypeError):
-            raise ValueError(
-                f"is in braces but is not JSON; a shell may have removed its quotes: {_FORMAT_HINT}"
-            ) from None
+        raise ValueError(f"is in braces but is not JSON; a shell may have removed its quotes: {_FORMAT_HINT}") from None
     if not all(isinstance(value, str) for pair in pairs for value in pair):
         raise ValueError(f"has a name or a connection string that is not a string: {_FORMAT_HINT}")
     return list(pairs)

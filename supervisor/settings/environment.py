@@ -110,7 +110,7 @@ def unknown_variable_warnings(environ: Mapping[str, str], fields: Collection[str
 
 
 def read_secret(field: str, path: str) -> str:
-    """Read the secret of a field from the file *path*. Raises OSError or UnicodeDecodeError."""
+    """Read the secret of a field from the file *path*. Raises OSError."""
     return clean_value(field, secrets.file_text(path))
 
 
@@ -140,8 +140,8 @@ def read_secret_files(overrides: dict[str, Any], files: dict[str, str]) -> Itera
         path = strip_quotes_and_blanks(str(path))
         try:
             text = read_secret(field, path)
-        except (OSError, UnicodeDecodeError) as error:
-            yield f"{file_variable}={path}: cannot be read: {getattr(error, 'strerror', None) or 'not UTF-8 text'}"
+        except OSError as error:
+            yield f"{file_variable}={path}: cannot be read: {error.strerror}"
             continue
         if text:
             overrides[field] = text

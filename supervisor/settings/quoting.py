@@ -15,7 +15,6 @@ Elsewhere: which setting is read how (fields.py); addresses of databases (runtim
 
 from __future__ import annotations
 
-import ast
 import json
 import re
 from typing import Final
@@ -25,7 +24,9 @@ from supervisor.runtime.durations import SECONDS_PER_UNIT, parse_with_units
 _QUOTES: Final = {'"': '"', "'": "'", "\u201c": "\u201d", "\u201d": "\u201d", "\u2018": "\u2019", "\u201e": "\u201c"}
 # Characters that are invisible in editors: a byte-order mark (also as Latin-1), and characters without width.
 _INVISIBLE: Final = ("\ufeff", "\u00ef\u00bb\u00bf", "\u200b", "\u2060")
-_BRACKETS: Final = {"[": "]", "{": "}", "(": ")"}
+# What a name in a list with commas cannot have: other separators, quotes, brackets, or the start of a negation or URL.
+_NO_NAME: Final = re.compile(r"""[\s;|\u3001\uff0c\uff1b="'\u2018-\u201e\[\]{}()]|^[-!^.]|//""")
+_WILDCARD: Final = re.compile(r"[*?%]")
 
 _MIB: Final = dict.fromkeys(("m", "mb", "mib", "mi"), 1.0) | dict.fromkeys(("gib", "gi"), 1024.0)
 
@@ -53,28 +54,12 @@ def has_spaces_or_quotes(text: str) -> bool:
     return text != text.strip() or (len(text) > 1 and text[0] == text[-1] and text[0] in "\"'")
 
 
-def _parse_bracketed(text: str, pair_separator: str) -> list[str] | None:
-    """The items of a list in brackets. None if the text is not in brackets.
-
-    Raises:
-        ValueError: The text is in brackets but is not a list.
-    """
-    if not text or _BRACKETS.get(text[0]) != text[-1]:
-        return None
+def _parse_json(text: str, pair_separator: str) -> list[str]:
     try:
         items = json.loads(text)
     except ValueError:
-        try:
-            items = ast.literal_eval(text)  # ['a', 'b'], as templates write it
-        except (ValueError, SyntaxError, MemoryError, RecursionError):
-            raise ValueError(
-                "is in brackets but is not a JSON list; a shell may have removed its quotes: write a,b without brackets"
-            ) from None
-    if isinstance(items, dict):
-        items = list(items.items())
-    if not isinstance(items, (list, tuple)):
-        raise ValueError("is not a list: write a,b")
-    return [_item_text(item, pair_separator) for item in items]
+        raise ValueError("is in brackets but is not JSON; a shell may have removed its quotes") from None
+    return [_item_text(item, pair_separator) for item in (items.items() if isinstance(items, dict) else items)]
 
 
 def _item_text(item: object, pair_separator: str) -> str:
@@ -86,28 +71,30 @@ def _item_text(item: object, pair_separator: str) -> str:
     raise ValueError(f"has an item that is not a string: {json.dumps(item, default=str)[:40]}")
 
 
-def split_list(text: str, pair_separator: str = "") -> list[str]:
-    """The items of a list. It is in brackets, or separated by commas; its items may have quotes.
+def split_list(text: str, form: str, pair_separator: str = "", *, patterns: bool = False) -> list[str]:
+    """The items of a list: JSON, which takes any name as it stands, or plain names with commas between them.
 
     Args:
+        form: An example of the list, for errors.
         pair_separator: The character between the two halves of an item, such as * in a*4 or = in topic=kind.
             {"a": 4} is read as a*4.
+        patterns: Whether a name may have wildcards. A lone * is always a name.
 
     Raises:
-        ValueError: An item contains a bracket or a quote that does not belong there.
+        ValueError: The text is neither.
     """
     text = strip_quotes_and_blanks(text)
-    bracketed_items = _parse_bracketed(text, pair_separator)
-    if bracketed_items is not None:
-        return bracketed_items  # not cleaned further, so that a name with quotes or spaces can be written too
-    items = [strip_quotes_and_blanks(part) for part in text.split(",")]
-    for part in items:
-        if part and (
-            part[0] in "[{(\"'" or part[-1] in "\"'" or (part[-1] in "]})" and not set(part[:-1]) & set("[{("))
-        ):
-            raise ValueError(
-                f"{part!r} has a bracket or a quote that does not belong to a name: write a,b or a JSON list"
-            )
+    try:
+        if text.startswith(("[", "{")):
+            return _parse_json(text, pair_separator)
+        items = [item.strip() for item in text.split(",")]
+        for item in items:
+            name, _, value = item.rpartition(pair_separator) if pair_separator else ("", "", item)
+            for half in (name.strip(), value.strip()):
+                if _NO_NAME.search(half) or (_WILDCARD.search(half) and half != "*" and not patterns):
+                    raise ValueError(f"{item!r} is not a plain name")
+    except ValueError as error:
+        raise ValueError(f"{error}: write {form}, or a JSON list for other names") from None
     return items
 
 

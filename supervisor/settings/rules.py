@@ -40,7 +40,6 @@ from supervisor.settings.environment import (
     variable,
 )
 from supervisor.settings.fields import POOL_SIZE, PREFETCH_SHORT, Fields
-from supervisor.settings.odd_lists import odd_hosts, odd_names
 from supervisor.settings.quoting import has_spaces_or_quotes
 from supervisor.settings.values import is_loopback, read_port
 
@@ -52,7 +51,6 @@ class Settings(Fields):
 
     # The files from which addresses were read. Each new connection reads them again, in workers too.
     _files: dict[str, str] = PrivateAttr(default_factory=dict)
-    _odd_lists: tuple[str, ...] = PrivateAttr(default=())
 
     @classmethod
     def load(cls, **flags: Any) -> Self:
@@ -80,11 +78,6 @@ class Settings(Fields):
             problems += unknown_variables()  # a misspelt name is often the cause of the other problems
             raise SettingsInvalid(problems) from None  # the cause would contain the values, secrets included
         settings._files = files
-        texts: dict[str, Any] = {name.upper(): text for name, text in os.environ.items()}
-        texts |= {variable(key): value for key, value in overrides.items()}
-        if problems := list(odd_names(settings, texts)):
-            raise SettingsInvalid(problems)
-        settings._odd_lists = tuple(odd_hosts(settings, texts))
         settings._remember()
         return settings.of(settings.database_name) if settings.databases and settings.database_name else settings
 
@@ -335,10 +328,6 @@ class Settings(Fields):
             for field in PASSWORD_FIELDS
             if (value := getattr(self, field)) and has_spaces_or_quotes(value.get_secret_value())
         ]
-
-    def odd_lists(self) -> list[str]:
-        """One line for each name in a list that looks like several names, a weight or a pattern."""
-        return list(self._odd_lists)
 
     def open_dashboard(self) -> str | None:
         """The problem, if other machines could open the dashboard without a token or a password. Otherwise None."""

@@ -16,7 +16,7 @@ from supervisor.errors import InvalidJob, SettingsInvalid
 from supervisor.model.payload import check_name
 from supervisor.runtime.durations import parse_with_units
 from supervisor.runtime.run_directory import default_run_dir
-from supervisor.settings.quoting import split_list
+from supervisor.settings.quoting import split_list, strip_quotes_and_blanks
 
 #: The wildcard in SUPERVISOR_QUEUES. It matches all queues that are not listed by name.
 ALL_QUEUES: Final = "*"
@@ -37,12 +37,14 @@ class QueueWeight(NamedTuple):
 
 
 _NUMBER: Final = re.compile(r"[+-]?[0-9]*\.?[0-9]+", re.ASCII)
+# critical:4 and critical,4 as other queues have it; 4*critical; mail.*
+_OTHER_WEIGHT: Final = re.compile(r"(:|[^\d\s]\s*,)\s*\d{1,3}\s*(,|$)|[^\s,]\*(?!\s*[-+.\d])|(^|,)\s*\*[^\s,*]")
 
 
 def parse_queues(text: str) -> tuple[QueueWeight, ...]:
     """Parse a list of queues and weights, such as `critical*4,default*2,bulk`. A lone `*` matches all other queues."""
     queues: list[QueueWeight] = []
-    for part in split_list(text, "*"):
+    for part in split_list(text, "critical*4,default", "*"):
         if not part:
             raise ValueError("has an empty queue name: remove the extra comma")
         name, star, digits = part.rpartition("*")
@@ -57,6 +59,8 @@ def parse_queues(text: str) -> tuple[QueueWeight, ...]:
         if any(name == queue.name for queue in queues):
             raise ValueError(f"queue {name!r} is named twice")
         queues.append(QueueWeight(name, int(digits)))
+    if _OTHER_WEIGHT.search(text) and not strip_quotes_and_blanks(text).startswith(("[", "{")):
+        raise ValueError("has a weight or a wildcard in another form: write critical*4,default, or a JSON list")
     if not queues:
         raise ValueError("names no queue: write * for all")
     return tuple(queues)
@@ -64,7 +68,7 @@ def parse_queues(text: str) -> tuple[QueueWeight, ...]:
 
 def read_names(value: object) -> object:
     """The names in `shop.jobs,mail`. Empty ones, from an extra comma, are ignored."""
-    return tuple(part for part in split_list(value) if part) if isinstance(value, str) else value
+    return tuple(part for part in split_list(value, "a,b") if part) if isinstance(value, str) else value
 
 
 def check_excluded_queues(names: tuple[str, ...]) -> tuple[str, ...]:
@@ -82,7 +86,7 @@ def check_excluded_queues(names: tuple[str, ...]) -> tuple[str, ...]:
 def parse_topics(text: str) -> tuple[tuple[str, str], ...]:
     """The topics and kinds in `orders.created=order.created,payments.*=payment`."""
     topics: list[tuple[str, str]] = []
-    for part in filter(None, split_list(text, "=")):
+    for part in filter(None, split_list(text, "topic=kind,topic=kind", "=", patterns=True)):
         topic, equals, kind = (piece.strip() for piece in part.partition("="))
         if not equals:
             raise ValueError(f"{topic!r} has no kind: write topic=kind, as in orders.created=order.created")
@@ -102,7 +106,7 @@ def read_retention(value: object) -> object:
     if not isinstance(value, str):
         return value
     rules: dict[str, float] = {}
-    for part in filter(None, split_list(value, "=")):
+    for part in filter(None, split_list(value, "kind:ping=1h,queue:billing=365d", "=")):
         selector, _, time = (piece.strip() for piece in part.rpartition("="))
         category, _, name = (piece.strip() for piece in selector.partition(":"))
         if category not in ("kind", "queue"):

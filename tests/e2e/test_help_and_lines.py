@@ -57,11 +57,17 @@ def enqueue(db: Database, tmp_path: Path, capsys: pytest.CaptureFixture[str]) ->
 
 def test_each_line_becomes_a_job_however_the_file_was_saved(db: Database, enqueue: Enqueue) -> None:
     text = '\r\n{"n": "a\u2028b"}\r\n  \n\ufeff{"n": 2}'
-    for encoding in ("utf-8", "utf-8-sig", "utf-16"):
+    for encoding in ("utf-8", "utf-8-sig"):
         assert enqueue(text.encode(encoding), "--queue", "bulk") == (0, "2 jobs enqueued\n")
     assert enqueue(b"\n") == (0, "0 jobs enqueued\n")
     stored = db.rows("select queue, payload from supervisor.job order by id")
-    assert stored == [("bulk", {"n": "a\u2028b"}), ("bulk", {"n": 2})] * 3
+    assert stored == [("bulk", {"n": "a\u2028b"}), ("bulk", {"n": 2})] * 2
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32", "cp1252"])
+def test_a_file_in_another_encoding_is_refused_with_the_remedy(db, enqueue, encoding):
+    code, said = enqueue('{"n": "Zoë"}\r\n{"n": 2}\r\n'.encode(encoding))
+    assert (code, "save it as UTF-8" in said, db.value("select count(*) from supervisor.job")) == (2, True, 0), said
 
 
 @pytest.mark.parametrize("bad", [b'{"n": ', b"[1]", b'{"n": "\xe9"}', b'{"n": "\\u0000"}', b'{"n": [1]}'])
@@ -93,15 +99,14 @@ def test_braces_in_a_value_are_not_filled_again(db: Database, enqueue: Enqueue) 
     assert db.value("select unique_key from supervisor.job") == "a:{m}"
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-32-be"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("directory", [".", "missing"])
-def test_lines_are_the_same_wherever_a_chunk_ends_and_without_a_temporary_directory(
+def test_lines_are_the_same_in_memory_in_a_file_and_without_a_temporary_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, encoding: str, directory: str
 ) -> None:
-    (file := tmp_path / "jobs").write_bytes('{"n":"é😀"}\r\r\n\r{"n":3}\r\n\n{"n":5}\r{"n":6}'.encode(encoding))
+    (file := tmp_path / "jobs").write_bytes('{"n":"é😀"}\r\n\r{"n":3}\r\n\n{"n":5}\r{"n":6}'.encode(encoding))
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path / directory))
     for size in range(4, 50):
-        monkeypatch.setattr(payload_file, "_CHUNK_BYTES", size)
         monkeypatch.setattr(payload_file, "_IN_MEMORY_BYTES", size)
         with payload_file.read_payloads(str(file), lambda _: None) as payloads:
             found = {line: json.loads(payloads[position])["n"] for position, line in enumerate(payloads.lines)}

@@ -108,12 +108,12 @@ def test_the_embedded_server_is_mentioned_only_where_every_event_is_wanted(tmp_p
             assert "embedded_postgres." in everything.text
 
 
-def test_a_file_of_powershell_reaches_handlers_and_the_dashboard_through_reload(
+def test_a_file_of_windows_reaches_handlers_and_the_dashboard_through_reload(
     db: Database, tmp_path: Path, env: dict[str, str]
 ) -> None:
     lines = [f"export {name}='{value}'" for name, value in env.items()]
     lines += ["SHOP_PASSWORD=pa$$ w#rd  # of the shop", "SUPERVISOR_DASHBOARD_PORT=auto", "SUPERVISOR_QUEUES=none"]
-    (tmp_path / ".env").write_text("\r\n".join(lines), encoding="utf-16", newline="")
+    (tmp_path / ".env").write_text("\r\n".join(lines), encoding="utf-8-sig", newline="")
     db.execute("insert into supervisor.job (kind) values ('greet')")
     with Terminal(["run", "--reload", "--env-file", ".env"], tmp_path, {"SUPERVISOR_QUEUES": "default"}) as terminal:
         terminal.shows("password: pa$$ w#rd\n")

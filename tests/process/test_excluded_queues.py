@@ -56,7 +56,7 @@ def test_status_does_not_mention_queues_that_everyone_serves(db, service, cli): 
     assert "serves" not in cli("status").out
 
 
-@pytest.mark.parametrize("text", ["video,a-b", " video , a-b ,", '["video", "a-b"]', "'video','a-b',video"])
+@pytest.mark.parametrize("text", ["video,a-b", " video , a-b ,", '["video", "a-b"]', "'video,a-b,video'"])
 def test_the_list_can_be_written_like_other_lists(monkeypatch, text):
     monkeypatch.setenv("SUPERVISOR_EXCLUDE_QUEUES", text)
     assert Settings.load().exclude_queues == ("video", "a-b")

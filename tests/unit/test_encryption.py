@@ -99,7 +99,7 @@ def test_with_an_empty_variable_a_producer_and_a_service_refuse(monkeypatch):
         Settings.load()
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", None])
+@pytest.mark.parametrize("encoding", ["utf-8-sig", None])
 def test_a_producer_finds_the_keys_that_a_service_finds(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, encoding: str | None
 ) -> None:

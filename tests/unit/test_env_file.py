@@ -13,12 +13,12 @@ ENVIRON: Final = {"HOME": "/home/ann", "EMPTY": ""}
 TEXT: Final = "A=1\n\n# Größe\nB='zwölf\nDinge'\nC=3"
 
 
-def read(tmp_path: Path, content: bytes) -> dict[str, str]:
+def read(tmp_path, content, skipped=pytest.fail):
     (tmp_path / ".env").write_bytes(content)
-    return read_env_file(tmp_path / ".env", ENVIRON)
+    return read_env_file(tmp_path / ".env", ENVIRON, skipped)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
 def test_encodings_and_line_ends_change_nothing(tmp_path: Path, encoding: str, end: str) -> None:
     assert read(tmp_path, TEXT.replace("\n", end).encode(encoding)) == {"A": "1", "B": "zwölf\nDinge", "C": "3"}
@@ -34,13 +34,13 @@ def test_encodings_and_line_ends_change_nothing(tmp_path: Path, encoding: str, e
         ("A= # none", ""),
         ("A=#b#c", "#b#c"),
         ('A=" b # c " # "why"', " b # c "),
-        ("A=\u201cb c\u201d", "b c"),
         ("A=it's", "it's"),
         ("A=postgresql://u:pa$$w0rd$x1#@h/d?a=b", "postgresql://u:pa$$w0rd$x1#@h/d?a=b"),
         ("A=$2b$12$abc", "$2b$12$abc"),
         (r"A='${HOME}$HOME\n'", r"${HOME}$HOME\n"),
-        (r'A="\"b\"\n\$HOME\\\d"', '"b"\n$HOME\\\\d'),
-        (r'A="C:\new\table"', r"C:\new\table"),
+        (r'A="\"b\"\n\\\d"', '"b"\n\\\\d'),
+        (r"A='C:\new\table'", r"C:\new\table"),
+        (r'A="C:\Users\Ann"', r"C:\Users\Ann"),
         (r"A=C:\new", r"C:\new"),
         ('B=x\nA="${HOME}/${B}/${EMPTY:-y}${NONE:-}"', "/home/ann/x/y"),
         ("A=a\nA=b\nexport A", "b"),
@@ -50,24 +50,45 @@ def test_a_value_is_what_its_writer_meant(tmp_path: Path, line: str, value: str)
     assert read(tmp_path, line.encode())["A"] == value
 
 
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32", "cp1252"])
+def test_another_encoding_is_refused_with_the_remedy(tmp_path, encoding):
+    with pytest.raises(SettingsInvalid, match="save it as UTF-8"):
+        read(tmp_path, TEXT.encode(encoding))
+
+
 @pytest.mark.parametrize(
     ("line", "words"),
     [
-        (b"A: hush", "line 2: is not NAME=value"),
-        (b"hush", "line 2: is not NAME=value"),
-        (b'A="hush\nB="b"', "line 2: A has no matching closing quote"),
-        (b"A='hu'sh'", "line 2: A has no matching closing quote"),
-        (b"A=${hush}", "refers to an unset variable"),
-        (b"A=hush$HOME", "single quotes"),
-        (b"A=hush\xe4", "line 2: A has a character that is not UTF-8"),
-        ("A=hush\r\n".encode("utf-16-le"), "mixes encodings"),
+        ("A: hush", "it is not NAME=value"),
+        ("A", "it is not NAME=value"),
+        ("set A=hush", "it is not NAME=value"),
+        ("$env:A=hush", "it is not NAME=value"),
+        ('A="hush\nB="b"', "quotes do not match"),
+        ('B="hush\nA="b"', "quotes do not match"),
+        ("A='hu'sh'", "quotes do not match"),
+        ("A=\u201chush\u201d", "typographic quotes"),
+        ("A=${hush}", "a variable that is not set"),
+        ("A=${X:-${HOME}}", "inside of another"),
+        ("A=hush$HOME", "single quotes"),
+        (r'A="hush\$"', "single quotes"),
+        (r'A="C:\new\hush"', "single quotes"),
     ],
 )
-def test_an_ambiguous_line_is_refused(tmp_path: Path, line: bytes, words: str) -> None:
-    with pytest.raises(SettingsInvalid) as refused:
-        read(tmp_path, b"# caf\xe9\n" + line)
-    assert words in str(refused.value)
-    assert "hush" not in str(refused.value).replace(str(tmp_path), "")
+def test_an_unclear_line_is_refused_if_it_is_a_setting_and_skipped_otherwise(tmp_path, line, words):
+    text, said = f"# café\n\n{line}\nZ=1", []
+    assert read(tmp_path, text.encode(), said.append) == {"Z": "1"}
+    for name in ("SUPERVISOR_QUEUES", "supervisor_queues", "PGHOST"):
+        with pytest.raises(SettingsInvalid) as refused:
+            read(tmp_path, text.replace("A", name).encode())
+        said.append(str(refused.value))
+    assert [("line 3" in one, words in one, "hush" in one.replace(str(tmp_path), "")) for one in said] == [
+        (True, True, False)
+    ] * 4
+
+
+def test_a_setting_cannot_use_a_line_that_was_skipped(tmp_path):
+    with pytest.raises(SettingsInvalid, match="line 2: SUPERVISOR_DATABASE_URL uses a variable that is not set"):
+        read(tmp_path, b"URL=postgresql://${HOST}/shop\nSUPERVISOR_DATABASE_URL=${URL}", [].append)
 
 
 def test_the_environment_wins_and_then_the_last_file(tmp_path: Path) -> None:

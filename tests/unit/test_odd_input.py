@@ -1,5 +1,6 @@
 """A list or a duration that users type means what it seems to say, or gets a warning or an error with the cause."""
 
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -14,60 +15,44 @@ from supervisor.runtime.durations import parse_seconds
 from supervisor.settings import Settings, variable
 from tests.support.advice import advised
 
+UNCLEAR = {
+    ("queues", "critical*4,default"): (
+        *("critical default", "critical*4;default", "critical:4,default", "critical,4,default", "critical=4"),
+        *("4*critical", "mail.*", "*.mail", "mail*,default", "*,-bulk", "\u201ca\u201d,b"),
+    ),
+    ("exclude_queues", "a,b"): ("video reports", "video.*", "-video"),
+    ("keep_history_by", "kind:ping=1h,"): ("kind:ping=1h;queue:billing=365d",),
+    ("keep_dead_by", "kind:ping=1h,"): ("kind:ping=1h queue:billing=365d", "kind:mail.*=1h"),
+    ("consume", "topic=kind,"): ("orders=order;payments=payment", "orders payments=event"),
+    ("direct_hosts", "a,b"): ("one two",),
+    ("dashboard_allowed_hosts", "a,b"): ("https://jobs.example.com", ".example.com", "*.example.com"),
+}
 
-@pytest.mark.parametrize(
-    ("field", "text", "cause"),
-    [
-        ("queues", "critical default", "only commas"),
-        ("queues", "critical*4;default", "only commas"),
-        ("queues", "critical:4,default", "a weight is written"),
-        ("queues", "critical,4,default", "a weight is written"),
-        ("queues", "mail.*", "not patterns"),
-        ("queues", "*,-bulk", "cannot be excluded"),
-        ("exclude_queues", "video reports", "only commas"),
-        ("exclude_queues", "video.*", "not patterns"),
-        ("exclude_queues", "-video", "only the name"),
-        ("keep_history_by", "kind:ping=1h;queue:billing=365d", "only commas"),
-        ("keep_dead_by", "kind:ping=1h queue:billing=365d", "only commas"),
-        ("keep_dead_by", "kind:mail.*=1h", "not patterns"),
-        ("consume", "orders=order;payments=payment", "only commas"),
-        ("consume", "orders payments=event", "only commas"),
-    ],
-)
-def test_a_list_of_names_that_looks_like_a_mistake_is_refused(
-    monkeypatch: pytest.MonkeyPatch, field: str, text: str, cause: str
-) -> None:
+
+@pytest.mark.parametrize(("field", "form", "text"), [(*key, text) for key, texts in UNCLEAR.items() for text in texts])
+def test_an_unclear_list_is_refused_with_the_right_form(monkeypatch, field, form, text):
     if field == "consume":
         monkeypatch.setenv("SUPERVISOR_CONSUME_URL", "nats://127.0.0.1")
         monkeypatch.setenv("SUPERVISOR_CONSUMER", "billing")
-    with pytest.raises(SettingsInvalid, match=f"{variable(field)} reads .*{cause}"):
+    with pytest.raises(SettingsInvalid, match=f"{variable(field)}=.*write {re.escape(form)}"):
         Settings.load(**{field: text})
     monkeypatch.setenv(variable(field), text)
-    with pytest.raises(SettingsInvalid, match=f"{variable(field)} reads .*{cause}"):
+    with pytest.raises(SettingsInvalid, match=f"{variable(field)}=.*write {re.escape(form)}"):
         Settings.load()
 
 
 @pytest.mark.parametrize(
-    ("field", "text", "cause"),
+    ("text", "names"),
     [
-        ("direct_hosts", "one two", "only commas"),
-        ("dashboard_allowed_hosts", "https://jobs.example.com", "not a URL"),
-        ("dashboard_allowed_hosts", ".example.com", "not patterns"),
+        ("critical*4, default,*", ["critical", "default", "*"]),
+        ("mail,**2", ["mail", "*"]),
+        ('["critical default", "tenant:4"]', ["critical default", "tenant:4"]),
+        ("0,1,2", ["0", "1", "2"]),
+        ("tenant:acme,eu-1/größe", ["tenant:acme", "eu-1/größe"]),
     ],
 )
-def test_a_list_of_hosts_that_looks_like_a_mistake_is_accepted_with_a_warning(
-    monkeypatch: pytest.MonkeyPatch, field: str, text: str, cause: str
-) -> None:
-    [of_flag] = Settings.load(**{field: text}).odd_lists()
-    monkeypatch.setenv(variable(field), text)
-    assert Settings.load().odd_lists() == [of_flag]
-    assert of_flag.startswith(variable(field))
-    assert cause in of_flag
-
-
-@pytest.mark.parametrize("text", ["critical*4, default,*", '["critical default"]', "0,1,2", "tenant:acme"])
-def test_a_clear_list_of_queues_gets_no_warning(text: str) -> None:
-    assert Settings.load(queues=text).odd_lists() == []
+def test_a_clear_list_of_queues_is_read(text, names):
+    assert [queue.name for queue in Settings.load(queues=text).queues] == names
 
 
 @pytest.mark.parametrize(
@@ -100,7 +85,7 @@ def test_a_number_without_a_unit_after_hours_gets_a_warning() -> None:
         assert parse_seconds("1h30") == 3630
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("text", ["7\n12\n\n", "\r\n7 \r\n\r\n12", '"7"\r"12"\r'])
 def test_a_plan_may_have_been_saved_by_an_editor(tmp_path: Path, text: str, encoding: str) -> None:
     (file := tmp_path / "plan").write_bytes(text.encode(encoding))

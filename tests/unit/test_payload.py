@@ -163,14 +163,17 @@ def test_anything_else_is_refused_and_nothing_else_is_raised(payload: dict[Any, 
     text.encode()
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-32"])
-def test_a_json_file_in_any_form_of_unicode_is_read(encoding: str) -> None:
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
+def test_a_json_file_is_read_with_or_without_a_byte_order_mark(encoding: str) -> None:
     assert check_json(json_text('{"name": "Zoë"}'.encode(encoding))) == '{"name":"Zoë"}'
 
 
 def test_a_file_in_another_encoding_is_refused_with_its_place() -> None:
-    with pytest.raises(InvalidJob, match=r"payload: is not UTF-8 text \(byte 0xeb in line 2\): write it in UTF-8"):
+    with pytest.raises(InvalidJob, match=r"payload: is not UTF-8 text \(line 2\): save it as UTF-8"):
         json_text('{\n"name": "Zoë"}'.encode("cp1252"))
+    for encoding in ("utf-16", "utf-16-le", "utf-32"):
+        with pytest.raises(InvalidJob, match="save it as UTF-8"):
+            json_text("{}".encode(encoding))
 
 
 def test_json_text_from_elsewhere_is_checked() -> None:

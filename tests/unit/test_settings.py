@@ -147,8 +147,8 @@ def test_misspelt_variables_are_reported_and_unrelated_ones_are_not() -> None:
 
 def test_queues() -> None:
     assert parse_queues("critical*4, default*2,bulk") == (("critical", 4), ("default", 2), ("bulk", 1))
-    assert parse_queues("a*b,**3") == (("a*b", 1), ("*", 3))
-    for bad in ("", "a,,b", "a*0", "a*-1", "a*2.5", "a*+1", "a*1001", "a\nb", "x" * 129):
+    assert parse_queues('["a*b", "**3"]') == (("a*b", 1), ("*", 3))
+    for bad in ("", "a,,b", "a*0", '["a*-1"]', "a*2.5", "a*+1", "a*1001", '["a\\nb"]', "x" * 129):
         with pytest.raises(ValueError, match="queue"):
             parse_queues(bad)
 
@@ -217,15 +217,15 @@ def test_every_list_is_taken_with_commas_and_as_json() -> None:
         for text in (
             f'["{one}","{two}"]',
             f'[ "{one}", "{two}" ]\r\n',
-            f"['{one}', '{two}']",
-            f'"{one}","{two}"',
             f'\'["{one}", "{two}"]\'',
             f" {one} , {two} ",
         ):
             assert getattr(Settings.load(**{key: text}, **more), key) == expected, text
-        for text in (f"[{one},{two}]", f'["{one}",', f'{one},"{two}', f'["{one}", 7]', f'"{one}'):
+        unclear = (f"[{one},{two}]", f'["{one}",', f'{one},"{two}', f'["{one}", 7]', f'"{one}', f"['{one}', '{two}']")
+        for text in (*unclear, f'"{one}","{two}"', f"{one} {two}", f"{one};{two}", f"({one},{two})"):
             [line] = problems(**{key: text}, **more)
             assert line.startswith(f"SUPERVISOR_{key.upper()}="), line
+            assert "or a JSON list" in line
 
 
 def test_weights_and_kinds_are_taken_from_json_too() -> None:
@@ -236,8 +236,12 @@ def test_weights_and_kinds_are_taken_from_json_too() -> None:
         ("orders.>", "order"),
     )
     assert parse_queues('["[odd]"]') == (("[odd]", 1),), "any name can be written as JSON"
-    assert parse_queues("jobs[eu],it's") == (("jobs[eu]", 1), ("it's", 1))
-    for text, reason in (("a,b,", "the extra comma"), ('a,b"', "quote"), ("[a,b]", "shell"), ("[]", "queue")):
+    for text, reason in (
+        ("a,b,", "the extra comma"),
+        ('a,b"', "plain name"),
+        ("[a,b]", "shell"),
+        ("[]", "queue"),
+    ):
         with pytest.raises(ValueError, match=reason):
             parse_queues(text)
 
@@ -272,11 +276,13 @@ def test_a_password_keeps_its_quotes_and_spaces(monkeypatch: pytest.MonkeyPatch,
 
 
 def test_a_secret_file_of_a_windows_shell_is_read(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    (tmp_path / "url").write_text("postgresql://bob:pw@db/shop\r\n", encoding="utf-16")
+    (tmp_path / "url").write_text("postgresql://bob:pw@db/shop\r\n", encoding="utf-8-sig")
     monkeypatch.setenv("SUPERVISOR_DATABASE_URL_FILE", str(tmp_path / "url"))
     url = Settings.load().database_url
     assert url is not None
     assert url.get_secret_value() == "postgresql://bob:pw@db/shop"
+    (tmp_path / "url").write_text("postgresql://bob:pw@db/shop", encoding="utf-16")
+    assert problems() == [f"SUPERVISOR_DATABASE_URL_FILE={tmp_path / 'url'}: cannot be read: save it as UTF-8"]
 
 
 def test_each_variable_that_is_no_setting_is_named_with_the_nearest_one() -> None:

@@ -15,7 +15,6 @@ async def settings(context: Context) -> Iterable[Verdict]:
     """Finds misspelt names, and settings that do not fit together although the service starts with them."""
     config = context.settings
     verdicts = [warning(line, "correct its name, or unset it") for line in unknown_variables()]
-    verdicts += [warning(line, "correct this setting") for line in config.odd_lists()]
     if config.statement_timeout_s > config.lease_s:
         verdicts.append(
             warning(
