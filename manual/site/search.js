@@ -94,7 +94,10 @@ class Search {
   synonyms = VOCABULARY.synonyms.map((group) => group.split(",").map((one) => words(one).join(" ")));
 
   constructor(items) {
-    this.items = items.map((item) => ({ ...item, page: item.location.replace(/\.html.*|#.*/, "") || "index" }));
+    this.items = items.map((item) => {
+      const location = item.location.replace(/^[^#]*\//, ""); // the dialog passes absolute URLs, and the site is flat
+      return { ...item, location, page: location.replace(/\.html.*|#.*/, "") || "index" };
+    });
     this.items.forEach(({ location, page, title, text }, id) => {
       const place = this.items[id - 1]?.page === page ? location.replace(".html", "") : page;
       const asked = (VOCABULARY.asked[place] ?? "").split(",").map((phrase) => ["asked", phrase]);

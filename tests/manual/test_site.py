@@ -10,6 +10,7 @@ from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
+from selenium.webdriver.remote.webelement import WebElement
 
 from manual.pages import INDEX, README, ROOT, all_pages, anchors
 from manual.pages import address as page_address
@@ -144,6 +145,37 @@ def chromium() -> Iterator[Browser]:
         yield browser
 
 
+IN_DIALOG = """
+const inDialog = (selector) =>
+  [...document.body.children].flatMap((one) => [...one.shadowRoot?.querySelectorAll(selector) ?? []]);
+const results = () => inDialog("a[role=option]").map((link) => link.href);
+"""
+ASK = """
+const [question, done] = arguments;
+const until = async (test) => { while (!test()) await new Promise((go) => setTimeout(go, 10)); };
+const type = (text) => {
+  const [input] = inDialog("dialog[open] input");
+  input.value = text;
+  input.dispatchEvent(new Event("input", { bubbles: true }));
+};
+type("");
+until(() => !results().length)
+  .then(() => type(question))
+  .then(() => until(() => results().length))
+  .then(() => done(results()));
+"""
+
+
+def open_search(chromium: Browser, address: str) -> WebElement:
+    """Open the search dialog of the site, and return its input field."""
+    chromium.fresh()
+    chromium.open(address)
+    chromium.one(".md-search__button").click()
+    return chromium.wait(
+        lambda: chromium.script(IN_DIALOG + "return inDialog('dialog[open] input')"), 30, "the search"
+    )[0]
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "page"),
@@ -154,12 +186,8 @@ def chromium() -> Iterator[Browser]:
     ],
 )
 def test_the_search_finds_a_page_without_another_host(chromium: Browser, address: str, words: str, page: str) -> None:
-    chromium.fresh()
-    chromium.open(address)
-    chromium.one(".md-search__button").click()
-    in_search = "return [...document.body.children].flatMap(one => [...one.shadowRoot?.querySelectorAll('%s') ?? []])"
-    chromium.wait(lambda: chromium.script(in_search % "dialog[open] input"), 30, "the search")[0].send_keys(words)
-    results = in_search % "a[role=option]" + ".map(link => link.href)"
+    open_search(chromium, address).send_keys(words)
+    results = IN_DIALOG + "return results()"
     chromium.wait(lambda: any(one.startswith(address + page) for one in chromium.script(results)), 30, page)
     loaded = chromium.script("return performance.getEntriesByType('resource').map(one => one.name)")
     assert loaded
@@ -167,20 +195,6 @@ def test_the_search_finds_a_page_without_another_host(chromium: Browser, address
     assert [line for line in chromium.log() if "Failed to load" in line] == []
 
 
-ASK = """
-const [questions, done] = arguments;
-const worker = new Worker(JSON.parse(document.getElementById("__config").textContent).search);
-const ask = (type, data) => new Promise((answer) => {
-  worker.onmessage = (message) => answer(message.data.data);
-  worker.postMessage({ type, data });
-});
-fetch("search.json").then(async (response) => {
-  const index = await response.json(), found = [];
-  await ask(0, index);
-  for (const input of questions) found.push((await ask(2, { input })).items.map(({ id }) => index.items[id].location));
-  done(found);
-});
-"""
 MISTYPED = [
     ("kuberntes", {"kubernetes"}),
     ("pgboun", {"postgresql"}),
@@ -193,12 +207,13 @@ MISTYPED = [
     ("questions", "least"), [(TUNING, 168), (HELD_OUT, 18), (MISTYPED, 3)], ids=["tuning", "held out", "mistyped"]
 )
 def test_a_question_finds_its_page_among_the_first_three(chromium: Browser, address: str, questions, least) -> None:
-    chromium.open(address)
-    answers = chromium.driver.execute_async_script(ASK, [question for question, _ in questions])
+    """The questions go through the dialog, which gives the search other locations than search.json has."""
+    open_search(chromium, address)
+    answers = [chromium.driver.execute_async_script(IN_DIALOG + ASK, question) for question, _ in questions]
     missed = {
         question: found[:3]
         for (question, pages), found in zip(questions, answers, strict=True)
-        if not pages & {one.partition(".html")[0] for one in found[:3]}
+        if not pages & {one.removeprefix(address).partition(".html")[0] for one in found[:3]}
     }
     print(f"{len(questions) - len(missed)} of {len(questions)}")
     assert len(questions) - len(missed) >= least, missed
