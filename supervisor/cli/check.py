@@ -116,8 +116,7 @@ def check(
     `task_prerun` or `task_received`, the task's class or a decorator changes it. Three warnings do not affect the exit
     code: `repeated` (each new worker would send `worker_init` again), `queues` (a supervisor needs --queues) and
     `unmoved` (a Django project's tasks still go to the old broker).
-    The problem `guess` means that tasks or schedules would not run until you name the application or its scheduler. The
-    warning `module` reports a module of a Django app that cannot be imported. It does not affect the exit code.
+    The problem `guess` means that tasks or schedules would not run until you name the application or its scheduler.
 
     The problem `migration` names a view or function of yours that depends on a function that `migrate` must replace.
 

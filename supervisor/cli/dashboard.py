@@ -24,7 +24,7 @@ def dashboard(
     This command does not run jobs. Use `supervisor run` for that.
 
     Every page works without JavaScript and with a keyboard. The content security policy forbids inline scripts and
-    styles. Forms carry a CSRF token, and cookies are HttpOnly and SameSite=Strict.
+    styles. Forms carry a CSRF token, and cookies are HttpOnly and SameSite=Lax.
 
     To get a page as JSON, send `Accept: application/json`. In the JSON of a chart, a percentile above the highest
     histogram bucket is null. While the database is down, pages return status 503.

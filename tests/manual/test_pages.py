@@ -24,6 +24,13 @@ def test_the_word_count_covers_the_written_pages_only() -> None:
     assert not counts.keys() & set(GENERATED)
 
 
+def test_the_manual_and_the_readme_stay_short() -> None:
+    """Make room by leaving things out, not by compressing sentences."""
+    counts = {address(page): len(page.read_text(encoding="utf-8").split()) for page in written()}
+    assert sum(counts.values()) <= 85_000
+    assert counts["README.md"] <= 900
+
+
 @pytest.mark.parametrize("name", GENERATED)
 def test_a_generated_page_names_its_generator(name: str) -> None:
     assert re.search(r"`(make|python -m) [^`]+`[^.]* (writes|wrote)", (DOCS / name).read_text(encoding="utf-8"))
