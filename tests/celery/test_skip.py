@@ -61,6 +61,13 @@ def test_entries_are_skipped_by_their_timing_and_an_interval_keeps_its_rhythm(cl
     assert skip(cli, until=LOST, SUPERVISOR_CELERY=APP, TZ="Asia/Kolkata") == {}
 
 
+@pytest.mark.parametrize(("until", "runs"), [("2026-03-01T23:59:59Z", 0), ("2026-03-02T00:00:00Z", 1)])
+def test_a_run_that_is_due_exactly_at_the_given_time_is_skipped(cli, until, runs):
+    store.put("beat:skipped:daily", LAST_RUN, None)
+    assert len(skip(cli, "--celery", APP, until=until)) == runs
+    assert stored("daily") == datetime.fromisoformat(until if runs else LAST_RUN)
+
+
 def test_without_the_application_each_entry_counts_as_having_run(cli):
     for name, last_run in {"long": LAST_RUN, "later": "2026-03-07T00:00:00Z", "other": LAST_RUN}.items():
         store.put(f"beat:skipped:{name}", last_run, None)

@@ -180,3 +180,11 @@ def test_commands_warn_of_a_misspelt_argument(subject, is_declared, tmp_path):
     assert warning in subject.command("enqueue", KIND, "--lines", tmp_path / "lines")
     assert warning in subject.command("schedules", "add", "nightly", KIND, '{"lnag": "fr"}', "--every", "1h")
     assert subject.db.statuses() == {"queued": 4}
+
+
+@ways("task")
+def test_commands_accept_any_argument_if_the_parameters_of_a_task_are_unknown(subject):
+    subject.deploy()
+    subject.project.write("promised.py", "")  # neither the project nor the database knows the task
+    assert "no parameter" not in subject.command("enqueue", KIND, '{"args": [], "kwargs": {"lnag": "fr"}}')
+    assert subject.db.statuses() == {"queued": 1}
