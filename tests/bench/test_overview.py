@@ -12,7 +12,7 @@ import pytest
 from bench import suite
 from bench.__main__ import BENCHES
 from bench.tools.machines_section import Machines
-from bench.tools.readme import BEGIN, END, with_speed
+from bench.tools.readme import BEGIN, END, speeds, with_speed
 from bench.tools.report import Comparison, Report
 from manual.pages import DOCS, README
 
@@ -50,22 +50,33 @@ def rows_after(place, **results):
 
 
 @pytest.mark.parametrize(
-    ("rates", "verdict", "speed"),
-    [([11, 12, 13], "faster", "1.20"), ([9, 12, 13], "level", "1.20"), ([7, 8, 10], "level", "0.80"),
-     ([7, 8, 9], "slower", "0.80")],
-)  # fmt: skip
-def test_the_readme_judges_its_chosen_rows_by_their_range(tmp_path, rates, verdict, speed):
+    ("rates", "speed"),
+    [([11, 12, 13], "1.20x"), ([9, 12, 13], "1.20x (level)"), ([7, 8, 10], "0.80x (level)"), ([7, 8, 9], "0.80x")],
+)
+def test_the_readme_judges_its_chosen_rows_by_their_range(tmp_path, rates, speed):
     chosen = Comparison.of_rates("Backlog of empty jobs", rates, {"fast": [10, 10, 10]})
     _, readme = rows_after(tmp_path, latency=PICKUP, drain=chosen, ordinary=BACKLOG)
-    assert f"rounds. pg-supervisor is **{verdict}** for empty jobs ({speed}x fast). Its worst" in readme
+    assert f"---:| | Empty jobs | fast | {speed} | | Backlog | fast | 0.60x | {END}" in readme
 
 
-def test_the_readme_names_the_worst_equal_work_although_nobody_chose_it_and_exactly_once_separately():
-    rows = [("Good jobs", "ordinary", 0.9), ("Bad jobs", "latency", 0.3), ("Exactly-once insert", "inserts", 0.1)]
-    page = "\n".join(f"| [{what}](#{name}) | 1/s | fast | 2/s | **{x} x** ({x} to {x}) |" for what, name, x in rows)
-    _, equal, once, _ = with_speed(BEGIN + END, page, {"Exactly-once insert": "directly"}).split("\n\n")
-    assert " ".join(equal.split()).endswith('rounds. Its worst result is for "Bad jobs" (0.3x fast).')
-    assert " ".join(once.split()).endswith("single inserts run at 0.1x fast directly.")
+def test_the_readme_ends_with_the_worst_row_although_nobody_chose_it():
+    rows = [("Bad jobs", 0.3), ("Good jobs", 0.9), ("Other jobs", 0.5)]
+    page = "\n".join(f"| [{what}](#drain) | 1/s | fast | 2/s | **{x} x** ({x} to {x}) |" for what, x in rows)
+    _, _, table, _ = with_speed(BEGIN + END, page, {"Good jobs": "Good"}).split("\n\n")
+    assert table.splitlines()[2:] == ["| Good | fast | 0.9x |", "| Bad jobs | fast | 0.3x |"]
+
+
+def test_the_first_burst_and_celerys_results_are_read_from_their_sections():
+    page = """
+| Jobs that compute for 200 ms | pg-supervisor | 9 | 9-9 | 6.00 | 1 |
+|  | slow 1.0 | 9 | 9-9 | 7.00 | 1 |
+|  | fast 2.0 | 9 | 9-9 | 8.00 | 1 |
+|  | limit of slots and cores | 10.0 |  |  |  |
+| Other jobs | pg-supervisor | 90 | 90-90 | 60.0 | - |
+
+| tasks a second, with results | 800 | 1,000 | - |
+"""
+    assert [row[1:3] for row in speeds(page)] == [("Celery on Redis", "0.80"), ("fast", "0.75")]
 
 
 def test_exactly_once_rows_have_a_table_of_their_own(tmp_path):
@@ -102,7 +113,7 @@ def test_each_machine_that_is_still_named_is_described_once():
 
 
 def test_the_readme_chooses_rows_that_exist():
-    assert PLAN["readme_rows"].keys() <= set(re.findall(r"^\| \[([^]]+)\]", PAGE.read_text(), re.MULTILINE))
+    assert PLAN["readme_rows"].keys() <= {row.title for row in speeds(PAGE.read_text())}
 
 
 @pytest.mark.parametrize("name", PLAN["run"])

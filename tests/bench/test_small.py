@@ -198,7 +198,7 @@ def test_the_suite_makes_the_page_of_what_it_measured(
     short = readme.read_text()
     assert short.startswith(f"before\n{BEGIN}\n")
     assert re.search(
-        r"rounds\. Its worst result is for empty jobs \(0\.50x kept\)\. When idle, a supervisor with \d+ workers uses "
+        r"\| Empty jobs \| kept \| 0\.50x \| When idle, a supervisor with \d+ workers uses "
         rf"\d+ MB of memory, \d+ connections and .* queries a second\. {END} after$",
         " ".join(short.split()),
     )
