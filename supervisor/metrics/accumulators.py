@@ -11,7 +11,7 @@ Unknown names of kinds and queues stay in memory only until the next flush.
 """
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from prometheus_client import Counter, Histogram
@@ -24,9 +24,12 @@ _BOUNDED_LABELS: Final = ("queue", "kind")
 
 
 class _Children:
-    """The children of a metric by their original label values. Only children with known names are kept."""
+    """The children of a metric by their original label values. Only children with known names are kept.
 
-    def __init__(self, metric: Any, names: tuple[str, ...]) -> None:
+    *metric* returns the metric, which need not exist until a value is written.
+    """
+
+    def __init__(self, metric: Callable[[], Any], names: tuple[str, ...]) -> None:
         self._metric = metric
         self._names = names
         self._known: dict[Key, Any] = {}
@@ -38,7 +41,7 @@ class _Children:
                 bounded_label(name, value) if name in _BOUNDED_LABELS else value
                 for name, value in zip(self._names, key, strict=True)
             ]
-            child = self._metric.labels(*values) if values else self._metric
+            child = self._metric().labels(*values) if values else self._metric()
             if OTHER_LABEL not in values:
                 self._known[key] = child
         return child
@@ -47,7 +50,7 @@ class _Children:
 class BatchedCounter:
     """A counter that writes its value when it is flushed."""
 
-    def __init__(self, counter: Counter, *names: str) -> None:
+    def __init__(self, counter: Callable[[], Counter], *names: str) -> None:
         self._children = _Children(counter, names)
         self._new: defaultdict[Key, float] = defaultdict(int)
 
@@ -66,7 +69,7 @@ class BatchedCounter:
 class BatchedHistogram:
     """A histogram that writes its values when it is flushed."""
 
-    def __init__(self, histogram: Histogram, bounds: tuple[float, ...], *names: str) -> None:
+    def __init__(self, histogram: Callable[[], Histogram], bounds: tuple[float, ...], *names: str) -> None:
         self._children = _Children(histogram, names)
         self._bounds = bounds
         self._new: defaultdict[Key, list[float]] = defaultdict(list)

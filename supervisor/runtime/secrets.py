@@ -48,6 +48,7 @@ _SSL_MODES: Final = frozenset({"disable", "allow", "prefer", "require", "verify-
 _SSL_MODE_ALIASES: Final = {"true": "require", "1": "require", "on": "require", "false": "disable", "0": "disable"}
 _TAIL = re.compile(r"([^/?]*)(?:/([^?]*))?(?:\?(.*))?", re.DOTALL)
 _HOST = re.compile(r"(?:\[[0-9A-Fa-f:.%a-z]+\]|[^\s@:/?#\[\]]*)(?::(\d*))?")
+_SPACE = re.compile(r"\s")
 _BAD_PERCENT = re.compile(r"%(?![0-9A-Fa-f]{2})|%00")
 
 
@@ -105,7 +106,7 @@ def _parse_url(after_scheme: str) -> CheckedAddress:
     userinfo, at_sign, tail = after_scheme.partition("@")
     if not at_sign or "/" in userinfo:  # libpq looks for user and password before the first slash only
         userinfo, tail = "", after_scheme
-    if not (_BAD_PERCENT.search(userinfo) or re.search(r"\s", userinfo)):
+    if not (_BAD_PERCENT.search(userinfo) or _SPACE.search(userinfo)):
         try:
             return _address(userinfo, at_sign if userinfo else "", tail, literal=False)
         except UnknownOption as error:
@@ -154,14 +155,14 @@ def _check_tail(tail: str) -> tuple[str, str | None, tuple[str, ...]]:
     match = _TAIL.fullmatch(tail)
     assert match is not None  # every part is optional
     hosts, dbname, query = match[1], match[2] or "", match[3] or ""
-    if re.search(r"\s", tail) or _BAD_PERCENT.search(tail):
+    if _SPACE.search(tail) or _BAD_PERCENT.search(tail):
         raise ValueError("has a raw space or percent sign")
     for host in hosts.split(","):
         host_match = _HOST.fullmatch(host)
         if not host_match:
             raise ValueError("has a malformed host or port (a port is a number from 1 to 65535)")
         _check_port(host_match[1])
-    if re.search(r"[@/#]", dbname):
+    if not set("@/#").isdisjoint(dbname):
         raise ValueError("has a database name with a raw @, / or #")
     options = _options(query)
     for port in options.get("port", []):
@@ -412,5 +413,5 @@ def _mask_authority(text: str, prefix: str) -> str:
         return user + ":" + HIDDEN + text[at_index:]
     if _PORT_ONLY.match(after_colon):
         return text
-    space = re.search(r"\s", after_colon)  # no host follows: the text was cut off, or the scheme is not a database's
+    space = _SPACE.search(after_colon)  # no host follows: the text was cut off, or the scheme is not a database's
     return user + ":" + HIDDEN + (after_colon[space.start() :] if space else "") + text[len(line) :]

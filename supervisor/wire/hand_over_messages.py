@@ -2,20 +2,22 @@
 
     regular worker -> parent   HandOver, Retiring, CallEnded
     parent -> regular worker   Offer, HandedOver, Lent, CallEnded, Retire
-    parent -> extra worker     TakeOver, Retire
-    extra worker -> parent     TookOver, Takes, Retiring, CallEnded
+    parent -> extra worker     TakeOver, Retire, QueryAnswer
+    extra worker -> parent     TookOver, Takes, Retiring, CallEnded, RelayQuery
 
 Elsewhere: all other messages, and the rules for every message (messages.py).
 """
 
 from collections.abc import Hashable
 from dataclasses import dataclass, field
-from typing import Literal, NamedTuple, TypeAlias
+from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
 from supervisor.wire.worker_config import Role
 
 CallKey: TypeAlias = tuple[int, int]
 """The id and the token of a call's first job."""
+RELAYED_QUERIES: Final = frozenset({"open_session", "take_over", "work", "close_session"})
+"""The functions of db/queries that the parent calls for an isolated run."""
 
 
 class HandlerCall(NamedTuple):
@@ -24,6 +26,7 @@ class HandlerCall(NamedTuple):
     runs: tuple[tuple[int, int], ...]  # the id and the token of each job
     queues: tuple[str, ...]  # the queue of each job
     main_thread: bool  # whether it keeps its worker from starting any other job
+    size: int = 0  # the characters of its payloads and headers
 
     @property
     def key(self) -> CallKey:
@@ -182,4 +185,43 @@ class Retiring:
         return self.t
 
 
-HandOverMessage = Offer | Takes | Retire | HandOver | TakeOver | TookOver | HandedOver | Lent | CallEnded | Retiring
+@dataclass(frozen=True, slots=True)
+class RelayQuery:
+    """Call one of the `RELAYED_QUERIES` with a connection and these *arguments*. The reply is QueryAnswer."""
+
+    query: str
+    arguments: dict[str, Any]
+    t: Literal["relay_query"] = "relay_query"
+
+    @property
+    def key(self) -> Hashable:
+        return self.t
+
+
+@dataclass(frozen=True, slots=True)
+class QueryAnswer:
+    """The query's *result*, pickled and in Base64. Without one the query did nothing, unless that is *unsure*."""
+
+    result: str | None
+    unsure: bool = False
+    t: Literal["query_answer"] = "query_answer"
+
+    @property
+    def key(self) -> Hashable:
+        return self.t
+
+
+HandOverMessage = (
+    Offer
+    | Takes
+    | Retire
+    | HandOver
+    | TakeOver
+    | TookOver
+    | HandedOver
+    | Lent
+    | CallEnded
+    | Retiring
+    | RelayQuery
+    | QueryAnswer
+)

@@ -242,6 +242,7 @@ class Ready:
     isolated: tuple[ProcessNeeds, ...] = ()
     main_thread_kinds: tuple[str, ...] = ()
     batches: dict[str, int] = field(default_factory=dict)  # the size for each kind that has a batch handler
+    working_patches: tuple[str, ...] = ()
     t: Literal["ready"] = "ready"
 
     @property

@@ -46,6 +46,8 @@ class WorkerConfig:
     """The kind for which an extra worker is started, if that is known."""
     timed_out_hook: str = ""
     """A lazy hook that has timed out in the previous worker for `kind`. This one only fails a job with that error."""
+    working_patches: tuple[str, ...] = ()
+    """The patches that have passed their probes in a regular worker."""
 
     @property
     def identity(self) -> int:

@@ -103,6 +103,16 @@ def alone(job: Job, how: str = "well", file: str = "") -> None:
     misbehave(job, how, file)
 
 
+@handler("a.empty", isolated=True)
+def empty() -> None:
+    """Do nothing."""
+
+
+@handler("a.empty_reused", isolated="reuse")
+def empty_reused() -> None:
+    """Do nothing."""
+
+
 @handler("a.polite", isolated=True)
 async def polite(job: Job) -> None:
     record(job, "start")

@@ -201,7 +201,7 @@ async def test_a_suspect_gets_the_next_free_slot_and_is_handed_over(board: Score
 
     assert sent == [
         HandOver(
-            HandlerCall(((4, 1),), ("default",), False),
+            HandlerCall(((4, 1),), ("default",), False, size=4),
             Role.SUSPECT,
             77,
             ProcessNeeds("x.wait", "x.wait"),

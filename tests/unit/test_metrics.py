@@ -60,8 +60,8 @@ directory, writer, times, end = sys.argv[1:5]
 metrics.setup(directory, writer)
 m = metrics.metrics()
 metrics.register_labels("kind", ["mail"]); metrics.register_labels("queue", ["default"])
-jobs = metrics.BatchedCounter(m.jobs, "queue", "kind", "outcome")
-waits = metrics.BatchedHistogram(m.job_wait_seconds, WAIT_SECONDS, "queue", "kind")
+jobs = metrics.BatchedCounter(lambda: m.jobs, "queue", "kind", "outcome")
+waits = metrics.BatchedHistogram(lambda: m.job_wait_seconds, WAIT_SECONDS, "queue", "kind")
 for n in range(int(times)):
     jobs.inc(("default", "mail", "done"))
     waits.observe(0.2, ("default", "mail"))
@@ -256,8 +256,8 @@ metrics.setup(sys.argv[1], "w0")
 metrics.register_labels("kind", (f"kind.{n}" for n in range(500)))
 metrics.register_labels("queue", ["default"])
 m = metrics.metrics()
-jobs = metrics.BatchedCounter(m.jobs, "queue", "kind", "outcome")
-runs = metrics.BatchedHistogram(m.job_run_seconds, RUN_SECONDS, "queue", "kind")
+jobs = metrics.BatchedCounter(lambda: m.jobs, "queue", "kind", "outcome")
+runs = metrics.BatchedHistogram(lambda: m.job_run_seconds, RUN_SECONDS, "queue", "kind")
 for n in range(2000):
     for key in (f"queue-{n}", f"stranger.{n}"), ("default", f"kind.{n % 500}"):
         jobs.inc((*key, "done"))

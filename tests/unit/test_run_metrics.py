@@ -49,7 +49,7 @@ def test_a_batched_histogram_shows_what_single_observations_would() -> None:
     one, other = (
         Histogram("x_seconds", "x", ["queue", "kind"], buckets=BOUNDS, registry=CollectorRegistry()) for _ in range(2)
     )
-    batched = BatchedHistogram(one, BOUNDS, "queue", "kind")
+    batched = BatchedHistogram(lambda: one, BOUNDS, "queue", "kind")
     for place, value in enumerate(values):
         batched.observe(value, ("mail", "welcome"))
         other.labels("mail", "welcome").observe(value)
@@ -62,7 +62,7 @@ def test_a_batched_histogram_shows_what_single_observations_would() -> None:
 
 def test_nothing_is_written_before_the_flush_and_all_of_it_after() -> None:
     counter = Counter("x_total", "x", ["queue", "outcome"], registry=CollectorRegistry())
-    batched = BatchedCounter(counter, "queue", "outcome")
+    batched = BatchedCounter(lambda: counter, "queue", "outcome")
     for queue in ("mail", "mail", "somebody's"):
         batched.inc((queue, "done"))
     assert samples(counter.collect()) == {}

@@ -115,7 +115,7 @@ class HandlerPools:
     ) -> None:
         self._schema = schema
         self._pooler_cleanup = pooler_cleanup
-        self._conninfo = service_conninfo(conninfo, name, connect_timeout_s)
+        self._conninfo = partial(service_conninfo, conninfo, name, connect_timeout_s)  # a pool may never be used
         self._timeout_s = timeout_s
         self._response_timeout_s = connect_timeout_s
         self._async = AsyncPool(self._connect, size, connect_timeout_s)
@@ -134,7 +134,7 @@ class HandlerPools:
 
         *configured_max* is SUPERVISOR_POOL_MAX.
         """
-        probe = partial(free_connections, self._conninfo)
+        probe = partial(free_connections, self._conninfo())
         self._sizer = PoolSizer((self._async, self._sync), max_size, read_limits, probe, configured_max)
 
     @property
@@ -169,7 +169,7 @@ class HandlerPools:
         return _Loan(self._async, run, self._timeout_s, self._response_timeout_s)
 
     async def _connect(self) -> AsyncLentConnection:
-        conn = await AsyncLentConnection.connect(self._conninfo)
+        conn = await AsyncLentConnection.connect(self._conninfo())
         try:
             configuring = conn.configure(self._schema, pooler_cleanup=self._pooler_cleanup)
             await await_or_close(conn, configuring, self._response_timeout_s)
@@ -179,7 +179,7 @@ class HandlerPools:
         return conn
 
     def _connect_sync(self) -> LentConnection:
-        conn = LentConnection.connect(self._conninfo)
+        conn = LentConnection.connect(self._conninfo())
         try:
             conn.configure(self._schema, pooler_cleanup=self._pooler_cleanup)
         except BaseException:

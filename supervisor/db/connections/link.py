@@ -27,6 +27,7 @@ import re
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, Final, TypeVar
 
 import psycopg
@@ -310,7 +311,7 @@ class Link:
     """
 
     def __init__(self, conninfo: str, *, name: str, statement_timeout_s: float, connect_timeout_s: float) -> None:
-        self._conninfo = service_conninfo(conninfo, name, connect_timeout_s)
+        self._conninfo = partial(service_conninfo, conninfo, name, connect_timeout_s)  # a link may never be opened
         self._statement_timeout_s = statement_timeout_s
         self._response_timeout_s = statement_timeout_s + min(2.0, statement_timeout_s)
         self._connect_timeout_s = connect_timeout_s
@@ -386,7 +387,7 @@ class Link:
         if conn is None or conn.closed:
             try:
                 conn = self._conn = await connect(
-                    self._conninfo,
+                    self._conninfo(),
                     statement_timeout_s=self._statement_timeout_s,
                     connect_timeout_s=self._connect_timeout_s,
                 )

@@ -42,9 +42,18 @@ class SharedLinks:
         make_link: Makes another link.
         max_links: The most connections at one time.
         kept_s: How long an unused connection stays open. The first one is always kept.
+        free_wait_s: How long a call waits for an open connection before it opens another.
     """
 
-    def __init__(self, make_link: Callable[[], Link], *, max_links: int, kept_s: float = _MAX_IDLE_S) -> None:
+    def __init__(
+        self,
+        make_link: Callable[[], Link],
+        *,
+        max_links: int,
+        kept_s: float = _MAX_IDLE_S,
+        free_wait_s: float = _FREE_WAIT_S,
+    ) -> None:
+        self._free_wait_s = free_wait_s
         self._make_link = make_link
         self._max_links = max_links
         self._max_idle_s = kept_s
@@ -69,7 +78,7 @@ class SharedLinks:
         Short statements often overlap briefly. Waiting avoids opening an extra connection each time, which would then
         stay open for a while.
         """
-        deadline = time.monotonic() + _FREE_WAIT_S  # not a count of polls: a busy event loop makes each much longer
+        deadline = time.monotonic() + self._free_wait_s  # not a count of polls, which a busy event loop makes longer
         while time.monotonic() < deadline:
             if (link := self.free()) is not None or not any(link.open for link in self._links):
                 return link

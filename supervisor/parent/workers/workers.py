@@ -3,6 +3,7 @@
     fleet             starts, watches and ends workers, and passes on their messages
     leases            renews their leases
     extra_workers     runs suspects, quarantined kinds and isolated jobs in temporary workers
+    statement_relay   sends the routine statements of isolated runs
     shared_quarantine tells other supervisors of quarantined kinds, and learns of theirs
     crash_suspects    asks workers for the jobs that may have killed a worker
     unstarted_jobs, timeout_watchdog, stuck_workers, memory_pressure, run_memory
@@ -102,6 +103,8 @@ class Workers:
         self.waiting_line = WaitingLine(common)
         self.extras = ExtraWorkers(settings, self.fleet, room, self.slots, self.waiting_line)
         IsolatedExitWatcher(self.fleet, self.extras.processes, common.metrics_dir)
+        self._has_relay = False
+        self.fleet.on_started.add(self._start_relay_if_needed)
         self.quarantines = SharedQuarantine(common, self.extras.quarantine, applies=lambda: room.limit > 0)
         self.suspects = SuspectTurns(self.fleet, self.extras, self.slots, lambda: settings.processes)
         self.extras.on_suspects_turn.add(self.suspects.note_skipped_due)
@@ -224,6 +227,14 @@ class Workers:
             self.extras.placement.evict_for_memory("the replacement of a worker")
         return not self.room.shortage(is_first=is_first)
 
+    def _start_relay_if_needed(self, worker: WorkerProcess) -> None:
+        if worker.role is Role.ISOLATED and not self._has_relay:
+            from supervisor.parent.workers.isolation.statement_relay import StatementRelay
+
+            self._has_relay, relay = True, StatementRelay(self._common)
+            self.fleet.on_relay.add(relay.request)
+            self._background.start("isolated", relay.run)
+
     def _on_worker_ready(self, _: WorkerProcess, message: Ready) -> None:
         self._handlers = message
         if message.isolated:
@@ -243,6 +254,7 @@ class Workers:
             common.settings,
             common.database_url,
             str(common.metrics_dir),
+            working_patches=() if self._handlers is None else self._handlers.working_patches,
         )
 
     async def _suspect_at_risk(self) -> bool:

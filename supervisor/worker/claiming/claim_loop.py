@@ -20,6 +20,7 @@ Elsewhere: the claims (claimer.py); pending results (result_writer.py); running 
 import asyncio
 import time
 from collections.abc import Callable, Collection
+from functools import partial
 from typing import Final
 
 from supervisor.db.connections.link import DatabaseError, Link, first_line
@@ -358,8 +359,12 @@ class ClaimLoop:
         jobs: list[ClaimedJob] = []
         try:
             jobs, now = await self._link.call(
-                lambda conn: worker_sql.take_over(
-                    conn, self._schema, session=self._session.id, origin=request.session, runs=runs
+                partial(
+                    worker_sql.take_over,
+                    schema=self._schema,
+                    session=self._session.id,
+                    origin=request.session,
+                    runs=runs,
                 )
             )
         except DatabaseUnavailable as error:

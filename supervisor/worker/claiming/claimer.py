@@ -18,6 +18,7 @@ Elsewhere: when a round trip is made (claim_loop.py); how many jobs to claim (cl
 import asyncio
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence, Set
+from functools import partial
 from typing import Final, Protocol
 
 from supervisor.db.connections.link import RETRYABLE_SQLSTATES, DatabaseError, Link, first_line
@@ -277,9 +278,9 @@ class Claimer:
         sent_at = time.monotonic()
         try:
             answer = await self._link.call(
-                lambda conn: worker_sql.work(
-                    conn,
-                    self._schema,
+                partial(
+                    worker_sql.work,
+                    schema=self._schema,
                     session=self._session.id,
                     acks=acks_of(done),
                     keep=self._keep_level,

@@ -23,7 +23,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from supervisor import metrics
 from supervisor.db.connections.handler_pools import HandlerPools
@@ -40,7 +40,16 @@ from supervisor.runtime.log import get_logger
 from supervisor.runtime.pauses import RetryDelays, wait_at_most
 from supervisor.runtime.platform.this_process import resident_bytes
 from supervisor.wire.channel import Channel
-from supervisor.wire.hand_over_messages import CallEnded, HandedOver, Lent, Offer, Retire, Retiring, TakeOver
+from supervisor.wire.hand_over_messages import (
+    CallEnded,
+    HandedOver,
+    Lent,
+    Offer,
+    QueryAnswer,
+    Retire,
+    Retiring,
+    TakeOver,
+)
 from supervisor.wire.messages import (
     BootFailed,
     CancelJob,
@@ -99,6 +108,9 @@ from supervisor.worker.state.run import Run
 from supervisor.worker.state.session import Session, keep_alive
 from supervisor.worker.state.worker_jobs import WorkerJobs
 
+if TYPE_CHECKING:
+    from supervisor.worker.isolation.relayed_link import RelayedLink
+
 _TICK_S: Final = 0.25
 _LINK_NAME: Final = "pg-supervisor worker"
 _EXTRA_WORKER_ATTEMPTS: Final = 3  # to open a session; jobs wait in their slots for an extra worker
@@ -127,6 +139,7 @@ class Worker:
         self._handlers = handlers
         self._is_extra = config.role is not Role.REGULAR
         self._links: list[Link] = []
+        self._relayed_link: RelayedLink | None = None
         self._has_retired = False
         self._leftovers: RunLeftovers | None = None
         self._fitness: ProcessReuseCheck | None = None
@@ -155,10 +168,11 @@ class Worker:
         metrics.register_labels("queue", [q.name for q in settings.queues if q.name != "*"])
         metrics.register_labels("queue", settings.exclude_queues)
         metrics.register_labels("queue", sorted({h.queue for h in self._handlers.values()}))
-        counts = self._counts = RunMetrics(metrics.metrics(), self._board)
+        counts = self._counts = RunMetrics(metrics.metrics(on_demand=config.role is Role.ISOLATED), self._board)
         if config.number == 0:
             counts.initialize_series((handler.queue, kind) for kind, handler in self._handlers.items())
-        link = self._new_link(_LINK_NAME)
+        own_handler = self._handlers.get(config.kind)
+        link = self._main_link(own_handler)
         pools = HandlerPools(
             config.database_url,
             name="pg-supervisor handler",
@@ -224,7 +238,6 @@ class Worker:
         loop.set_default_executor(SharedThreads())
         if self._is_extra:
             self._become_extra()
-        own_handler = self._handlers.get(config.kind)
         self._install_sigterm_handler()
         self._channel = Channel(self._sock, on_message=self._on_message, on_eof=self._parent_gone)
         with gevent_check.around_start_hooks():
@@ -236,7 +249,7 @@ class Worker:
             self._calls.adopt_context()
             log_levels.adopt_logging(settings)
         self._features.start(self._stack_socket, self._jobs.running)
-        await probe_patches(quietly=self._is_extra)  # the regular workers report the same failures
+        working_patches = await self._probe_patches(own_handler)
         await celery_companion.wait_until_ready(config.metrics_dir, self._channel.send, self._draining.begun)
         background = [loop.create_task(self._tick())]
         claim_loop = loop.create_task(self._claim_loop.run())
@@ -252,7 +265,7 @@ class Worker:
                     guarding = guard.run(Path(config.metrics_dir), has_one_job=config.role is Role.ISOLATED)
                     background.append(loop.create_task(guarding))
                 self._board.set_header(state=WorkerState.READY)
-                self._channel.send(self._ready())
+                self._channel.send(self._ready(working_patches))
                 self._claim_loop.wake()
                 await self._until_draining()
             exit_code = await self._shut_down(claim_loop, link, pools)
@@ -315,7 +328,14 @@ class Worker:
             )
             self._hooks.in_handler_thread = partial(in_handler_thread, main_thread or self._calls.threads)
 
-    def _ready(self) -> Ready:
+    async def _probe_patches(self, own_handler: Handler[...] | None) -> tuple[str, ...]:
+        """An extra worker finds what the regular workers have found and reported, unless it calls lazy hooks."""
+        config = self._config
+        has_lazy_hooks = own_handler is not None and process_needs_of(config.kind, own_handler).has_lazy_hooks
+        trusted = config.working_patches if config.role is Role.ISOLATED and not has_lazy_hooks else ()
+        return await probe_patches(quietly=self._is_extra, trusted=trusted)
+
+    def _ready(self, working_patches: tuple[str, ...]) -> Ready:
         rss = self._limits.initial_rss = resident_bytes()
         queues = metrics.known_labels("queue")
         async_kinds = tuple(kind for kind, handler in self._handlers.items() if handler.is_async)
@@ -346,6 +366,7 @@ class Worker:
             isolated,
             main_thread_kinds,
             batches,
+            working_patches,
         )
 
     def _install_sigterm_handler(self) -> None:
@@ -480,7 +501,11 @@ class Worker:
                     self._leftovers.begin_run()
                 if self._fitness is not None:
                     self._fitness.begin_run()
+                if self._relayed_link is not None:
+                    self._relayed_link.note_call(message.call)
                 self._claim_loop.take_over(message)
+            case QueryAnswer() if self._relayed_link is not None:
+                self._relayed_link.answered(message)
             case HandedOver():
                 self._lending.handed_over(message.call, message.jobs)
             case Lent():
@@ -525,6 +550,8 @@ class Worker:
 
     def _parent_gone(self) -> None:
         """Drain, because the parent has died. This worker renews its own lease meanwhile."""
+        if self._relayed_link is not None:
+            self._relayed_link.parent_gone()
         self._orphan_task = asyncio.get_running_loop().create_task(
             keep_alive(self._new_link("pg-supervisor orphan"), self._session, self._settings)
         )
@@ -580,6 +607,16 @@ class Worker:
         return exit_codes.CUT if drained.interrupted else exit_codes.OK
 
     # ---- housekeeping
+
+    def _main_link(self, own_handler: Handler[...] | None) -> Link:
+        if self._config.role is not Role.ISOLATED or (own_handler is not None and own_handler.isolated == "reuse"):
+            return self._new_link(_LINK_NAME)
+        from supervisor.worker.isolation.relayed_link import RelayedLink  # preloaded if a handler is isolated
+
+        link = RelayedLink(self._config.database_url, self._settings, name=_LINK_NAME, send=self._send)
+        self._links.append(link)
+        self._relayed_link = link
+        return link
 
     def _new_link(self, name: str) -> Link:
         link = Link(

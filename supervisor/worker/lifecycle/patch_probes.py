@@ -2,7 +2,7 @@
 
 import asyncio
 import inspect
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Container
 from typing import Final
 
 from supervisor import patches
@@ -15,18 +15,26 @@ _WAIT_SLICES: Final = 20
 log = get_logger("worker")
 
 
-async def probe_patches(*, quietly: bool = False) -> None:
-    """Turn off each applied patch that does not work. The worker continues, because jobs can run without any."""
+async def probe_patches(*, quietly: bool = False, trusted: Container[str] = ()) -> tuple[str, ...]:
+    """Turn off each applied patch that does not work. The worker continues, because jobs can run without any.
+
+    Returns:
+        The names of the patches that work, which a process with the same imports and hooks may take as *trusted*.
+    """
+    working = []
     for module in (namesake, worker_processes):  # these took effect before the settings were loaded
         module.patch.apply()
     for patch in patches.applied:
         try:
-            works = patch.works()
-            if not (await _await_probe(works) if inspect.isawaitable(works) else works):
+            works = patch.name in trusted or patch.works()
+            if await _await_probe(works) if inspect.isawaitable(works) else works:
+                working.append(patch.name)
+            else:
                 _turn_off(patch, quietly=quietly)
         except Exception as error:
             _turn_off(patch, error, quietly=quietly)
     patches.on_late_use[:] = [probe]
+    return tuple(working)
 
 
 async def _await_probe(works: Awaitable[bool]) -> bool:

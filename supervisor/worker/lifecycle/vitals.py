@@ -34,7 +34,7 @@ class WorkerStatusPublisher:
         self._bottlenecks = BottleneckWatch(jobs, pacer, pools)
         self._links = links
         self._replace_worker = replace_worker
-        self._published_gauges: object = None
+        self._published_gauges: object = (0, 0, pools.stats())  # an extra worker may never need any
         self.has_slots = True
         """False in an extra worker, whose jobs count against the slots of regular workers."""
 

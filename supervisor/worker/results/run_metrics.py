@@ -39,18 +39,18 @@ class RunMetrics:
 
     def __init__(self, metrics: Metrics, board: Scoreboard) -> None:
         self._board = board
-        self._jobs = BatchedCounter(metrics.jobs, "queue", "kind", "outcome")
-        self._released = BatchedCounter(metrics.released, "queue", "reason")
-        self._retries = BatchedCounter(metrics.retries, "queue", "kind")
-        self._steps = lru_cache(None)(metrics.steps.labels)
-        self._runs = BatchedHistogram(metrics.job_run_seconds, RUN_SECONDS, "queue", "kind")
-        self._waits = BatchedHistogram(metrics.job_wait_seconds, WAIT_SECONDS, "queue", "kind")
-        self._acks = BatchedHistogram(metrics.ack_seconds, ROUND_TRIP_BUCKETS)
-        self._wakes = BatchedHistogram(metrics.wake_seconds, ROUND_TRIP_BUCKETS)
-        self._claims = BatchedCounter(metrics.claims)
-        self._claim_sizes = BatchedHistogram(metrics.claim_batch, BATCH_SIZE_BUCKETS)
-        self._ack_sizes = BatchedHistogram(metrics.ack_batch, BATCH_SIZE_BUCKETS)
-        self._round_trips = BatchedHistogram(metrics.claim_seconds, ROUND_TRIP_BUCKETS)
+        self._jobs = BatchedCounter(lambda: metrics.jobs, "queue", "kind", "outcome")
+        self._released = BatchedCounter(lambda: metrics.released, "queue", "reason")
+        self._retries = BatchedCounter(lambda: metrics.retries, "queue", "kind")
+        self._steps = lru_cache(None)(lambda kind, outcome: metrics.steps.labels(step_kind=kind, outcome=outcome))
+        self._runs = BatchedHistogram(lambda: metrics.job_run_seconds, RUN_SECONDS, "queue", "kind")
+        self._waits = BatchedHistogram(lambda: metrics.job_wait_seconds, WAIT_SECONDS, "queue", "kind")
+        self._acks = BatchedHistogram(lambda: metrics.ack_seconds, ROUND_TRIP_BUCKETS)
+        self._wakes = BatchedHistogram(lambda: metrics.wake_seconds, ROUND_TRIP_BUCKETS)
+        self._claims = BatchedCounter(lambda: metrics.claims)
+        self._claim_sizes = BatchedHistogram(lambda: metrics.claim_batch, BATCH_SIZE_BUCKETS)
+        self._ack_sizes = BatchedHistogram(lambda: metrics.ack_batch, BATCH_SIZE_BUCKETS)
+        self._round_trips = BatchedHistogram(lambda: metrics.claim_seconds, ROUND_TRIP_BUCKETS)
         self._answers: list[tuple[int, int | None, float]] = []  # of each round trip: acked, claimed, seconds
         self._clock_offset_s = 0.0  # database time minus monotonic time
         self._woken_at = 0.0

@@ -235,6 +235,8 @@ if not _imports_after_fork:
     _load_engine_if_needed()
     if "django.db" in sys.modules:  # so that no fork has to import it
         importlib.import_module("supervisor.worker.frameworks.django_runs")
+    if any(handler.isolated for handler in registry().values()):
+        importlib.import_module("supervisor.worker.isolation.relayed_link")
 elif _metrics_dir is not None and Path(_metrics_dir, NEEDS_ENGINE_MARKER).exists():
     workflow_engine.load()
 _path_after_import = sys.path.copy()

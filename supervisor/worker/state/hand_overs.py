@@ -29,7 +29,8 @@ class LentSlot(NamedTuple):
 
 def handler_call_of(runs: list[Run], *, main_thread: bool) -> HandlerCall:
     """Describe the call that consists of *runs*."""
-    return HandlerCall(tuple(run.key for run in runs), tuple(run.job.queue for run in runs), main_thread)
+    size = sum(len(run.job.payload) + len(run.job.headers) for run in runs)
+    return HandlerCall(tuple(run.key for run in runs), tuple(run.job.queue for run in runs), main_thread, size)
 
 
 def process_needs_of(kind: str, handler: Handler[...]) -> ProcessNeeds:

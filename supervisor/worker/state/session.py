@@ -16,6 +16,7 @@ import asyncio
 import secrets
 import time
 from collections.abc import Sequence
+from functools import partial
 
 from supervisor.client import inheriting
 from supervisor.db.connections.link import DatabaseError, Link
@@ -84,8 +85,13 @@ class Session:
 
     async def _create(self, new_id: int) -> None:
         await self._link.call(
-            lambda conn: sessions_sql.open_session(
-                conn, self._schema, session=new_id, parent=self._parent, name=self._name, lease_s=self._lease_s
+            partial(
+                sessions_sql.open_session,
+                schema=self._schema,
+                session=new_id,
+                parent=self._parent,
+                name=self._name,
+                lease_s=self._lease_s,
             )
         )
         if kinds := self.recorded_kinds:
@@ -139,7 +145,7 @@ class Session:
     async def close(self) -> None:
         """Close the session."""
         if self.id:
-            await self._link.call(lambda conn: sessions_sql.close_session(conn, self._schema, session=self.id))
+            await self._link.call(partial(sessions_sql.close_session, schema=self._schema, session=self.id))
             self.id = 0
 
 

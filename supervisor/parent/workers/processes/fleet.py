@@ -51,7 +51,7 @@ from supervisor.runtime import exit_codes
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.settings import Settings
 from supervisor.wire import program_marks
-from supervisor.wire.hand_over_messages import CallEnded, HandOver, Retiring, Takes, TookOver
+from supervisor.wire.hand_over_messages import CallEnded, HandOver, RelayQuery, Retiring, Takes, TookOver
 from supervisor.wire.messages import (
     BootFailed,
     CompanionWanted,
@@ -388,6 +388,8 @@ class Fleet(FleetEvents):
                     self.recycling.retiring(worker, message.limit)
             case HandOver() | TookOver() | Takes() | CallEnded():
                 self.on_hand_over(worker, message)
+            case RelayQuery():
+                self.on_relay(worker, message)
             case Drained():
                 worker.has_closed_session, worker.leftover_threads = message.closed, message.threads
                 log.log(

@@ -3,7 +3,7 @@
 from supervisor.errors import HandlersFailed, SettingsInvalid
 from supervisor.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.runtime.callbacks import Callbacks
-from supervisor.wire.hand_over_messages import HandOverMessage
+from supervisor.wire.hand_over_messages import HandOverMessage, RelayQuery
 from supervisor.wire.messages import Hungry, Isolated, Ready
 
 
@@ -23,6 +23,8 @@ class FleetEvents:
         """Called with an extra worker that has ended in a lazy start hook, why, and whether the hook has timed out."""
         self.on_hand_over: Callbacks[[WorkerProcess, HandOverMessage]] = Callbacks()
         """Called with a worker and its message about a call that runs in an extra worker."""
+        self.on_relay: Callbacks[[WorkerProcess, RelayQuery]] = Callbacks()
+        """Called with an isolated worker and a statement that it wants sent."""
         self.on_culprit: Callbacks[[WorkerProcess, str, str]] = Callbacks()
         """Called with a worker, the kind (as on its scoreboard) that has cost it its life, and timeout or crash."""
         self.on_possible_culprits: Callbacks[[WorkerProcess, frozenset[str]]] = Callbacks()
