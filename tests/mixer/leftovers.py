@@ -36,7 +36,7 @@ NOT_OF_JOBS: Final = (
     "outbox", "outbox_parked", "outbox_sent", "outbox_sent_default", "outbox_part", "outbox_log", "outbox_connector",
     "subscription",
     "outbox_handover", "inbox", "inbox_received", "inbox_parked", "deleted_job", "past_release", "thinning", "figure",
-    "paused_kind", "rare_event", "key_priority", "quarantine", "submission",
+    "paused_kind", "rare_event", "key_priority", "quarantine", "submission", "key_mark", "key_bound",
 )  # fmt: skip
 """The history, figures, settings, processes and events: no job leaves anything to be cleared away in them."""
 

@@ -95,6 +95,8 @@ TABLES: Final[dict[str, Access]] = {
     "gate_note": Access(worker="select, insert, delete, update", viewer="select"),
     "need": Access(worker="select, insert, update, delete", viewer="select"),
     "need_site": Access(worker="select, insert, update", viewer="select"),
+    "key_mark": Access(worker="select, insert, delete", viewer="select"),
+    "key_bound": Access(worker="select, insert, delete", viewer="select"),
     "key_priority": Access(worker="select, insert, update", viewer="select"),
     "paused_kind": Access(worker="select", viewer="select"),
     "kind_parking": Access(worker="select, update, delete", viewer="select"),

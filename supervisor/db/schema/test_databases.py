@@ -122,7 +122,7 @@ _APPLICATION_STATE_TABLES: Final = (
     "gate_note", "awaited", "rate", "rate_owed", "need_job", "need_site", "need", "queue", "place", "pace", "tally",
     "run_stats", "outbox", "outbox_parked", "outbox_sent", "inbox", "inbox_received", "inbox_parked", "subscription",
     "set_aside", "thinning", "figure", "celery_state", "paused_kind", "kind_parking", "rare_event",
-    "key_priority", "quarantine", "submission",
+    "key_priority", "quarantine", "submission", "key_mark", "key_bound",
 )  # fmt: skip
 
 

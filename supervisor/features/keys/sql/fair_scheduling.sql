@@ -59,7 +59,8 @@ begin
         end if;
         v_gap := make_interval(secs => 0.00001 / coalesce(p_weights[r.turns[1]], 1));
         select j.run_at + v_gap into v_place from {schema}.job j
-         where j.queue = v_queue and j.priority = v_priority and j.fair_key = r.key and j.run_at <= v_now and not v_ignored ? j.id::text
+         where j.queue = v_queue and j.priority = v_priority and j.fair_key = r.key and not v_ignored ? j.id::text
+           and j.run_at between coalesce(v_lane_head, v_now) - v_gap and v_now  -- an earlier job would not change the place
          order by j.run_at desc limit 1;
         v_place := least(greatest(v_place, coalesce(v_lane_head, v_now)), v_now) - v_gap;
         foreach v_turn in array r.turns loop
@@ -137,11 +138,40 @@ $fn$;
 create or replace function {schema}.turns_per_priority() returns bigint
 language sql immutable as $fn$ select 1::bigint << 47 $fn$;
 
+-- turns_at: the jobs that have a turn at a concurrency_key or a rate_key, with the columns of in_line. Internal; inlined.
+--
+-- Index    gated_turn_next or gated_turn_last.
+create or replace function {schema}.turns_at(p_gate integer, p_key text)
+returns table (job_id bigint, tid tid, most integer, period interval, cost integer, fair_key text, turn bigint)
+language sql stable as $fn$
+    select g.job_id, g.ctid, case when g.gate = {concurrency_gate} then g.concurrency_limit else g.rate_limit end,
+           g.rate_period, coalesce(g.rate_cost, 1), g.fair_key, g.turn
+      from {schema}.gated g
+     where g.gate = p_gate and case when g.gate = {concurrency_gate} then g.concurrency_key else g.rate_key end = p_key
+       and g.turn is not null
+$fn$;
+
+-- undealt: the first p_most jobs at such a key that have a fair_key and no turn, and are due by p_now. Internal; inlined.
+--
+-- Index    gated_turn_wanted.
+create or replace function {schema}.undealt(p_gate integer, p_key text, p_now timestamptz, p_most integer)
+returns table (job_id bigint, due_at timestamptz)
+language sql stable as $fn$
+    select w.* from {schema}.key_bounds(p_gate, p_key, null) b
+     cross join lateral (
+           select g.job_id, g.due_at from {schema}.gated g
+            where g.gate = p_gate and case when g.gate = {concurrency_gate} then g.concurrency_key else g.rate_key end = p_key
+              and g.fair_key is not null and g.turn is null and g.gate in ({concurrency_gate}, {rate_gate}) and g.due_at <= p_now
+              and (g.due_at, g.job_id) >= (b.undealt_at, b.undealt_id)
+            order by g.due_at, g.job_id limit p_most) w
+$fn$;
+
 -- deal_turns: set gated.turn for due jobs with a fair_key at a concurrency or rate gate. Internal; the key is locked.
 --
 -- Turns    A job comes one round after the last job of its fair_key at this gate, or after the job at the head. With
 --          weight n, a key gets n turns per round. A job loses its turn when it passes the gate or is rescheduled.
--- Levels   Each priority has its own range of turns, so an urgent job overtakes a backlog.
+-- Levels   Each priority has its own range of turns, so an urgent job overtakes a backlog. An empty level begins at
+--          a turn that grows with the job ids, above the dead index entries of its earlier jobs.
 -- Locks    the jobs, with SKIP LOCKED. A timer causes another call for those that are left.
 -- Index    gated_turn_wanted, gated_turn_next; gated_turn_last once per fair_key.
 create or replace function {schema}.deal_turns(p_gate integer, p_key text, p_now timestamptz) returns void
@@ -153,11 +183,7 @@ declare
     v_ids         bigint[];
     v_assigned    integer;
 begin
-    v_ids := array(
-        select g.job_id from {schema}.gated g
-         where g.gate = p_gate and case when g.gate = {concurrency_gate} then g.concurrency_key else g.rate_key end = p_key
-           and g.fair_key is not null and g.turn is null and g.gate in ({concurrency_gate}, {rate_gate}) and g.due_at <= p_now
-         order by g.due_at, g.job_id limit c_max_jobs);
+    v_ids := array(select g.job_id from {schema}.undealt(p_gate, p_key, p_now, c_max_jobs) g);
     if v_ids = '{}' then
         return;
     end if;
@@ -167,16 +193,14 @@ begin
           from {schema}.job j where j.id = any (v_ids) for no key update skip locked),
     head_turns as materialized (
         select r.low, r.high, coalesce((
-               select g.turn from {schema}.gated g
-                where g.gate = p_gate and case when g.gate = {concurrency_gate} then g.concurrency_key else g.rate_key end = p_key
-                  and g.turn between r.low and r.high
-                order by g.turn limit 1), r.low) as turn
-          from (select distinct f.low, f.low + c_range - 1 as high from locked_jobs f) r),
+               select g.turn from {schema}.turns_at(p_gate, p_key) g where g.turn between greatest(r.low, b.turn) and r.high
+                order by g.turn limit 1), r.low + v_ids[1] % (1::bigint << 34) * c_round) as turn
+          from (select distinct f.low, f.low + c_range - 1 as high from locked_jobs f) r
+         cross join lateral {schema}.key_bounds(p_gate, p_key, (r.low / c_range)::smallint) b),
     last_turns as materialized (
         select k.fair_key, k.low, greatest(n.turn, (
-               select g.turn from {schema}.gated g
-                where g.gate = p_gate and case when g.gate = {concurrency_gate} then g.concurrency_key else g.rate_key end = p_key
-                  and hashtextextended(g.fair_key, 0) = hashtextextended(k.fair_key, 0) and g.turn between n.low and n.high
+               select g.turn from {schema}.turns_at(p_gate, p_key) g
+                where hashtextextended(g.fair_key, 0) = hashtextextended(k.fair_key, 0) and g.turn between n.turn and n.high
                 order by g.turn desc limit 1)) as turn
           from (select distinct f.fair_key, f.low from locked_jobs f) k join head_turns n on n.low = k.low),
     new_turns as materialized (

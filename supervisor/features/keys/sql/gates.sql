@@ -10,7 +10,7 @@
 --                  --else----> a timer
 --
 -- This file moves jobs between gates. The rules of each gate are in ordering_and_concurrency.sql, rate_limit.sql and
--- features/after/sql/prerequisites.sql.
+-- features/after/sql/prerequisites.sql. bounds.sql says where the scans of a key begin.
 --
 -- What must hold   An enqueue locks no key and reads no other blocked job, because a producer's transaction may be
 --                  long.
@@ -195,19 +195,17 @@ declare
     v_has_fair_key boolean;
     v_cursor_key   integer;  -- the key for which c_turns is open
     c_turns        no scroll cursor (c_key text) for
-        select g.job_id, g.ctid, case when g.gate = {concurrency_gate} then g.concurrency_limit else g.rate_limit end,
-               g.rate_period, coalesce(g.rate_cost, 1)
-          from {schema}.gated g
-         where g.gate = p_gate and case when g.gate = {concurrency_gate} then g.concurrency_key else g.rate_key end = c_key
-           and g.turn is not null
+        select g.job_id, g.tid, g.most, g.period, g.cost from {schema}.turns_at(p_gate, c_key) g
+         where g.turn >= (select b.turn from {schema}.key_bounds(p_gate, c_key, null) b)
            and exists (select from {schema}.job j where j.id = g.job_id for no key update skip locked)
          order by g.turn, g.job_id;
 begin
     for n in
         select k.n from unnest(p_keys, p_most) with ordinality as k (key, most, n)
          where k.most > 0
-           and (select g.priority from {schema}.waiting_at(p_gate, k.key) g order by g.priority limit 1)
-               < (select g.priority from {schema}.waiting_at(p_gate, k.key) g order by g.priority desc limit 1)
+           and coalesce((select cardinality(b.levels) > 1 from {schema}.key_bounds(p_gate, k.key, null) b),
+                        (select g.priority from {schema}.waiting_at(p_gate, k.key) g order by g.priority limit 1)
+                        < (select g.priority from {schema}.waiting_at(p_gate, k.key) g order by g.priority desc limit 1))
     loop
         return query select n, l.* from {schema}.in_line_by_priority(p_gate, p_keys[n], p_most[n], p_now) l;
         p_most[n] := 0;
@@ -215,18 +213,22 @@ begin
     for n, job_id, tid, most, period, cost, v_has_fair_key in
         select k.n, w.job_id, w.ctid, w.most, w.rate_period, coalesce(w.rate_cost, 1), w.fair_key is not null
           from unnest(p_keys, p_most) with ordinality as k (key, most, n)
+         cross join lateral {schema}.key_bounds(p_gate, k.key, null) b
          cross join lateral (
                select g.* from (
                       (select g.job_id, g.ctid, g.concurrency_limit as most, g.rate_period, g.rate_cost, g.fair_key from {schema}.gated g
                         where p_gate = {concurrency_gate} and g.gate = {concurrency_gate} and g.concurrency_key = k.key and g.due_at <= p_now
+                          and (g.due_at, g.job_id) >= (b.due_at, b.job_id)
                         order by g.due_at, g.job_id)
                        union all
                       (select g.job_id, g.ctid, g.rate_limit, g.rate_period, g.rate_cost, g.fair_key from {schema}.gated g
                         where p_gate = {rate_gate} and g.gate = {rate_gate} and g.rate_key = k.key and g.due_at <= p_now
+                          and (g.due_at, g.job_id) >= (b.due_at, b.job_id)
                         order by g.due_at, g.job_id)
                       offset 0) g
                 where exists (select from {schema}.job j where j.id = g.job_id for no key update skip locked)
                 limit k.most) w
+         where k.most > 0
     loop
         if v_has_fair_key then
             if n is distinct from v_cursor_key then

@@ -174,8 +174,8 @@ if {turn_gate} = any (v_gates) then
 end if;
 
 
--- prune(limit): the retention task for the records of rate limits.
-when 'rates' then return {schema}.prune_gates('{}', $limit);
+-- prune(limit): the retention task for the records of rate limits, and the marks of keys.
+when 'rates' then return {schema}.prune_gates('{}', $limit) + {schema}.prune_marks($limit);
 
 
 -- counts_as_start(job): every claim uses up its rate key, unless the job never started and would wait over a second again.

@@ -18,6 +18,7 @@ declare
     v_rows         tid[];
     v_recheck_keys text[];
     v_passed       record;
+    v_pages        constant bigint := {schema}.key_pages();
 begin
     if exists (select from {schema}.key_hold h where h.key = any (p_keys) and h.ordering) then
         p_keys := {schema}.unheld_orders(p_keys);
@@ -28,14 +29,16 @@ begin
            array_agg(k.key) filter (where w.job_id is null and k.key <> all (p_locked))
       into v_keys, v_ids, v_rows, v_recheck_keys
       from unnest(p_keys) as k (key)
+     cross join lateral {schema}.key_bounds({order_gate}, k.key, null) b
       left join lateral (
            select g.job_id, g.ctid from {schema}.gated g
-            where g.ordering_key = k.key and g.gate = {order_gate}
-              and not exists (
+            where g.ordering_key = k.key and g.gate = {order_gate} and g.job_id >= b.job_id
+              and coalesce({schema}.holders_among({order_gate}, k.key, b.holders) = '{}', not exists (
                   select from {schema}.gated h
                    where h.ordering_key = k.key
-                     and (h.gate is null or h.gate in ({after_order_gate}) or (h.gate = {dead_gate} and h.ordering_hold)))
+                     and (h.gate is null or h.gate in ({after_order_gate}) or (h.gate = {dead_gate} and h.ordering_hold))))
             order by g.job_id limit 1) w on true;
+    perform {schema}.mark_keys({order_gate}, p_keys, v_pages, 0);
     if v_recheck_keys is not null then
         perform {schema}.freed(v_recheck_keys, null);
     end if;
@@ -94,19 +97,23 @@ declare
     v_rows      tid[];
     v_passed    record;
     v_admitted  bigint[] := '{}';
+    v_pages     constant bigint := {schema}.key_pages();
     r           record;
 begin
     loop
         select array_agg(k.held), array_agg(least(greatest(w.most - k.held, w.fair::integer, 0), v_budget[k.n])),
                array_agg(k.key) filter (where k.held < w.most)
           into v_permits, v_room, v_open_keys
-          from (select u.key, u.n, coalesce(v_permits[u.n], (
+          from (select u.key, u.n, b.due_at, b.job_id,
+                       coalesce(v_permits[u.n], cardinality({schema}.holders_among({concurrency_gate}, u.key, b.holders)), (
                            select count(*) from {schema}.gated g
                             where g.concurrency_key = u.key and (g.gate is null or g.gate in ({after_concurrency_gate})))) as held
-                  from unnest(p_keys) with ordinality as u (key, n) offset 0) k
+                  from unnest(p_keys) with ordinality as u (key, n)
+                 cross join lateral {schema}.key_bounds({concurrency_gate}, u.key, null) b offset 0) k
           left join lateral (
                select g.concurrency_limit as most, g.fair_key is not null as fair from {schema}.gated g
                 where g.concurrency_key = k.key and g.gate = {concurrency_gate} and g.due_at <= v_now
+                  and (g.due_at, g.job_id) >= (k.due_at, k.job_id)
                 order by g.due_at, g.job_id limit 1) w on true;
         exit when v_room is null or 0 = all (v_room);
         v_ids := '{}';
@@ -129,6 +136,7 @@ begin
             v_permits := null;  -- count again
         end if;
     end loop;
+    perform {schema}.mark_keys({concurrency_gate}, p_keys, v_pages, (select sum(p.held) from unnest(v_permits) as p (held)));
     if v_open_keys is not null then
         {core.add_timer_at(clock_timestamp() + case when k.allowed = 0 then interval '0' else '100 ms' end,
                            {concurrency_gate}, k.key)}

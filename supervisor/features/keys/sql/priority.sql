@@ -19,6 +19,23 @@ language sql stable as $fn$
        and case when g.gate = {concurrency_gate} then g.concurrency_key else g.rate_key end = p_key
 $fn$;
 
+-- levels_at: the priorities of the jobs that wait at a key that has no mark, in ascending order. Internal.
+--
+-- Index    gated_by_priority, once for each level.
+create or replace function {schema}.levels_at(p_gate integer, p_key text) returns smallint[]
+language plpgsql stable {pinned_joins} set enable_sort = off as $fn$
+begin
+    return array(
+        with recursive levels (priority) as (
+            (select g.priority from {schema}.waiting_at(p_gate, p_key) g order by g.priority limit 1)
+             union all
+            select n.priority from levels l
+             cross join lateral (select g.priority from {schema}.waiting_at(p_gate, p_key) g
+                                  where g.priority > l.priority order by g.priority limit 1) n)
+        select l.priority from levels l);
+end
+$fn$;
+
 -- in_line_by_priority: do what in_line does, for one key. Internal.
 --
 -- Index    gated_by_priority, twice for each level; gated_turn_next.
@@ -42,9 +59,11 @@ begin
     v_level := v_aged_level;
     while p_most > 0 loop
         if v_level is null then
-            select g.priority into v_last_level from {schema}.waiting_at(p_gate, p_key) g
-             where g.priority > v_last_level order by g.priority limit 1;
-            exit when not found;
+            select case when b.levels is not null then (select min(l.level) from unnest(b.levels) as l (level) where l.level > v_last_level)
+                        else (select g.priority from {schema}.waiting_at(p_gate, p_key) g
+                               where g.priority > v_last_level order by g.priority limit 1) end
+              into v_last_level from {schema}.key_bounds(p_gate, p_key, null) b;
+            exit when v_last_level is null;
             continue when v_last_level = v_aged_level;
             v_level := v_last_level;
         end if;
@@ -52,6 +71,8 @@ begin
         for job_id, tid, most, period, cost, v_has_fair_key in
             select g.job_id, g.tid, g.most, g.period, g.cost, g.fair from {schema}.waiting_at(p_gate, p_key) g
              where g.priority = v_level and g.due_at <= p_now
+               and (g.due_at, g.job_id) >= ((select b.due_at from {schema}.key_bounds(p_gate, p_key, v_level) b),
+                                            (select b.job_id from {schema}.key_bounds(p_gate, p_key, v_level) b))
                and exists (select from {schema}.job j where j.id = g.job_id for no key update skip locked)
              order by g.due_at, g.job_id limit p_most
         loop
@@ -59,9 +80,10 @@ begin
                 if v_ids_by_turn is null then
                     perform {schema}.deal_turns(p_gate, p_key, p_now);
                     v_ids_by_turn := array(
-                        select g.job_id from {schema}.gated g
-                         where g.gate = p_gate and case when g.gate = {concurrency_gate} then g.concurrency_key else g.rate_key end = p_key
-                           and g.turn >= v_level * {schema}.turns_per_priority() and g.turn < (v_level + 1) * {schema}.turns_per_priority()
+                        select g.job_id from {schema}.turns_at(p_gate, p_key) g
+                         where g.turn >= (select greatest(b.turn, v_level * {schema}.turns_per_priority())
+                                            from {schema}.key_bounds(p_gate, p_key, v_level) b)
+                           and g.turn < (v_level + 1) * {schema}.turns_per_priority()
                            and exists (select from {schema}.job j where j.id = g.job_id for no key update skip locked)
                          order by g.turn, g.job_id limit p_most);
                 end if;
@@ -89,9 +111,13 @@ $fn$;
 -- Index    gated_concurrency_waiting or gated_rate_waiting.
 create or replace function {schema}.longest_waiting(p_gate integer, p_key text) returns table (priority smallint, due_at timestamptz)
 language sql stable as $fn$
-    (select g.priority, g.due_at from {schema}.gated g
-      where p_gate = {concurrency_gate} and g.gate = {concurrency_gate} and g.concurrency_key = p_key order by g.due_at, g.job_id limit 1)
-    union all
-    (select g.priority, g.due_at from {schema}.gated g
-      where p_gate = {rate_gate} and g.gate = {rate_gate} and g.rate_key = p_key order by g.due_at, g.job_id limit 1)
+    select w.* from {schema}.key_bounds(p_gate, p_key, null) b
+     cross join lateral (
+           (select g.priority, g.due_at from {schema}.gated g
+             where p_gate = {concurrency_gate} and g.gate = {concurrency_gate} and g.concurrency_key = p_key
+               and (g.due_at, g.job_id) >= (b.due_at, b.job_id) order by g.due_at, g.job_id limit 1)
+           union all
+           (select g.priority, g.due_at from {schema}.gated g
+             where p_gate = {rate_gate} and g.gate = {rate_gate} and g.rate_key = p_key
+               and (g.due_at, g.job_id) >= (b.due_at, b.job_id) order by g.due_at, g.job_id limit 1)) w
 $fn$;

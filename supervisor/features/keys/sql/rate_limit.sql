@@ -37,20 +37,33 @@ create or replace function {schema}.starts_of(p_key text)
 returns table (at timestamptz, open boolean, cost integer, grouped boolean, tid tid, due timestamptz, since bigint, spent boolean,
                last boolean)
 language sql stable as $fn$
-    with starts as materialized (
+    with bounds as materialized (select b.start_id, b.holders from {schema}.key_bounds({rate_gate}, p_key, null) b),
+    starts as materialized (
         select case when s.started_at <= clock_timestamp() then s.started_at end as at, false as open, coalesce(s.cost, 1) as cost,
                s.grouped, s.ctid, null::timestamptz as due
-          from {schema}.rate s where s.key = p_key
+          from {schema}.rate s where s.key = p_key and s.id >= (select b.start_id from bounds b)
          union all
         select case when j.started_at <= clock_timestamp() then j.started_at end, j.lease is null, coalesce(g.rate_cost, 1),
                {schema}.rate_step(g.rate_limit, g.rate_period, g.rate_cost) < {schema}.rate_tick(), null, j.run_at
-          from {schema}.gated g
-         cross join lateral (select j.started_at, j.lease, j.run_at from {schema}.job j where j.id = g.job_id offset 0) j
-         where g.rate_key = p_key and g.gate is null)
+          from (select g.* from {schema}.gated g where (select b.holders is null from bounds b) and g.rate_key = p_key and g.gate is null
+                 union all
+                select g.* from {schema}.gated g
+                 where g.job_id = any ((select b.holders from bounds b)::bigint[]) and (g.rate_key = p_key and g.gate is null) is true) g
+         cross join lateral (select j.started_at, j.lease, j.run_at from {schema}.job j where j.id = g.job_id offset 0) j)
     select x.*, sum(x.cost) filter (where x.at is not null) over later,
            coalesce(x.at < max(x.at) filter (where not x.grouped) over later, false), x.at = max(x.at) over later
       from starts x
     window later as (order by x.at desc)
+$fn$;
+
+-- debts_of: the debts of a rate_key. Internal; inlined.
+create or replace function {schema}.debts_of(p_key text) returns table (id bigint, cost bigint)
+language sql stable as $fn$
+    select d.id, d.cost from {schema}.key_bounds({rate_gate}, p_key, null) b
+     cross join lateral (
+           select o.id, o.cost from {schema}.rate_owed o where b.debts is null and o.key = p_key
+            union all
+           select o.id, o.cost from {schema}.rate_owed o where o.id = any (b.debts) and o.key || '' = p_key offset 0) d
 $fn$;
 
 -- pass_rate: admit as many jobs of each rate_key as its rate limit allows. The caller has locked the keys.
@@ -81,6 +94,8 @@ declare
     v_start_at   timestamptz[] := '{}';
     v_stale_rows tid[] := '{}';
     v_admitted   bigint[] := '{}';
+    v_pages      constant bigint := {schema}.key_pages();
+    v_starts     bigint := 0;
     r            record;
 begin
     for r in
@@ -90,9 +105,9 @@ begin
                   from {schema}.in_line({rate_gate}, p_keys, array_fill(1, array[cardinality(p_keys)]), v_now) f
                  cross join lateral (select greatest(1, floor(date_part('epoch', f.period) / 2))::integer) as p (spans) offset 0) l
          cross join lateral (
-               select array_agg(d.id) as debts, coalesce(sum(d.cost)::bigint, 0) as owed from {schema}.rate_owed d where d.key = l.key) o
+               select array_agg(d.id) as debts, coalesce(sum(d.cost)::bigint, 0) as owed from {schema}.debts_of(l.key) d) o
          cross join lateral (
-               select sum(x.cost) filter (where x.open) as open, bool_or(x.open and not x.grouped) as open_alone,
+               select count(*) as starts, sum(x.cost) filter (where x.open) as open, bool_or(x.open and not x.grouped) as open_alone,
                       max(x.due) filter (where x.open) as open_from,
                       max(x.at) as last_at, bool_and(x.grouped) filter (where x.last) as last_grouped,
                       coalesce(sum(x.cost) filter (where x.at >= l.span_from and not x.spent), 0) as recent,
@@ -103,6 +118,7 @@ begin
                           x.at is null or x.spent or x.grouped and x.at < l.span_from and not x.last)) as stale_rows
                  from {schema}.starts_of(l.key) x) s
     loop
+        v_starts := v_starts + r.starts;
         if r.stale_rows is not null then
             v_stale_rows := v_stale_rows || r.stale_rows;
         end if;
@@ -160,7 +176,8 @@ begin
         v_admitted := ({schema}.advance({rate_gate}, v_ids, v_rows, v_start_at)).let_in;
     end if;
     {core.add_timer_at(k.at, {rate_gate}, k.key)} from unnest(p_keys, v_recheck_at) as k (key, at)
-     where exists (select from {schema}.gated g where g.gate = {rate_gate} and g.rate_key = k.key and g.due_at <= v_now offset 0);
+     where (select w.due_at from {schema}.longest_waiting({rate_gate}, k.key) w) <= v_now;
+    perform {schema}.mark_keys({rate_gate}, p_keys, v_pages, v_starts + cardinality(v_ids));
     return v_admitted;
 end
 $fn$;

@@ -80,8 +80,10 @@ begin
         v_timer_at := clock_timestamp();
         with timers as (
             {core.add_timer_at(v_timer_at + case when k.shared then c_delay else interval '0' end, {concurrency_gate}, k.key)}
-              from (select u.key, exists (select from {schema}.gated g where g.concurrency_key = u.key and g.gate is null offset 0) as shared
-                      from unnest(v_keys[1:v_tried]) as u (key) where u.key <> all (v_locked_keys)) k
+              from (select u.key, coalesce({schema}.holders_among({concurrency_gate}, u.key, b.holders) <> '{}', exists (
+                               select from {schema}.gated g where g.concurrency_key = u.key and g.gate is null offset 0)) as shared
+                      from unnest(v_keys[1:v_tried]) as u (key) cross join lateral {schema}.key_bounds({concurrency_gate}, u.key, null) b
+                     where u.key <> all (v_locked_keys)) k
             returning at)
         select min(n.at) into v_timer_at from timers n;
         perform {schema}.announce_timer(v_timer_at);

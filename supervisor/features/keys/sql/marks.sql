@@ -1,0 +1,101 @@
+-- Making and deleting the marks of keys. bounds.sql explains the terms and the rules.
+
+-- key_pages: a count of the pages of the keys' tables that this session has read. Internal.
+create or replace function {schema}.key_pages() returns bigint
+language sql volatile as $fn$
+    select pg_stat_get_xact_blocks_fetched('{schema}.gated'::regclass) + pg_stat_get_xact_blocks_fetched('{schema}.key_bound'::regclass)
+         + pg_stat_get_xact_blocks_fetched('{schema}.rate'::regclass) + pg_stat_get_xact_blocks_fetched('{schema}.rate_owed'::regclass)
+$fn$;
+
+-- mark_keys: give keys a new mark, if their gate check has read more pages than its jobs explain. Internal.
+--
+-- Params   p_pages: key_pages() before the check. p_jobs: how many live jobs it has read.
+-- Locks    tries marks_key. Once the switch exists, only another mark or an earlier writer can have that lock.
+create or replace function {schema}.mark_keys(p_gate integer, p_keys text[], p_pages bigint, p_jobs bigint) returns void
+language plpgsql as $fn$
+declare
+    v_locked boolean;
+begin
+    if {schema}.key_pages() - p_pages <= 20 * cardinality(p_keys) + 10 * p_jobs then
+        return;
+    end if;
+    v_locked := pg_try_advisory_xact_lock({schema}.marks_key());
+    insert into {schema}.key_mark (gate, key) select 0, '' where not exists (select from {schema}.key_mark m where m.gate = 0);
+    if v_locked then
+        perform {schema}.store_marks(p_gate, p_keys);
+    end if;
+end
+$fn$;
+
+-- store_marks: store a mark and its bounds for each key, from one snapshot. Internal; the caller has marks_key alone.
+--
+-- Index    those of the gate's own scans, from the bounds of the previous mark.
+create or replace function {schema}.store_marks(p_gate integer, p_keys text[]) returns void
+language plpgsql {pinned_joins} set enable_sort = off as $fn$
+declare
+    c_range constant bigint := {schema}.turns_per_priority();
+begin
+    with marked as (insert into {schema}.key_mark (gate, key) select p_gate, unnest(p_keys) on conflict do nothing returning key)
+    insert into {schema}.key_bound (gate, key, priority, due_at, job_id, turn, undealt_at, undealt_id, holders, start_id, debts)
+    select p_gate, k.key, x.*
+      from marked k
+     cross join lateral {schema}.key_bounds(p_gate, k.key, null) b
+     cross join lateral (
+           select null::smallint, null::timestamptz,
+                  (select g.job_id from {schema}.gated g
+                    where p_gate = {order_gate} and g.gate = {order_gate} and g.ordering_key = k.key and g.job_id >= b.job_id
+                    order by g.job_id limit 1),
+                  null::bigint, u.due_at, u.job_id,
+                  coalesce({schema}.holders_among(p_gate, k.key, b.holders), case p_gate
+                      when {order_gate} then array(
+                          select g.job_id from {schema}.gated g
+                           where g.ordering_key = k.key
+                             and (g.gate is null or g.gate in ({after_order_gate}) or (g.gate = {dead_gate} and g.ordering_hold)))
+                      when {concurrency_gate} then array(
+                          select g.job_id from {schema}.gated g
+                           where g.concurrency_key = k.key and (g.gate is null or g.gate in ({after_concurrency_gate})))
+                      else array(select g.job_id from {schema}.gated g where g.rate_key = k.key and g.gate is null) end),
+                  (select s.id from {schema}.rate s where p_gate = {rate_gate} and s.key = k.key and s.id >= b.start_id order by s.id limit 1),
+                  array(select o.id from {schema}.debts_of(k.key) o where p_gate = {rate_gate})
+             from (select) one
+             left join lateral (select * from {schema}.undealt(p_gate, k.key, 'infinity', 1) where p_gate <> {order_gate}) u on true
+            union all
+           select l.level, w.due_at, w.job_id,
+                  (select g.turn from {schema}.turns_at(p_gate, k.key) g
+                    where g.turn >= greatest(f.turn, l.level * c_range) and g.turn < (l.level + 1) * c_range order by g.turn limit 1),
+                  null, null, null, null, null
+             from unnest(case when p_gate <> {order_gate} then coalesce(b.levels, {schema}.levels_at(p_gate, k.key)) end) as l (level)
+            cross join lateral {schema}.key_bounds(p_gate, k.key, l.level) f
+            cross join lateral (
+                  select g.due_at, g.job_id from {schema}.waiting_at(p_gate, k.key) g
+                   where g.priority = l.level and (g.due_at, g.job_id) >= (f.due_at, f.job_id)
+                   order by g.due_at, g.job_id limit 1) w) x;
+end
+$fn$;
+
+-- prune_marks: delete the marks, and then the switch and the bounds, unless a snapshot is old. Internal.
+--
+-- Params   p_limit: the most rows to delete from each table.
+-- Locks    shares marks_key, because a mark that is not committed yet needs the bounds too.
+create or replace function {schema}.prune_marks(p_limit integer) returns bigint
+language plpgsql {pinned_scans} as $fn$
+declare
+    c_old    constant integer := 1000;  -- transactions
+    v_marks  bigint;
+    v_bounds bigint := 0;
+begin
+    if exists (select from pg_stat_activity a
+                where coalesce(a.datname = current_database(), true) and greatest(age(a.backend_xmin), age(a.backend_xid)) > c_old)
+       or current_setting('transaction_isolation') <> 'read committed' or not pg_try_advisory_xact_lock_shared({schema}.marks_key()) then
+        return 0;
+    end if;
+    delete from {schema}.key_mark m where m.ctid = any (array(select x.ctid from {schema}.key_mark x where x.gate > 0 limit p_limit));
+    get diagnostics v_marks = row_count;
+    if not exists (select from {schema}.key_mark m where m.gate > 0) then
+        delete from {schema}.key_mark m where m.gate = 0;
+        delete from {schema}.key_bound b where b.ctid = any (array(select x.ctid from {schema}.key_bound x where x.gate > 0 limit p_limit));
+        get diagnostics v_bounds = row_count;
+    end if;
+    return v_marks + v_bounds;
+end
+$fn$;

@@ -1,0 +1,178 @@
+"""An old snapshot keeps the dead rows of a key. Its scans must begin after them, and still find each live job."""
+
+import itertools
+import random
+
+import pytest
+
+from supervisor import NewJob, enqueue_many
+from tests.support.gates import bring_notes, let_in, look
+from tests.support.queue import Holder
+
+ORDERED = {"ordering_key": "k"}
+ALONE = {"concurrency_key": "k", "concurrency_limit": 1}
+LIMITED = {"concurrency_key": "k", "concurrency_limit": 5}
+RATED = {"rate_key": "k", "rate_limit": 5000, "rate_period": 1}
+PAGES = """
+select sum(pg_stat_get_xact_blocks_fetched(c.oid))::int from pg_class c left join pg_index i on i.indexrelid = c.oid
+ where coalesce(i.indrelid, c.oid)::regclass::text ~ '^supervisor.(gated|rate|rate_owed|key_mark|key_bound)$'
+"""
+MARKS = "select count(*)::int from supervisor.key_mark where gate > 0"
+PRUNE = "select supervisor.prune_marks(100000)"
+ADD_DEAD_ROWS = """
+insert into supervisor.gated (job_id, gate, due_at, ordering_key, concurrency_key, concurrency_limit,
+                              rate_key, rate_limit, rate_period, fair_key, turn, priority)
+select nextval('supervisor.job_id_seq'), gate, now(), 'k', 'k', 1, 'k', 1, '1 s', repeat('f', 300), turn, priority
+  from unnest('{null, 2, 3, 3, 3, 4, 4}'::int[], '{null, null, null, 1, null, null, 1}'::int[],
+              '{0, 0, 0, 0, -1, 0, 0}'::int[]) as kinds (gate, turn, priority), generate_series(1, 3000);
+delete from supervisor.gated where length(fair_key) = 300;
+insert into supervisor.rate (key, started_at, until) select 'k', now(), now() from generate_series(1, 20000);
+insert into supervisor.rate_owed (key, cost, until) select 'k', 1, now() from generate_series(1, 20000);
+delete from supervisor.rate;
+delete from supervisor.rate_owed
+"""
+
+
+@pytest.fixture
+def backup(db):
+    with db.connect(autocommit=False) as conn:
+        conn.execute("set transaction isolation level repeatable read")
+        conn.execute("select 1")
+        yield conn
+
+
+def add(conn, count=1, **options):
+    return [one.id for one in enqueue_many(conn, [NewJob("k", **options)] * count)]
+
+
+def finish(db, conn):
+    """Check the gates, and cancel the jobs that they admit. Return their ids, and the pages that the check has read."""
+    bring_notes(db)
+    with conn.transaction():
+        [(before,)] = conn.execute(PAGES)
+        look(conn)
+        [(after,)] = conn.execute(PAGES)
+    ids = let_in(db)
+    db.execute("select supervisor.cancel_job(%s::bigint[])", [ids])
+    return ids, after - before
+
+
+def mark(db, conn, key):
+    """Let some jobs of a key with many dead rows pass, which gives it a mark."""
+    db.execute(ADD_DEAD_ROWS)
+    for _ in range(3):
+        add(conn, **key)
+        finish(db, conn)
+    assert db.value(MARKS)
+
+
+@pytest.mark.pg("15", "18")
+@pytest.mark.parametrize(
+    "options",
+    [
+        [ORDERED],
+        [LIMITED],
+        [RATED],
+        [ORDERED | LIMITED | RATED],
+        [LIMITED | {"priority": priority} for priority in (-1, 0)],
+        [LIMITED | {"fair_key": tenant} for tenant in "ab"],
+        [RATED | {"fair_key": "a", "priority": priority} for priority in (-1, 0)],
+    ],
+    ids=["order", "concurrency", "rate", "all", "priorities", "fair", "fair priorities"],
+)
+def test_a_gate_check_costs_the_same_after_many_jobs_of_its_key(db, backup, options):
+    conn = db.connect()
+
+    def cost():
+        pages = []
+        for _ in range(10):
+            waiting = {job_id for one in options for job_id in add(conn, **one)}
+            pages.append(0)
+            while waiting:
+                ids, read = finish(db, conn)
+                waiting -= set(ids)
+                pages[-1] += read
+        return sorted(pages)[len(pages) // 2]
+
+    first = cost()
+    db.execute(ADD_DEAD_ROWS)
+    last = cost()
+    print(first, last)
+    assert last <= 2 * first + 60, (first, last)
+
+
+@pytest.mark.parametrize("key", [ORDERED, ALONE, ALONE | {"fair_key": "a"}], ids=["order", "concurrency", "fair"])
+@pytest.mark.parametrize("level", ["read committed", "repeatable read"])
+def test_a_job_that_commits_below_the_mark_is_next(db, backup, key, level):
+    conn = db.connect()
+    mark(db, conn, key)
+    with db.connect(autocommit=False) as producer:
+        producer.execute(f"set transaction isolation level {level}")
+        late = add(producer, **key)
+        marks = db.value(MARKS)
+        mark(db, conn, key)
+        assert db.value(MARKS) > marks
+        later = add(conn, **key)
+    assert [finish(db, conn)[0] for _ in range(2)] == [late, later]
+
+
+@pytest.mark.parametrize("level", ["read committed", "repeatable read"])
+def test_a_job_that_was_added_before_the_first_mark_is_found(db, backup, level):
+    conn = db.connect()
+    with db.connect(autocommit=False) as producer:
+        producer.execute(f"set transaction isolation level {level}")
+        late = add(producer, **ORDERED)
+        db.execute(ADD_DEAD_ROWS)
+        for _ in range(3):
+            assert add(conn, **ORDERED) == finish(db, conn)[0]
+        later = add(conn, **ORDERED)
+    assert [finish(db, conn)[0] for _ in range(2)] == [late, later]
+
+
+def test_a_job_that_ran_before_the_mark_keeps_its_permit(db, backup):
+    worker, key = Holder(db), {"concurrency_key": "k", "concurrency_limit": 2}
+    add(worker.conn, **key)
+    look(worker.conn)
+    [running] = worker.claim().jobs
+    db.execute(ADD_DEAD_ROWS)
+    for job_id in add(worker.conn, 5, **key):
+        bring_notes(db)
+        look(worker.conn)
+        assert let_in(db) == [running.id, job_id]
+        db.execute("select supervisor.cancel_job(array[%s::bigint])", [job_id])
+    assert db.value(MARKS)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_retried_and_rescheduled_jobs_pass_in_order_under_marks(db, backup, seed):
+    conn, rng, ended, seconds = db.connect(), random.Random(seed), [], itertools.count(1)
+    mark(db, conn, ALONE)
+    for _ in range(40):
+        ids = add(conn, 2, priority=rng.choice([-1, 0, 1]), **ALONE)
+        if rng.random() < 0.3:
+            db.execute("select supervisor.set_due(%s, now() - %s * interval '1 s')", [ids[1], next(seconds)])
+        if ended and rng.random() < 0.3:
+            db.execute("select supervisor.retry_job(array[%s::bigint])", [ended.pop(0)])
+        first = db.value("select job_id from supervisor.gated where gate = 3 order by priority, due_at, job_id limit 1")
+        assert finish(db, conn)[0] == [first]
+        ended.append(first)
+
+
+def test_keys_without_dead_rows_store_nothing(db):
+    conn = db.connect()
+    add(conn, 20, **ORDERED | LIMITED | RATED)
+    while db.value("select count(*) from supervisor.job"):
+        finish(db, conn)
+    assert db.rows("select from supervisor.key_mark union all select from supervisor.key_bound") == []
+
+
+def test_marks_and_bounds_are_deleted_once_no_snapshot_is_old(db, backup):
+    conn = db.connect()
+    mark(db, conn, ORDERED)
+    waiting = add(conn, **ORDERED)
+    conn.execute("do $$ begin for i in 1..1001 loop perform pg_current_xact_id(); commit; end loop; end $$")
+    assert db.value(PRUNE) == 0
+    backup.rollback()
+    assert db.value(PRUNE) > 0
+    assert db.rows("select from supervisor.key_mark union all select from supervisor.key_bound") == []
+    assert finish(db, conn)[0] == waiting
