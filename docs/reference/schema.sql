@@ -401,6 +401,24 @@ create table job_after (
 );
 create index job_after_child on job_after (child);
 
+-- A row is where some waiting jobs of a key begin, or which jobs hold it.
+create table key_bound (
+    gate       smallint not null,
+    key        text not null,
+    made_by    xid8 not null default pg_current_xact_id(),
+    id         uuid not null default gen_random_uuid(),
+    priority   smallint,
+    due_at     timestamptz,
+    job_id     bigint,
+    turn       bigint,
+    undealt_at timestamptz,
+    undealt_id bigint,
+    holders    bigint[],
+    start_id   bigint,
+    debts      bigint[],
+    primary key (gate, key, made_by, id)
+);
+
 -- A row is a key of an ended job, held by its follow-up or by a job that it gathered.
 create table key_hold (
     key      text not null,
@@ -410,6 +428,16 @@ create table key_hold (
     primary key (key, ordering, job_id)
 );
 create index key_hold_job on key_hold (job_id);
+
+-- A row is the snapshot in which the bounds of a busy key were read; unlogged.
+create unlogged table key_mark (
+    gate         smallint not null,
+    key          text not null,
+    server_start timestamptz not null default pg_postmaster_start_time(),
+    made_by      xid8 not null default pg_current_xact_id(),
+    seen         pg_snapshot not null default pg_current_snapshot(),
+    primary key (gate, key, server_start, made_by)
+);
 
 -- A row is after how long a job that waits for its key goes ahead of more urgent ones.
 create table key_priority (

@@ -34,7 +34,7 @@ from tests.support.service import ROOT
 
 TABLE_RIGHTS: Final = ("select", "insert", "update", "delete", "truncate")
 DAY: Final = re.compile(r"(history|outbox_sent)_\d{8}")
-TRIGGERS: Final = ("job_enqueued", "outbox_added", "set_part", "to_log")
+TRIGGERS: Final = ("job_enqueued", "outbox_added", "set_part", "store_bounds", "to_log")
 """Trigger functions, which cannot be called directly."""
 
 

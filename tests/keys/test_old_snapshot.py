@@ -97,7 +97,6 @@ def test_a_gate_check_costs_the_same_after_many_jobs_of_its_key(db, backup, opti
     first = cost()
     db.execute(ADD_DEAD_ROWS)
     last = cost()
-    print(first, last)
     assert last <= 2 * first + 60, (first, last)
 
 

@@ -3,7 +3,7 @@
 from supervisor.db.schema import call_graph, function_files
 from supervisor.db.schema.rights import FUNCTIONS
 
-TRIGGERS = {"job_enqueued", "outbox_added", "set_part"}
+TRIGGERS = {"job_enqueued", "outbox_added", "set_part", "store_bounds"}
 NOT_FOR_THE_FOUR_ROLES = {"debezium_beat", "use_debezium", "use_relay"}
 
 

@@ -105,17 +105,29 @@ begin
 end
 $fn$;
 
+-- holders_among: those of the jobs p_ids that hold a key. Internal.
+create or replace function {schema}.holders_among(p_gate integer, p_key text, p_ids bigint[]) returns bigint[]
+language plpgsql stable {pinned_scans} as $fn$
+begin
+    return array(
+        select g.job_id from {schema}.gated g
+         where g.job_id = any (p_ids) and {schema}.holds_key(p_gate, g.gate, g.ordering_hold) is true
+           and {schema}.gate_key(p_gate::smallint, null, g.ordering_key, g.concurrency_key, g.rate_key) = p_key);
+end
+$fn$;
+
 -- key_bounds: where the scans of a key at a gate begin. Internal; inlined.
 --
 -- Params   p_level: only the waiting jobs of this priority; null: all.
--- Returns  one row, with the columns of key_bound. levels: the priorities of the waiting jobs. The arrays are null if
---          the key has no mark, and must then be read from the indexes.
+-- Returns  one row, with the columns of key_bound. levels: the priorities of the waiting jobs. holders: exactly the jobs
+--          that hold the key. The arrays are null if the key has no mark, and must then be read from the indexes.
 create or replace function {schema}.key_bounds(p_gate integer, p_key text, p_level smallint)
 returns table (levels smallint[], due_at timestamptz, job_id bigint, turn bigint, undealt_at timestamptz, undealt_id bigint,
                holders bigint[], start_id bigint, debts bigint[])
 language sql stable as $fn$
     select b.levels, coalesce(b.due_at, '-infinity'), coalesce(b.job_id, 0), coalesce(b.turn, -9223372036854775807),
-           coalesce(b.undealt_at, '-infinity'), coalesce(b.undealt_id, 0), b.holders, coalesce(b.start_id, 0), b.debts
+           coalesce(b.undealt_at, '-infinity'), coalesce(b.undealt_id, 0),
+           case when b.holders is not null then {schema}.holders_among(p_gate, p_key, b.holders) end, coalesce(b.start_id, 0), b.debts
       from (select) one
       left join (select r.*
                    from (select m from {schema}.key_mark m
@@ -123,15 +135,4 @@ language sql stable as $fn$
                             and m.made_by is distinct from pg_current_xact_id_if_assigned()
                           order by m.made_by desc limit 1) as latest (mark)
                   cross join lateral {schema}.read_mark(latest.mark, p_level) r offset 0) b on true
-$fn$;
-
--- holders_among: those of the jobs p_ids that hold a key. Internal.
-create or replace function {schema}.holders_among(p_gate integer, p_key text, p_ids bigint[]) returns bigint[]
-language plpgsql stable strict {pinned_scans} as $fn$
-begin
-    return array(
-        select g.job_id from {schema}.gated g
-         where g.job_id = any (p_ids) and {schema}.holds_key(p_gate, g.gate, g.ordering_hold) is true
-           and {schema}.gate_key(p_gate::smallint, null, g.ordering_key, g.concurrency_key, g.rate_key) = p_key);
-end
 $fn$;

@@ -46,7 +46,7 @@ begin
                     where p_gate = {order_gate} and g.gate = {order_gate} and g.ordering_key = k.key and g.job_id >= b.job_id
                     order by g.job_id limit 1),
                   null::bigint, u.due_at, u.job_id,
-                  coalesce({schema}.holders_among(p_gate, k.key, b.holders), case p_gate
+                  coalesce(b.holders, case p_gate
                       when {order_gate} then array(
                           select g.job_id from {schema}.gated g
                            where g.ordering_key = k.key

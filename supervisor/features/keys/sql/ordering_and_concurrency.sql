@@ -33,10 +33,10 @@ begin
       left join lateral (
            select g.job_id, g.ctid from {schema}.gated g
             where g.ordering_key = k.key and g.gate = {order_gate} and g.job_id >= b.job_id
-              and coalesce({schema}.holders_among({order_gate}, k.key, b.holders) = '{}', not exists (
+              and coalesce(b.holders = '{}', not exists (
                   select from {schema}.gated h
                    where h.ordering_key = k.key
-                     and (h.gate is null or h.gate in ({after_order_gate}) or (h.gate = {dead_gate} and h.ordering_hold))))
+                     and (h.gate is null or h.gate in ({after_order_gate}) or (h.gate = {dead_gate} and h.ordering_hold)) offset 0))
             order by g.job_id limit 1) w on true;
     perform {schema}.mark_keys({order_gate}, p_keys, v_pages, 0);
     if v_recheck_keys is not null then
@@ -105,7 +105,7 @@ begin
                array_agg(k.key) filter (where k.held < w.most)
           into v_permits, v_room, v_open_keys
           from (select u.key, u.n, b.due_at, b.job_id,
-                       coalesce(v_permits[u.n], cardinality({schema}.holders_among({concurrency_gate}, u.key, b.holders)), (
+                       coalesce(v_permits[u.n], cardinality(b.holders), (
                            select count(*) from {schema}.gated g
                             where g.concurrency_key = u.key and (g.gate is null or g.gate in ({after_concurrency_gate})))) as held
                   from unnest(p_keys) with ordinality as u (key, n)

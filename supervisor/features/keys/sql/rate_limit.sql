@@ -47,8 +47,7 @@ language sql stable as $fn$
                {schema}.rate_step(g.rate_limit, g.rate_period, g.rate_cost) < {schema}.rate_tick(), null, j.run_at
           from (select g.* from {schema}.gated g where (select b.holders is null from bounds b) and g.rate_key = p_key and g.gate is null
                  union all
-                select g.* from {schema}.gated g
-                 where g.job_id = any ((select b.holders from bounds b)::bigint[]) and (g.rate_key = p_key and g.gate is null) is true) g
+                select g.* from {schema}.gated g where g.job_id = any ((select b.holders from bounds b)::bigint[])) g
          cross join lateral (select j.started_at, j.lease, j.run_at from {schema}.job j where j.id = g.job_id offset 0) j)
     select x.*, sum(x.cost) filter (where x.at is not null) over later,
            coalesce(x.at < max(x.at) filter (where not x.grouped) over later, false), x.at = max(x.at) over later

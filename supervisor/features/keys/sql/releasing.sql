@@ -80,7 +80,7 @@ begin
         v_timer_at := clock_timestamp();
         with timers as (
             {core.add_timer_at(v_timer_at + case when k.shared then c_delay else interval '0' end, {concurrency_gate}, k.key)}
-              from (select u.key, coalesce({schema}.holders_among({concurrency_gate}, u.key, b.holders) <> '{}', exists (
+              from (select u.key, coalesce(b.holders <> '{}', exists (
                                select from {schema}.gated g where g.concurrency_key = u.key and g.gate is null offset 0)) as shared
                       from unnest(v_keys[1:v_tried]) as u (key) cross join lateral {schema}.key_bounds({concurrency_gate}, u.key, null) b
                      where u.key <> all (v_locked_keys)) k
