@@ -113,6 +113,12 @@ def empty_reused() -> None:
     """Do nothing."""
 
 
+@handler("a.daemon", isolated=True)
+def daemon(file: str) -> None:
+    """Leave a process that is no longer a child of this one."""
+    subprocess.run(["sh", "-c", f"sleep 600 > /dev/null 2>&1 & echo $! > {file}"], check=True, start_new_session=True)
+
+
 @handler("a.polite", isolated=True)
 async def polite(job: Job) -> None:
     record(job, "start")

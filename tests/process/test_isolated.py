@@ -9,6 +9,7 @@ from supervisor import cancel_jobs, handler, result_of
 from supervisor.errors import InvalidHandler
 from supervisor.model.isolation import check_isolation
 from supervisor.runtime import exit_codes
+from supervisor.runtime.platform.processes import start_time_of
 from tests.process.apart import DEADLINE_S, most_at_once, pids, start, wait_started, wait_status
 from tests.support.jobs import enqueue, job
 from tests.support.waiting import wait_until
@@ -66,6 +67,14 @@ def test_the_process_for_the_next_run_is_started_in_advance(db, service):
 
     assert pids(db, later) == [reserve["pid"]]
     assert one.stop() == exit_codes.OK
+
+
+def test_a_daemon_that_a_run_has_started_ends_with_its_process(db, service, tmp_path):
+    start(service)
+
+    wait_status(db, enqueue(db, "a.daemon", {"file": str(tmp_path / "pid")}), "done")
+
+    wait_until(lambda: start_time_of(int((tmp_path / "pid").read_text())) is None, DEADLINE_S)
 
 
 def test_a_cancellation_reaches_the_run(db, service):

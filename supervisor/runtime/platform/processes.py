@@ -16,6 +16,8 @@ from supervisor.runtime.platform import has_proc, this_process
 _SET_CHILD_SUBREAPER: Final = 36
 _PS_TIMEOUT_S: Final = 2.0
 
+_adopts_orphans = False
+
 
 class ProcessStatus(NamedTuple):
     """What /proc says of a process. *started* is in the kernel's ticks since the boot."""
@@ -121,8 +123,20 @@ def wait_until_ended(child: int) -> None:
 
 def adopt_orphans() -> None:
     """Become the subreaper for orphaned descendants. Without /proc, leave them to init."""
-    if has_proc():
-        ctypes.CDLL(None).prctl(_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+    global _adopts_orphans
+    _adopts_orphans = has_proc() and ctypes.CDLL(None).prctl(_SET_CHILD_SUBREAPER, 1, 0, 0, 0) == 0
+
+
+def children_with_orphans() -> set[int] | None:
+    """Return the children of the main thread, which include all adopted orphans. None if those are not known."""
+    with contextlib.suppress(OSError), open(f"/proc/self/task/{os.getpid()}/children", "rb") as file:
+        return set(map(int, file.read().split())) if _adopts_orphans else None
+    return None
+
+
+def may_have_new_orphans(earlier: set[int] | None) -> bool:
+    """Whether a process may have been adopted since `children_with_orphans` returned *earlier*."""
+    return earlier is None or (children := children_with_orphans()) is None or not children <= earlier
 
 
 def reap_orphans(known_pids: set[int]) -> None:

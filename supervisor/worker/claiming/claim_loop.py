@@ -158,6 +158,13 @@ class ClaimLoop:
         self.taken_calls.pending_requests.append(request)
         self._wakeup.set()
 
+    def cancel(self, job_id: int, token: int) -> Run | None:
+        """Do what `Executor.cancel` does, also for a run that is being taken over."""
+        run = self.executor.cancel(job_id, token)
+        if run is None and self.taken_calls is not None:
+            self.taken_calls.early_cancellations.add((job_id, token))
+        return run
+
     def stop_claiming(self) -> None:
         """Claim no more jobs."""
         self._claimer.stop()
@@ -376,6 +383,9 @@ class ClaimLoop:
             self._counts.record_round_trip(now, claimed=None, acked=0, sent=sent_at)
             # The parent has observed its pacing.
             self.executor.take(jobs, frozenset(), sent_at, admitted=len(jobs), starts_recorded=True)
+        for job_id, token in taken.early_cancellations:
+            self.executor.cancel(job_id, token)
+        taken.early_cancellations.clear()
 
     def _on_settled(self, batch: list[Run], settled: list[SettledJob]) -> None:
         self._claimer.note_stored(batch, settled)

@@ -34,6 +34,8 @@ class TakenCalls:
         self.pending_requests: deque[TakeOver] = deque()
         """The calls that the claim loop has yet to take."""
         self.watched: list[HandlerCall] = []
+        self.early_cancellations: set[tuple[int, int]] = set()
+        """The runs that were cancelled before this worker held them. That news can overtake the reply to the move."""
 
     def report_taken(self, call: HandlerCall, jobs: Iterable[ClaimedJob]) -> None:
         """Tell the parent which *jobs* of *call* this worker now holds."""

@@ -516,7 +516,7 @@ class Worker:
                 self._executor.set_slots(message.count)
                 self._vitals.has_slots = message.count > 0
             case CancelJob():
-                run = self._executor.cancel(message.job_id, message.token)
+                run = self._claim_loop.cancel(message.job_id, message.token)
                 if run is not None:
                     logger.info("job.cancelling", job_id=message.job_id, kind=run.job.kind)
             case HandBack():

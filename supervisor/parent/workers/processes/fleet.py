@@ -49,6 +49,7 @@ from supervisor.parent.workers.watchdogs.recycling_warnings import limit_warning
 from supervisor.parent.workers.watchdogs.stuck_workers import StuckWorkers
 from supervisor.runtime import exit_codes
 from supervisor.runtime.log import LogThrottle, get_logger
+from supervisor.runtime.platform import processes
 from supervisor.settings import Settings
 from supervisor.wire import program_marks
 from supervisor.wire.hand_over_messages import CallEnded, HandOver, RelayQuery, Retiring, Takes, TookOver
@@ -257,7 +258,7 @@ class Fleet(FleetEvents):
         )
 
     async def _fork(self, config: WorkerConfig, entries: int, **log_fields: str) -> WorkerProcess:
-        counted_runs = self._recovery.runs_counted_by(config.identity)
+        counted_runs, children = self._recovery.runs_counted_by(config.identity), processes.children_with_orphans()
         self._forking_since = self._forking_since or time.monotonic()
         try:
             spawned = await self._spawner.spawn(config, entries)
@@ -276,7 +277,7 @@ class Fleet(FleetEvents):
             on_exit=self._handle_exit,
             on_overdue=lambda worker, kind: self.on_culprit(worker, kind, "timeout"),
         )
-        worker.initial_run_count = counted_runs
+        worker.initial_run_count, worker.earlier_children = counted_runs, children
         if config.role is Role.REGULAR:
             self._workers[config.number] = worker
             log.info("worker.started", slot=worker.number, pid=worker.pid)
@@ -431,7 +432,11 @@ class Fleet(FleetEvents):
 
     def _handle_exit(self, worker: WorkerProcess, code: int | None) -> None:
         # Kill its subprocesses first: a job must not run again while those of its previous run are still alive.
-        if pids := program_marks.kill(program_marks.worker_marks(self._config(worker.number).parent, worker.identity)):
+        # The search reads every process of the machine, which is too much for the routine end of an isolated run.
+        marks = program_marks.worker_marks(self._config(worker.number).parent, worker.identity)
+        is_routine = worker.stop_reason == "done" and code == exit_codes.OK
+        may_have_left_any = not is_routine or processes.may_have_new_orphans(worker.earlier_children)
+        if may_have_left_any and (pids := program_marks.kill(marks)):
             log.info("programs.ended", slot=worker.number, pids=pids[:20], reason="their worker has died")
         board = worker.snapshot()
         death, orderly = self._exit_analyzer.examine(worker, board, code)

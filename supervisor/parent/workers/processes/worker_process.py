@@ -77,6 +77,8 @@ class WorkerProcess:
         """The kinds with async handlers, cut as on its scoreboard."""
         self.initial_run_count = 0.0
         """How many runs its metrics files had when it was forked."""
+        self.earlier_children: set[int] | None = None
+        """The children of the parent before this worker was forked, if they are known."""
         self.hungry = False
         """Whether it has room for jobs and is waiting to be woken."""
         self.woken_at = 0.0
