@@ -247,10 +247,10 @@ def file_text(path: str | os.PathLike[str]) -> str:
             text = file.read(_MAX_FILE_CHARS + 1)
     except UnicodeDecodeError:
         text = "\0"
-    if "\0" in text:  # UTF-16 without a byte-order mark is valid UTF-8
-        raise OSError(errno.EILSEQ, "save it as UTF-8")
     if len(text) > _MAX_FILE_CHARS:
         raise OSError(errno.EFBIG, "the file is larger than 4 MiB")
+    if "\0" in text:  # UTF-16 without a byte-order mark is valid UTF-8
+        raise OSError(errno.EILSEQ, "save it as UTF-8")
     return text
 
 
@@ -364,8 +364,7 @@ def mask(text: str) -> str:
     # The known ones come first: a pattern may hide only a part of one, and the rest would then not be recognised.
     for secret in sorted(_known, key=len, reverse=True):
         text = text.replace(secret, HIDDEN)
-    if "://" in text:
-        starts = [match.end() for match in _ANY_URL.finditer(text)]
+    if "://" in text and (starts := [match.end() for match in _ANY_URL.finditer(text)]):
         pieces, last = [], 0
         for start, limit in zip(starts, [*starts[1:], len(text)], strict=True):
             pieces.append(text[last:start])

@@ -180,3 +180,8 @@ def test_a_password_in_a_line_of_the_traceback_is_hidden() -> None:
         int("postgresql://app:hunter2@db.example/app")
     error = Outcome.from_exception(raised.value).error
     assert ('int("postgresql://app:***@db.example' in error, "hunter2" in error) == (True, False)
+
+
+@pytest.mark.parametrize("message", ["://", "Invalid URL '://shop': no scheme", "1://"])
+def test_a_message_with_a_url_that_lacks_its_scheme_is_kept(message):
+    assert message in Outcome.failed(ValueError(message)).error
