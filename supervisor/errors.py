@@ -169,6 +169,8 @@ class UniqueConflict(SupervisorError):
         reason: Why the job was rejected, and what to do. It is empty with `on_conflict="raise"`.
     """
 
+    reason = ""  # a step that 0.10.0 has recorded has none
+
     def __init__(self, unique_key: str, job_id: int, more: int = 0, reason: str = "") -> None:
         super().__init__(unique_key, job_id, more, reason)
         self.reason = reason

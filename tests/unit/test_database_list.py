@@ -22,7 +22,6 @@ EU, US = "postgresql://app:first-secret@db1,db2/shop", "postgresql://app:second-
         f"eu={EU} us-2={US}",
         f"\ufeff# shards\r\neu = {EU},\r\n\r\nus-2='{US}'\r\n",
         f'{{"eu": "{EU}", "us-2": "{US}"}}',
-        str({"eu": EU, "us-2": US}),
     ],
 )
 def test_a_list_is_read_as_people_and_tools_write_it(text: str) -> None:
@@ -99,3 +98,8 @@ def test_two_names_with_one_range_are_refused() -> None:
     check_ranges(["eu", "us", "default"])
     with pytest.raises(SettingsInvalid, match=f"'eu' and '{twin}' would share"):
         Settings.load(databases=f"eu={EU},{twin}={US}")
+
+
+def test_a_dictionary_of_python_is_refused_with_the_right_form():
+    with pytest.raises(SettingsInvalid, match=r"is not JSON.*write eu="):
+        Settings.load(databases=str({"eu": EU, "us-2": US}))
