@@ -1,9 +1,9 @@
 """Applies the rules of pacing in a worker: it observes the running jobs, and says what may be claimed and started.
 
     a job or a claim has to wait --> timer --> observe --> the executor starts, claims or releases
-    a wake, the worker's tick ---------------> observe
+    a wake, a growing claim, the tick -------> observe
 
-A claim cannot know what it will find. So claims begin small after a pause and after each heavy job, and grow while
+A claim cannot know what it will find. So claims begin small after a wake and after each heavy job, and grow while
 their jobs turn out to be light. Other workers meanwhile take their share of a burst.
 
 Always true: no timer runs while nothing waits, and a short job of a light kind costs no call.
@@ -90,7 +90,6 @@ class Pacer:
         claimed, ended = (0, 0) if self.was_holding and held is None else (self._claimed_count, self._ended_count)
         if (jobs := _CLAIM_GROWTH * ended) < free:  # until jobs end, claims grow by half, and prefetch nothing
             jobs = min(free, max(jobs, starts, 1 + claimed // 2))
-            may_grow |= claimed > 1 and not ended
         return PacingAllowance(jobs, starts, held, may_grow)
 
     def note_allowance(self, allowance: PacingAllowance) -> None:
@@ -116,6 +115,8 @@ class Pacer:
 
     def claimed(self, count: int, *, took_all: bool) -> None:
         """Note a claim of *count* jobs."""
+        if self._claimed_count and not self._ended_count and self._jobs.running:  # before the next claim grows
+            self.observe()
         self._claimed_count += count
         self.has_released &= not took_all
         if took_all or self._claimed_count > count + self._jobs.concurrency:
@@ -187,6 +188,8 @@ class Pacer:
             self._claimed_count = self._ended_count = 0
         if self._jobs.running:
             self.observe()
+        # Even without a pause this may be a burst. A claim of two still serves a single job in one round trip.
+        self._claimed_count, self._ended_count = min(self._claimed_count, 2), 0
 
     def schedule_observation(self) -> None:
         """Observe again soon.
