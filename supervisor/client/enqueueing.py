@@ -318,7 +318,6 @@ def _enqueue_bulk(
         can_copy = (
             final_job is None
             and reservation is None
-            and cause is None
             and adapter.supports_copy
             and all(job.plain for job in representative_jobs(jobs))
         )
@@ -328,7 +327,7 @@ def _enqueue_bulk(
             if len(jobs) > 1 and reservation is None and _utf8_size(document) > max_bytes:
                 document = None
         if can_copy and document is None:
-            copied_jobs = yield from enqueue_sql.insert_with_copy(schema, jobs, _as_created)
+            copied_jobs = yield from enqueue_sql.insert_with_copy(schema, jobs, cause, _as_created)
             if copied_jobs:
                 return copied_jobs
         if has_prerequisites := any(

@@ -240,6 +240,7 @@ class Runs:
         self.queue = queue
         self.session = secrets.randbits(63) or 1
         self._steps: ConnectionStore | None = None
+        self._position = testing_sql.Position()
 
     def start(self) -> Actions[None]:
         """Open the session under which the jobs run."""
@@ -270,7 +271,7 @@ class Runs:
 
     def next(self) -> Actions[Ran | None]:
         """Run the next due job. None if there is none."""
-        job: ClaimedJob | None = yield testing_sql.claim(self.schema, self.session, self.queue)
+        job: ClaimedJob | None = yield testing_sql.claim(self.schema, self.session, self.queue, self._position)
         return None if job is None else (yield from self.run(job))
 
     def run(self, job: ClaimedJob) -> Actions[Ran]:

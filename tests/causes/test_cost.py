@@ -4,7 +4,8 @@ import psycopg
 import pytest
 
 from bench.tools.ageing import Size, age
-from supervisor import SyncJob, enqueue, handler, list_jobs, workflow
+from supervisor import NewJob, SyncJob, enqueue, enqueue_many, handler, list_jobs, workflow
+from supervisor.client.enqueueing import COPY_ABOVE
 from supervisor.control.lineage import read_lineage
 from supervisor.testing import drain
 from tests.db.budgets.meter import read_so_far
@@ -47,3 +48,21 @@ def test_the_family_of_an_order_is_read_from_few_buffers(db, report):
             buffers = sum(buffers for _, buffers in read_so_far(reader, before).values())
             report(f"{name}: {buffers} buffers with {HISTORY.done} jobs in the history")
             assert buffers <= 1000
+
+
+def test_a_large_enqueue_in_a_job_uses_copy_and_is_atomic_with_its_causes(db):
+    conn, producer = db.connect(), db.connect()
+    db.execute("alter table supervisor.cause add constraint refused check (false)")
+    db.execute("alter function supervisor.enqueue_many rename to unused")
+
+    @handler("source", max_attempts=1)
+    def source() -> None:
+        enqueue_many(producer, [NewJob("other", queue="other")] * (COPY_ABOVE + 1))
+
+    source.enqueue(conn)
+    assert [ran.status for ran in drain(conn, queue="default")] == ["dead"]
+    assert db.value("select count(*) from supervisor.job") == 0
+    db.execute("alter table supervisor.cause drop constraint refused")
+    source_id = source.enqueue(conn).id
+    assert [ran.status for ran in drain(conn, queue="default")] == ["done"]
+    assert db.rows("select parent, count(*) from supervisor.cause group by 1") == [(source_id, COPY_ABOVE + 1)]

@@ -5,8 +5,9 @@ import pstats
 
 import pytest
 
-from supervisor import AsyncJob, workflow
-from supervisor.testing import run
+from supervisor import AsyncJob, handler, workflow
+from supervisor.testing import drain, run
+from tests.db.budgets.meter import read_so_far
 from tests.follow_ups.test_dependent_work import own_registry  # noqa: F401
 
 
@@ -35,3 +36,26 @@ def test_ten_times_the_branches_need_ten_times_the_calls(is_nested):
 
     calls(1)
     assert calls(1000) < 13 * calls(100)
+
+
+def test_reading_the_results_of_one_gather_reads_no_steps(db):
+    conn = db.connect()
+
+    @handler("page")
+    def page() -> None: ...
+
+    @workflow("documents")
+    async def documents(job: AsyncJob) -> None:
+        await job.gather("pages", [page.new_job()])
+        await job.wait_for("approval")
+
+    job_id = documents.enqueue(conn).id
+    drain(conn)
+    with conn.transaction():
+        before = read_so_far(conn)
+        ends = conn.execute("select kind, status from supervisor.gathered_ends(%s, %s)", [job_id, [job_id + 1]])
+        assert ends.fetchall() == [("page", "done")]
+        assert "step_pkey" not in read_so_far(conn, before)
+    db.execute("update supervisor.history set finished_at = finished_at - interval '3 hours'")
+    db.execute("update supervisor.step set began_at = began_at - interval '3 hours'")
+    assert db.rows("select kind from supervisor.gathered_ends(%s, %s)", [job_id, [job_id + 1]]) == [("page",)]

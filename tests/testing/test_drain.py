@@ -15,6 +15,7 @@ from sqlalchemy.orm import Session
 from supervisor import Backoff, Cancel, Job, NewJob, Retry, Snooze, enqueue, enqueue_many, handler
 from supervisor.queues import pause_queue, resume_queue
 from supervisor.testing import assert_enqueued, drain, run_job
+from tests.db.budgets.meter import read_so_far
 from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.libraries import Async
@@ -565,3 +566,31 @@ def test_a_violation_of_the_test_itself_fails_no_job(conn: psycopg.Connection[An
     conn.execute("create table late (n int unique deferrable initially deferred); insert into late values (1), (1)")
     assert drained_blocks(conn, ["select 1"], is_async=False) == [(1,)]
     conn.rollback()
+
+
+def test_ten_times_the_jobs_need_ten_times_the_buffers(conn: psycopg.Connection[Any]) -> None:
+    @handler("d.nothing")
+    def nothing(text: str) -> None: ...
+
+    def buffers(count: int) -> int:
+        with conn.transaction(force_rollback=True):
+            enqueue_many(conn, [nothing.new_job("x" * 1000)] * count)
+            before = read_so_far(conn)
+            assert len(drain(conn)) == count
+            return int(read_so_far(conn, before)["job"][1])
+
+    assert buffers(20) * 13 > buffers(200)
+
+
+def test_a_job_that_a_handler_puts_ahead_of_the_others_runs_next(conn: psycopg.Connection[Any]) -> None:
+    ran = []
+
+    @handler("d.numbered")
+    def numbered(number: int) -> None:
+        ran.append(number)
+        if number == 3:
+            enqueue(conn, "d.numbered", {"number": -1}, priority=-1)
+
+    enqueue_many(conn, [numbered.new_job(number) for number in range(6)])
+    drain(conn)
+    assert ran == [0, 1, 2, 3, -1, 4, 5]

@@ -25,6 +25,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from supervisor.adapters.operation import RunAtomically
+from supervisor.db.arrays import numbers
 from supervisor.db.sending import array, copy, send
 from supervisor.errors import InvalidJob
 from supervisor.model.new_job import NewJob, SimilarJobs, representative_jobs
@@ -76,6 +77,12 @@ _RESERVE_IDS: Final = "select to_json(ids)::text, to_json(at) #>> '{}' from {sch
 
 _ORDER_TURNS: Final = "select {schema}.order_turns(%s::bigint, %s::bigint, %s::timestamptz)"
 
+_RECORD_CAUSE: Final = "select {schema}.record_enqueue(%s::bigint[], %s::text) is null"
+_MAY_RECORD_CAUSE: Final = """
+           and has_function_privilege({schema_literal} || '.record_enqueue(bigint[], text)', 'execute')
+           and has_table_privilege({schema_literal} || '.cause', 'insert')
+           and has_table_privilege({schema_literal} || '.session', 'select')"""
+
 #: The limits of one ENQUEUE_MANY. The server needs up to 3 kB per job, and up to 130 times the size of the JSON text.
 PART_JOBS: Final = 5000
 MAX_PART_BYTES: Final = 512 * 1024
@@ -87,7 +94,7 @@ _RESERVE: Final = """
 with may as materialized (
     select s.id,
            has_table_privilege({{schema_literal}} || '.job', 'insert')
-           and has_sequence_privilege(s.id, 'usage') as insert
+           and has_sequence_privilege(s.id, 'usage'){may_record} as insert
       from (select pg_get_serial_sequence({{schema_literal}} || '.job', 'id')::regclass::oid) as s (id)),
 given as materialized (
     select nextval(may.id) as id
@@ -202,14 +209,14 @@ def reorder_fair_key_jobs(schema: str, reserved: Reservation, *, without_timeout
 
 
 def insert_with_copy(
-    schema: str, jobs: Sequence[NewJob], make_result: Callable[[Sequence[int]], T]
+    schema: str, jobs: Sequence[NewJob], caller: str | None, make_result: Callable[[Sequence[int]], T]
 ) -> Operation[T | None]:
-    """Insert plain *jobs* with COPY, and return `make_result(ids)`.
+    """Insert plain *jobs* with COPY, record *caller* as their cause, and return `make_result(ids)`.
 
     Returns None, and does nothing, if COPY is not possible here (see `_CopyPlan.of`). Rows are generated while they are
     sent. *make_result* runs while the server stores the last rows.
     """
-    text, args = _reserve_statement(jobs)
+    text, args = _reserve_statement(jobs, caller)
     plan = _CopyPlan.of((yield from send(schema, text, *args)), len(jobs))
     if plan is None:
         return None
@@ -224,8 +231,11 @@ def insert_with_copy(
         for _ in range(_COPY_JOBS, len(jobs), _COPY_JOBS):
             yield from copy(schema, _COPY.format(options=columns), islice(pieces, _COPY_JOBS // _COPY_ROWS))
         yield from copy(schema, _COPY.format(options=columns), last_pieces())
+        if caller is not None:
+            for first in range(0, len(jobs), _COPY_JOBS):
+                yield from send(schema, _RECORD_CAUSE, numbers(plan.ids[first : first + _COPY_JOBS]), caller)
 
-    if len(jobs) > _COPY_JOBS:
+    if len(jobs) > _COPY_JOBS or caller is not None:
         yield RunAtomically(statements())
     else:
         yield from statements()
@@ -253,12 +263,13 @@ def fill_keys_before_encryption(schema: str, jobs: Sequence[NewJob]) -> Operatio
     return [job.filled(declarations.get(job.kind, {})) for job in jobs]
 
 
-def _reserve_statement(jobs: Sequence[NewJob]) -> tuple[str, tuple[object, ...]]:
+def _reserve_statement(jobs: Sequence[NewJob], caller: str | None) -> tuple[str, tuple[object, ...]]:
     """The statement that reserves ids for *jobs*. For jobs by name, it also reads what handlers declare."""
     kinds = {job.kind for job in representative_jobs(jobs) if not job.as_given}
+    may_record = "" if caller is None else _MAY_RECORD_CAUSE
     if not kinds:
-        return _RESERVE.format(declared="null"), (len(jobs),)
-    return _RESERVE.format(declared=_DECLARED), (len(jobs), array(sorted(kinds)))
+        return _RESERVE.format(declared="null", may_record=may_record), (len(jobs),)
+    return _RESERVE.format(declared=_DECLARED, may_record=may_record), (len(jobs), array(sorted(kinds)))
 
 
 @dataclass(frozen=True, slots=True)

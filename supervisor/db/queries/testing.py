@@ -19,6 +19,7 @@ Elsewhere: running the operations (supervisor/adapters); running handlers (super
 from __future__ import annotations
 
 import json
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
 from supervisor.adapters.operation import Statement
@@ -27,7 +28,7 @@ from supervisor.db.queries.commits import forbid_commit
 from supervisor.db.queries.run_ends import finish_with_results_parameters
 from supervisor.db.sending import array, ask, send
 from supervisor.durable.queries.steps import EndOfJob, store_steps_parameters, with_decrypted_value
-from supervisor.model.claims import EPOCH, ClaimedJob, Lane, SettledJob
+from supervisor.model.claims import ClaimedJob, Lane, Mark, SettledJob
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -47,6 +48,14 @@ select distinct j.queue, j.priority
   from {schema}.job j
  where j.lease is null and j.run_at <= clock_timestamp() and (%s::text is null or j.queue = %s::text)
  order by j.priority, j.queue
+"""
+
+_ALL_LANES: Final = _LANES.replace(" and j.run_at <= clock_timestamp()", "")
+
+_WRITES: Final = """
+select pg_current_xact_id_if_assigned()::text,
+       pg_stat_get_xact_tuples_inserted(t.id) + pg_stat_get_xact_tuples_updated(t.id)
+  from (select ({schema_literal} || '.job')::regclass) as t (id)
 """
 
 # A job that is due before its waits end is due for a retry: another branch has failed.
@@ -361,11 +370,35 @@ def lanes(schema: str, queue: str | None) -> Operation[list[Lane]]:
     return [Lane(row[0], row[1]) for row in rows]
 
 
-def claim(schema: str, session: int, queue: str | None) -> Operation[ClaimedJob | None]:
-    """Claim the next due job. None if there is none."""
+@dataclass(slots=True)
+class Position:
+    """Where the claims of one transaction have got to. A transaction keeps the dead rows of all jobs that it has run.
+
+    Attributes:
+        writes: The transaction's id and its count of written jobs. The marks are right as long as these stay.
+    """
+
+    marks: dict[Lane, Mark] = field(default_factory=dict)
+    writes: tuple[str, int] | None = None
+
+
+def claim(schema: str, session: int, queue: str | None, position: Position) -> Operation[ClaimedJob | None]:
+    """Claim the next due job, and advance *position*. None if there is none."""
     yield from let_in(schema)
-    due_lanes = yield from lanes(schema, queue)
-    if not due_lanes:
+    [(transaction, writes)] = yield from send(schema, _WRITES)
+    job = None
+    if (transaction, writes) == position.writes:
+        job = yield from _claim_from(schema, session, position.marks)
+    if job is None:  # another transaction may have added one before the marks
+        rows = yield from send(schema, _ALL_LANES, queue, queue)
+        position.marks = {Lane(row[0], row[1]): Mark() for row in rows}
+        job = yield from _claim_from(schema, session, position.marks)
+    position.writes = None if job is None or transaction is None else (transaction, writes + 1)
+    return job
+
+
+def _claim_from(schema: str, session: int, marks: dict[Lane, Mark]) -> Operation[ClaimedJob | None]:
+    if not marks:
         return None
     rows = yield from ask(
         schema,
@@ -375,10 +408,10 @@ def claim(schema: str, session: int, queue: str | None) -> Operation[ClaimedJob 
         claims="{}",
         took="{}",
         keep=KEEP_ALL,
-        queues=array(lane.queue for lane in due_lanes),
-        priorities=numbers(lane.priority for lane in due_lanes),
-        mark_at=array(EPOCH for _ in due_lanes),
-        mark_id=numbers(0 for _ in due_lanes),
+        queues=array(lane.queue for lane in marks),
+        priorities=numbers(lane.priority for lane in marks),
+        mark_at=array(mark.at for mark in marks.values()),
+        mark_id=numbers(mark.id for mark in marks.values()),
         limit=1,
         lookback_s=0.0,
         hands=1,
@@ -391,7 +424,9 @@ def claim(schema: str, session: int, queue: str | None) -> Operation[ClaimedJob 
     )
     for row in rows:
         if row[0] is not None:
-            lane = due_lanes[row[0] - 1]
+            lane = list(marks)[row[0] - 1]
+            moved = json.loads(rows[-1][4])["marks"]  # of the control row
+            marks[lane] = Mark(moved["at"][0], moved["ids"][0])
             return ClaimedJob(
                 row[1], row[2], row[3], lane.queue, lane.priority, row[4], row[5], row[6], row[7], row[8], row[9],
                 row[10], row[11], row[12], first_origin=row[14],

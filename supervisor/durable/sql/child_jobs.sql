@@ -275,13 +275,18 @@ language plpgsql stable {pinned_joins} as $fn$
 #variable_conflict use_column
 declare
     c_max_bytes constant bigint := 8388608;  -- 8 MiB
+    c_read      constant text := 'select jsonb_object_agg(h.id, h.kind) from {schema}.history h where h.id = any ($1) and h.finished_at >= ';
     v_bytes     bigint := 0;
     v_kinds     jsonb;
 begin
-    execute 'select jsonb_object_agg(h.id, h.kind) from {schema}.history h where h.id = any ($1) and h.finished_at >= '
-            || quote_nullable(to_json((select min(s.began_at) - interval '1 hour' from {schema}.step s
-                                        where s.job_id = p_id and s.kind = 'jobs')) #>> '{}')
-       into v_kinds using p_members;
+    execute c_read || quote_literal(to_json(statement_timestamp() - interval '1 hour') #>> '{}') into v_kinds using p_members;
+    -- Finding the first gather reads all steps, which would be quadratic if each of many gathers did it.
+    if exists (select from unnest(p_members) as m (id)
+                where (v_kinds ? m.id::text) is not true and not exists (select from {schema}.dead_letter d where d.id = m.id offset 0)) then
+        execute c_read || quote_nullable(to_json((select min(s.began_at) - interval '1 hour' from {schema}.step s
+                                                   where s.job_id = p_id and s.kind = 'jobs')) #>> '{}')
+           into v_kinds using p_members;
+    end if;
     foreach id in array p_members loop
         select coalesce(j.kind, d.kind, h.kind),
                case when j.id is not null then case when j.lease is null then 'queued' else 'running' end

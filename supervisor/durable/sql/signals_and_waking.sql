@@ -156,11 +156,12 @@ declare
     v_tried      bigint;
     v_ended      record;
 begin
-    -- Most jobs that have just begun to wait have received nothing yet, and need no lock.
+    -- Most jobs that have just begun to wait have received nothing yet, and need no lock. The steps of a running job
+    -- are not read, because it adds a timer when it suspends.
     v_to_wake := array(
         select k.id from (select substr(k, length({job_prefix}) + 1)::bigint from unnest(p_keys) as k where starts_with(k, {job_prefix}) offset 0) k (id)
-         where exists (select from {schema}.waits_over(k.id) offset 0)
-            or exists (select from {schema}.job j where j.id = k.id and j.gated is not true offset 0));
+         where (select j.gated is not true or j.lease is null and exists (select from {schema}.waits_over(k.id) offset 0)
+                  from {schema}.job j where j.id = k.id));
     for v_name, v_waiters in
         select n, array(select w.job_id from {schema}.woken_by(n, p_aside) w limit c_share + 1) from unnest(c_names) as n
     loop

@@ -21,19 +21,20 @@ $fn$;
 -- A job whose seed another job still has keeps the keys of its id.
 -- Rights   those of its owner.
 create or replace function {schema}.record_causes(
-    p_type text, p_name text, p_tick timestamptz, p_ids bigint[], p_parents bigint[], p_numbers integer[], p_seeds uuid[]
+    p_type text, p_name text, p_ticks timestamptz[], p_ids bigint[], p_parents bigint[], p_numbers integer[], p_seeds uuid[]
 ) returns void
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
 begin
     with added as (
         insert into {schema}.cause (job_id, parent, type, name, tick, number, seed)
-        select n.id, n.parent, p_type, p_name, p_tick, n.number,
+        select n.id, n.parent, p_type, p_name, n.tick, n.number,
                case when not exists (select from {schema}.cause c where c.seed = n.seed offset 0) then n.seed end
-          from unnest(p_ids, p_parents, p_numbers, p_seeds) as n (id, parent, number, seed)
+          from unnest(p_ids, p_parents, p_ticks, p_numbers, p_seeds) as n (id, parent, tick, number, seed)
             on conflict do nothing
         returning job_id, seed)
     update {schema}.job j set headers = j.headers || jsonb_build_object({seed_header}, j.id || ' ' || a.seed)
-      from added a where j.id = any (p_ids) and j.id = a.job_id and a.seed is not null and (select {schema}.derives_keys());
+      from added a cross join lateral (select x.ctid from {schema}.job x where x.id = a.job_id offset 0) job_row
+     where j.ctid = job_row.ctid and a.seed is not null and (select {schema}.derives_keys());
 end
 $fn$;
 

@@ -200,15 +200,18 @@ declare
         select jsonb_agg({schema}.schedule_job(p_row, jsonb_build_object('schedule', p_row.name, 'tick', {schema}.tick_header(t.tick)))
                          || p_options order by t.ord)
           from unnest(p_ticks) with ordinality as t (tick, ord));
-    v_tick timestamptz;
+    v_runs record;
 begin
-    for id, created, v_tick in select e.id, e.created, p_ticks[e.ord] from {schema}.enqueue_many(c_jobs) e order by e.ord loop
-        if created then
-            perform {schema}.choose_salt();  -- the schedule may be older than the upgrade
-            perform {schema}.record_causes('schedule', p_row.name, v_tick, array[id], null, null, array[{schema}.tick_seed(p_row.name, v_tick)]);
-        end if;
-        return next;
-    end loop;
+    select array_agg(e.id order by e.ord) as ids, array_agg(e.created order by e.ord) as created,
+           array_agg(e.id order by e.ord) filter (where e.created) as new_ids,
+           array_agg(p_ticks[e.ord] order by e.ord) filter (where e.created) as new_ticks
+      into v_runs from {schema}.enqueue_many(c_jobs) e;
+    if v_runs.new_ids is not null then
+        perform {schema}.choose_salt();  -- the schedule may be older than the upgrade
+        perform {schema}.record_causes('schedule', p_row.name, v_runs.new_ticks, v_runs.new_ids, null, null, array(
+            select {schema}.tick_seed(p_row.name, t.tick) from unnest(v_runs.new_ticks) as t (tick)));
+    end if;
+    return query select * from unnest(v_runs.ids, v_runs.created);
 end
 $fn$;
 
@@ -380,7 +383,7 @@ begin
         v_row, jsonb_build_object('schedule', v_row.name, 'tick', {schema}.tick_header(v_now))
                || coalesce(jsonb_build_object('run_by', run_schedule.by), '{}')))) e;
     if created then
-        perform {schema}.record_causes('manual_run', v_row.name, v_now, array[id], null, null, null);
+        perform {schema}.record_causes('manual_run', v_row.name, array[v_now], array[id], null, null, null);
     end if;
     return next;
 end
