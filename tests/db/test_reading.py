@@ -126,3 +126,17 @@ def test_the_database_refuses_a_condition_that_it_does_not_know(db: Database) ->
     """Ignoring it would let a command of a newer release reach more jobs."""
     with pytest.raises(psycopg.errors.UndefinedFunction, match="colour"):
         db.execute("""select supervisor.find_jobs('{"status": ["dead"], "colour": "red"}', 0, null, null, 9, 9)""")
+
+
+def test_a_page_of_done_jobs_looks_into_the_history_as_often_as_one_job(db):
+    db.execute("select supervisor.enqueue('k') from generate_series(1, 20)")
+    worker = Holder(db)
+    worker.ack(*worker.claim(20).jobs)
+
+    def lookups(limit):
+        with psycopg.connect(db.server.superuser_conninfo(db.name)) as conn:
+            conn.execute("set track_functions = 'pl'")
+            assert [job.id for job in list_jobs(conn, status="done", limit=limit).jobs] == [*range(20, 0, -1)][:limit]
+            return conn.execute("select pg_stat_get_xact_function_calls('supervisor.done_at'::regproc)").fetchone()
+
+    assert lookups(20) == lookups(1) != (None,)

@@ -17,28 +17,39 @@ from typing import TYPE_CHECKING, Any, Final
 from supervisor.db.arrays import numbers
 from supervisor.db.queries.lookups import adapt_to_privileges
 from supervisor.db.sending import parse_timestamp, send
-from supervisor.db.statements import statement
+from supervisor.db.statements import render, statement
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
 
 _PARAMETER: Final = re.compile(r"%\((\w+)\)s")
+_LOOKUP: Final = re.compile(r'"\w+"\.(?:jobs_of|done_jobs)\(array\[%\(id\)s::bigint\]\)')
 _TIME_SUFFIXES: Final = ("_at", "until", "start_by", "finish_by")
 _JSON_COLUMNS: Final = ("payload", "headers", "result")
 
 
 @cache
 def _details_query(schema: str) -> str:
+    # Each lookup in the history is planned anew, so one for all jobs replaces those of the two statements.
     job, steps = (
-        _PARAMETER.sub(lambda match: "wanted.job" if match[1] == "id" else "null", statement(name, schema).decode())
-        for name in ("show_job", "job_steps")
+        _PARAMETER.sub(
+            lambda match: "wanted.id" if match[1] == "id" else "null",
+            _LOOKUP.sub(rows, statement(name, schema).decode()),
+        )
+        for name, rows in (
+            ("show_job", "(select wanted.*)"),
+            ("job_steps", "(select * from journals d where d.id = wanted.id)"),
+        )
     )
-    return (
-        f"select (to_jsonb(j) - array{list(_JSON_COLUMNS)})::text, (select json_agg(s)::text from ({steps}) s),"
+    text = (
+        "with journals as materialized"
+        " (select h.id, h.steps from {schema}.done_jobs(%s::bigint[]) h where h.steps is not null)"
+        f" select (to_jsonb(j) - array{list(_JSON_COLUMNS)})::text, (select json_agg(s)::text from ({steps}) s),"
         f" {', '.join(f'j.{name}::text' for name in _JSON_COLUMNS)}"
-        f" from unnest(%s::bigint[]) with ordinality as wanted (job, place) cross join lateral ({job} offset 0) j"
-        " order by wanted.place"
+        f" from {{schema}}.jobs_of(%s::bigint[]) wanted cross join lateral ({job} offset 0) j"
+        " order by array_position(%s::bigint[], wanted.id)"
     )
+    return render(text, schema)
 
 
 def fetch_job_details(schema: str, ids: Sequence[int]) -> Operation[list[dict[str, Any]]]:
@@ -48,7 +59,7 @@ def fetch_job_details(schema: str, ids: Sequence[int]) -> Operation[list[dict[st
         _parse_times(json.loads(job))
         | dict(zip(_JSON_COLUMNS, texts, strict=True))
         | {"steps": [_parse_times(step) for step in json.loads(steps or "[]")]}
-        for job, steps, *texts in (yield from send(schema, text, numbers(ids)))
+        for job, steps, *texts in (yield from send(schema, text, *[numbers(ids)] * 3))
     ]
 
 
