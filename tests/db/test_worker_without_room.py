@@ -1,6 +1,7 @@
 """Jobs do not wait for the next poll because one worker is full, or keeps slots that nothing will use."""
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 
@@ -25,8 +26,10 @@ async def short() -> None: ...
 def reports(monkeypatch):
     """What the worker would have told its parent."""
     sent = []
-    callbacks = {"on_full": lambda: sent.append("full"), "on_paced": lambda _: sent.append("paced")}
-    monkeypatch.setattr(inside, "ClaimLoop", lambda **options: ClaimLoop(**options | callbacks))
+    recording = SimpleNamespace(
+        short=lambda *_: None, full=lambda: sent.append("full"), paced=lambda _: sent.append("paced")
+    )
+    monkeypatch.setattr(inside, "ClaimLoop", lambda *parts: ClaimLoop(*parts[:-1], recording))
     return sent
 
 

@@ -14,10 +14,7 @@ from supervisor import AsyncJob, Cancel, Job, Reject, Retry, Snooze, SyncJob, Un
 from supervisor.db.connections.link import Link
 from supervisor.durable.worker.step_store import StepStore
 from supervisor.features.needs.worker import KnownNeeds
-from supervisor.metrics import metrics
-from supervisor.model.handler import registry
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.results.run_metrics import RunMetrics
 from supervisor.worker.running.executor import Executor
 from supervisor.worker.services.shared_services import SharedServices
 from supervisor.worker.services.shared_threads import SharedThreads
@@ -25,7 +22,7 @@ from tests.support.database import Database
 from tests.support.jobs import enqueue
 from tests.support.queue import Holder
 from tests.support.waiting import wait_until_async
-from tests.unit.test_executor import Returned, claimed
+from tests.unit.test_executor import Returned, claimed, common
 
 seen: list[Any] = []
 
@@ -128,14 +125,9 @@ async def run_one(db: Database, kind: str, event="done", claims=0) -> None:
     holder, board, sink = Holder(db), Scoreboard.create(8), Returned()
     link = Link(db.conninfo, name="test", statement_timeout_s=30, connect_timeout_s=30)
     slots = Executor(
-        slots=1,
-        prefetch=0,
-        board=board,
-        counts=RunMetrics(metrics(), board),
-        handlers=registry(),
-        shared=SharedServices(cast(Any, None), lambda *_: None, StepStore(link, db.schema, lambda: holder.session)),
-        sink=sink,
-        lease_until=lambda: float("inf"),
+        common(board, slots=1, prefetch=0),
+        SharedServices(cast(Any, None), lambda *_: None, StepStore(link, db.schema, lambda: holder.session)),
+        sink,
         needs=KnownNeeds(link, db.schema),
     )
     [job_id] = enqueue(db, kind)

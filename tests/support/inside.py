@@ -9,6 +9,7 @@ import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from types import SimpleNamespace
 from typing import Any
 
 from supervisor.db.connections.handler_pools import HandlerPools
@@ -22,6 +23,7 @@ from supervisor.settings import Settings
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.claiming.claim_loop import ClaimLoop
 from supervisor.worker.claiming.claim_order import LaneMarks
+from supervisor.worker.common import WorkerCommon
 from supervisor.worker.results.run_metrics import RunMetrics
 from supervisor.worker.running.executor import Executor, Sink
 from supervisor.worker.running.start_recorder import StartRecorder
@@ -54,7 +56,7 @@ class Inside:
 @asynccontextmanager
 async def worker(conninfo: str, recorded: frozenset[str] = frozenset(), **settings: Any) -> AsyncIterator[Inside]:
     """A worker that takes what is in the queue "default"; its session is open. It leaves and puts nothing back."""
-    given = Settings(**{"concurrency": 4, "prefetch": 0, "statement_timeout_s": 5.0, **settings})
+    given = Settings(**{"processes": 2, "concurrency": 4, "prefetch": 0, "statement_timeout_s": 5.0, **settings})
     board = Scoreboard.create(1024)
     link = Link(conninfo, name="inside", statement_timeout_s=given.statement_timeout_s, connect_timeout_s=5.0)
     size = given.least_pool_size
@@ -76,39 +78,24 @@ async def worker(conninfo: str, recorded: frozenset[str] = frozenset(), **settin
 
     def make_executor(sink: Sink) -> Executor:
         return Executor(
-            slots=given.concurrency,
-            prefetch=given.prefetch,
-            board=board,
-            counts=counts,
-            handlers=registry(),
-            shared=SharedServices(
+            common,
+            SharedServices(
                 Transactions(pools, given.schema_, 2, lambda: session.id),
                 lambda *_: None,
                 StepStore(link, given.schema_, lambda: session.id),
                 registry(),
             ),
-            sink=sink,
-            lease_until=session.lease_until,
-            kill_after_s=given.kill_after_s,
+            sink,
             needs=needs,
             recorder=recorder,
             limits=limits if given.max_jobs else None,
-            paces=given.pacing,
         )
 
-    claim_loop = ClaimLoop(
-        make_executor=make_executor,
-        recorder=recorder,
-        link=link,
-        session=session,
-        marks=marks,
-        settings=given,
-        board=board,
-        counts=counts,
-        known=tuple(registry()),
-        on_short=lambda *report: short_claims.append(report),
-        on_full=lambda: None,
+    common = WorkerCommon(given, registry(), board, counts, link, session)
+    reports = SimpleNamespace(
+        short=lambda *report: short_claims.append(report), full=lambda: None, paced=lambda _: None
     )
+    claim_loop = ClaimLoop(common, make_executor, recorder, marks, reports)
     await session.open()
     running = asyncio.get_running_loop().create_task(claim_loop.run())
     try:

@@ -23,12 +23,13 @@ from supervisor.model.claims import ClaimedJob
 from supervisor.model.handler import registry
 from supervisor.model.hooks import Hook, hooks
 from supervisor.model.new_job import NewJob
-from supervisor.settings import PREFETCH, PREFETCH_SHORT
+from supervisor.settings import PREFETCH, PREFETCH_SHORT, Settings
 from supervisor.wire.hand_over_messages import HandlerCall, HandOver, Offer, ProcessNeeds
 from supervisor.wire.scoreboard import Phase, Scoreboard
 from supervisor.wire.worker_config import Role
 from supervisor.worker.claiming.crash_suspects import reserve, resume
 from supervisor.worker.claiming.session_recovery import SessionRecovery
+from supervisor.worker.common import WorkerCommon
 from supervisor.worker.results.run_metrics import RunMetrics
 from supervisor.worker.running.executor import Executor
 from supervisor.worker.services.shared_services import SharedServices
@@ -76,16 +77,18 @@ def board() -> Iterator[Scoreboard]:
     made.close()
 
 
-def executor(board: Scoreboard, sink: Returned, slots: int = 4, prefetch: int | None = 4, **more: Any) -> Executor:
+def common(board, slots, prefetch, kill_after_s=5.0):
+    """The parts of one worker among two, which does not pace, and whose lease never ends."""
+    given = {"concurrency": slots, "prefetch": prefetch, "kill_after_s": kill_after_s, "processes": 2, "pacing": False}
+    session = SimpleNamespace(lease_until=lambda: float("inf"))
+    return WorkerCommon(Settings(**given), registry(), board, RunMetrics(metrics(), board), None, session)
+
+
+def executor(board, sink, slots=4, prefetch=4, kill_after_s=5.0, **more):
     return Executor(
-        slots=slots,
-        prefetch=prefetch,
-        board=board,
-        counts=RunMetrics(metrics(), board),
-        handlers=registry(),
-        shared=SharedServices(cast(Any, None), lambda *_: None, cast(Any, None)),
-        sink=sink,
-        lease_until=lambda: float("inf"),
+        common(board, slots, prefetch, kill_after_s),
+        SharedServices(cast(Any, None), lambda *_: None, cast(Any, None)),
+        sink,
         needs=KnownNeeds(cast(Any, None), "supervisor"),
         **more,
     )

@@ -19,11 +19,11 @@ Elsewhere: the claims (claimer.py); pending results (result_writer.py); running 
 
 import asyncio
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from supervisor.db.connections.link import DatabaseError, Link, first_line
+from supervisor.db.connections.link import DatabaseError, first_line
 from supervisor.db.queries import worker as worker_sql
 from supervisor.errors import DatabaseUnavailable, SessionClosed
 from supervisor.metrics import metrics
@@ -31,20 +31,18 @@ from supervisor.model.claims import ClaimedJob, SettledJob, WorkAnswer
 from supervisor.runtime.clock import jitter
 from supervisor.runtime.database_faults import fault_of
 from supervisor.runtime.log import LogThrottle, get_logger
-from supervisor.settings import Settings
 from supervisor.wire.hand_over_messages import TakeOver
-from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.claiming.claim_order import LaneMarks
+from supervisor.worker.claiming.claim_reports import ClaimReports
 from supervisor.worker.claiming.claimer import Claimer
 from supervisor.worker.claiming.session_recovery import SessionRecovery
 from supervisor.worker.claiming.unknown_floods import UnknownKindFloods
+from supervisor.worker.common import WorkerCommon
 from supervisor.worker.isolation.taken_calls import TakenCalls
 from supervisor.worker.results.result_writer import ResultWriter
-from supervisor.worker.results.run_metrics import RunMetrics
 from supervisor.worker.running.executor import Executor, Sink
 from supervisor.worker.running.start_recorder import StartRecorder
 from supervisor.worker.state.run import Run, RunKey
-from supervisor.worker.state.session import Session
 
 _PAUSE_S: Final = (0.05, 2.0)  # the shortest and the longest pause after a failure
 _ONE_ACKNOWLEDGED: Final = WorkAnswer([], {}, acked=1, lost=[], short=False, next_s=None, now=0.0)
@@ -53,7 +51,7 @@ log = get_logger("worker")
 
 
 class ClaimLoop:
-    """Stores results and claims jobs. `Claimer` describes most arguments.
+    """Stores results and claims jobs.
 
     Args:
         make_executor: Creates the worker's executor, which returns its runs to this loop.
@@ -62,20 +60,13 @@ class ClaimLoop:
 
     def __init__(
         self,
-        *,
+        common: WorkerCommon,
         make_executor: Callable[[Sink], Executor],
         recorder: StartRecorder,
-        link: Link,
-        session: Session,
         marks: LaneMarks,
-        settings: Settings,
-        board: Scoreboard,
-        counts: RunMetrics,
-        known: Collection[str],
-        on_short: Callable[[float | None, bool, bool], None],
-        on_full: Callable[[], None],
-        on_paced: Callable[[bool], None] = lambda _: None,
+        reports: ClaimReports,
     ) -> None:
+        settings, handlers, board, counts, link, session, _ = common
         self._link = link
         self._session = session
         self._schema = settings.schema_
@@ -92,16 +83,12 @@ class ClaimLoop:
         self._jobs = executor.jobs
         self._recovery = SessionRecovery(session, self._results, self._jobs, executor.forget)
         self._wakeup = asyncio.Event()
-        self._claimer = Claimer(
-            executor, self._jobs, executor.pacer, self._results, self._recovery, link=link, session=session,
-            marks=marks, settings=settings, board=board, counts=counts, on_request=self._wakeup.set,
-            on_short=on_short, on_full=on_full, on_paced=on_paced,
-        )  # fmt: skip
+        self._claimer = Claimer(common, executor, self._results, self._recovery, marks, reports, self._wakeup.set)
         # The parent's messages go straight to the claimer.
         self.plan = self._claimer.plan
         self.wake = self._claimer.wake
         self.note_offer_changed = self._claimer.note_offer_changed
-        self._floods = UnknownKindFloods(link, marks, settings, known)
+        self._floods = UnknownKindFloods(link, marks, settings, handlers.keys())
         self._round_began_at = 0.0
         self._closing = False
         self._wants_record = False

@@ -30,7 +30,13 @@ class ClaimReports:
         self._answer_owed = True
 
     def short(self, next_s: float | None, found: bool, blocked: bool) -> None:
-        """Report a claim that found fewer jobs than it asked for."""
+        """Report a claim that found fewer jobs than it asked for.
+
+        Args:
+            next_s: The seconds until the next job is due, or None.
+            found: Whether any job was claimed.
+            blocked: Whether due jobs are blocked by a queue's limit.
+        """
         message = Hungry(next_s, found, blocked)
         self._report(message, at_once=not (found and next_s is None and not blocked and message == self._last_report))
 

@@ -21,26 +21,24 @@ from collections.abc import Callable, Collection, Mapping, Sequence, Set
 from functools import partial
 from typing import Final, Protocol
 
-from supervisor.db.connections.link import RETRYABLE_SQLSTATES, DatabaseError, Link, first_line
+from supervisor.db.connections.link import RETRYABLE_SQLSTATES, DatabaseError, first_line
 from supervisor.db.queries import worker as worker_sql
 from supervisor.errors import DatabaseUnavailable
 from supervisor.model.claims import ClaimedJob, Lane, Mark, SettledJob, WorkAnswer, mark_at
 from supervisor.model.handler import Handler
 from supervisor.model.outcome import Outcome
 from supervisor.model.transitions import JobEvent
-from supervisor.settings import Settings
 from supervisor.wire.hand_over_messages import Offer
-from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.claiming.claim_order import LaneMarks
+from supervisor.worker.claiming.claim_reports import ClaimReports
 from supervisor.worker.claiming.claim_route import Route
 from supervisor.worker.claiming.read_ahead import ReadAhead
 from supervisor.worker.claiming.session_recovery import SessionRecovery
+from supervisor.worker.common import WorkerCommon
 from supervisor.worker.pacing.pacer import Pacer
 from supervisor.worker.results.result_writer import ResultWriter, acks_of
-from supervisor.worker.results.run_metrics import RunMetrics
 from supervisor.worker.state.claim_plan import ClaimPlan, WorkerRoom, plan_claim
 from supervisor.worker.state.run import Run
-from supervisor.worker.state.session import Session
 from supervisor.worker.state.worker_jobs import ReleaseReason, WorkerJobs
 
 _NO_CLAIM: Final = ClaimPlan(0, 0, 0)
@@ -53,6 +51,8 @@ class JobTaker(Protocol):
     """What a claimer needs of the executor, which documents these members."""
 
     batch_handlers: Mapping[str, Handler[...]]
+    jobs: WorkerJobs
+    pacer: Pacer
 
     def room(self) -> WorkerRoom | None: ...
 
@@ -80,49 +80,35 @@ class Claimer:
 
     Args:
         on_request: Called when there is a new reason to claim.
-        on_short: Called when a claim returns fewer jobs than requested. Receives the seconds until the next job is due
-            (or None), whether any job was claimed, and whether due jobs are blocked by a queue limit.
-        on_full: Called when jobs may remain for other workers: the claim was full, or skipped jobs for lack of slots.
-        on_paced: Called when the worker has room only for some kinds. Receives whether it has just claimed a job.
     """
 
     def __init__(
         self,
+        common: WorkerCommon,
         executor: JobTaker,
-        jobs: WorkerJobs,
-        pacer: Pacer,
         results: ResultWriter,
         recovery: SessionRecovery,
-        *,
-        link: Link,
-        session: Session,
         marks: LaneMarks,
-        settings: Settings,
-        board: Scoreboard,
-        counts: RunMetrics,
+        reports: ClaimReports,
         on_request: Callable[[], None],
-        on_short: Callable[[float | None, bool, bool], None],
-        on_full: Callable[[], None],
-        on_paced: Callable[[bool], None],
     ) -> None:
+        settings, link, jobs = common.settings, common.link, executor.jobs
         self._executor = executor
         self._jobs = jobs
         self._offered = jobs.hand_overs.room
-        self._pacer = pacer
+        self._pacer = executor.pacer
         self._results = results
         self._recovery = recovery
         self._link = link
-        self._session = session
-        self._board = board
-        self._counts = counts
+        self._session = common.session
+        self._board = common.board
+        self._counts = common.counts
         self._schema = settings.schema_
         self._keep_level = settings.keep_level
         self._marks = marks
         self._max_unacked = settings.max_unacked
         self._on_request = on_request
-        self._on_short = on_short
-        self._on_full = on_full
-        self._on_paced = on_paced
+        self._reports = reports
         keeps_order = settings.concurrency == settings.processes == 1
         self._read_ahead = ReadAhead(link, settings.schema_, marks, keeps_order=keeps_order)
         self._filler = None
@@ -232,7 +218,7 @@ class Claimer:
         if not has_sent and (done or self._recovery.must_check_session):
             await self._work(done, _NO_CLAIM, [], [])
             if self._note_freed_permits(done):
-                self._on_full()  # this worker may have no slot for the next job
+                self._reports.full()  # this worker may have no slot for the next job
 
     async def acknowledge(self, done: list[Run]) -> None:
         """Acknowledge *done*, and claim nothing."""
@@ -319,7 +305,7 @@ class Claimer:
         )
         lacks_room = bool(self._offered.offer.room and self._offered.left(self._jobs.backlog).full_kinds)
         if (plan := self.plan(only_by_id=is_only_request and not lacks_room)) is None:
-            self._on_full()
+            self._reports.full()
         return plan if plan is not None and plan.by_id else None
 
     def _plan_from_lanes(self, done: list[Run]) -> ClaimPlan | None:
@@ -353,7 +339,7 @@ class Claimer:
             await asyncio.sleep(0)  # start the job before reporting to the parent, to reduce latency
         else:
             self._counts.found_nothing()
-        self._on_short(None, bool(answer.jobs), False)
+        self._reports.short(None, bool(answer.jobs), False)
         return True
 
     async def _claim_in_order(
@@ -370,7 +356,7 @@ class Claimer:
         knew_limited_queues = bool(self._limited_queues)
         if not lanes:
             self._served_requests = requests
-            self._on_short(None, False, False)
+            self._reports.short(None, False, False)
             return False
         answer, sent_at = await self._work(done, plan, lanes, marks, lookback_s, skipped)
         took_all = answer.short and not answer.jobs_over_byte_limit
@@ -383,11 +369,11 @@ class Claimer:
         self._marks.update_from_reply(lanes, answer, lookback_s, has_skipped=skipped is not None)
         if took_all:
             self._counts.found_nothing()
-            self._on_short(answer.next_s, bool(answer.jobs), answer.blocked)
+            self._reports.short(answer.next_s, bool(answer.jobs), answer.blocked)
         if not took_all and self._jobs.slots_used < self._jobs.slots and self._pacer.held_kinds():
-            self._on_paced(True)
+            self._reports.paced(True)
         elif not took_all or answer.left:
-            self._on_full()
+            self._reports.full()
         # A limited queue may yield more once a claim reports the jobs held per queue, or has room for more permits.
         may_get_more = (answer.blocked and not knew_limited_queues) or (
             answer.left and 0 < len(answer.jobs) < plan.startable_now
@@ -406,7 +392,7 @@ class Claimer:
         if current_plan is None or current_plan.held != plan.held:
             return False
         if route is None:
-            self._on_paced(False)
+            self._reports.paced(False)
             return False
         current_plan.limit = min(route.limit, current_plan.limit)
         current_plan.max_from_limited_queues = min(route.max_from_limited_queues, current_plan.max_from_limited_queues)
@@ -427,7 +413,7 @@ class Claimer:
         if answer.jobs:
             self._marks.turns.repay(lane.queue, len(answer.jobs))
             self._marks.turns.note_overtaken(route.overtaken_queues, lane.queue, len(answer.jobs))
-            self._on_full()
+            self._reports.full()
         elif knew_limited_queues or not answer.blocked:
             # Otherwise the next claim reports what is held, and may succeed.
             self._read_ahead.found_nothing(lane)

@@ -75,6 +75,7 @@ from supervisor.worker.claiming.claim_loop import ClaimLoop
 from supervisor.worker.claiming.claim_order import LaneMarks
 from supervisor.worker.claiming.claim_reports import ClaimReports
 from supervisor.worker.claiming.crash_suspects import isolate
+from supervisor.worker.common import WorkerCommon
 from supervisor.worker.frameworks.connections import django_connections
 from supervisor.worker.hooks import tracing
 from supervisor.worker.hooks.running_hooks import RunningHooks, in_one_context
@@ -101,7 +102,6 @@ from supervisor.worker.services.shared_services import SharedServices
 from supervisor.worker.services.shared_threads import SharedThreads
 from supervisor.worker.services.timeouts import RunTimeouts
 from supervisor.worker.services.transactions import Transactions
-from supervisor.worker.state.claim_size import prefetch_of
 from supervisor.worker.state.hand_overs import HandOvers, process_needs_of
 from supervisor.worker.state.recycling import WorkerLimits
 from supervisor.worker.state.run import Run
@@ -210,20 +210,9 @@ class Worker:
             HandOvers() if self._is_extra else HandOvers(self._send, lambda: self._session.id, self._handlers)
         )
         recorder = StartRecorder(link, settings.schema_, self._session)
-        self._claim_loop = ClaimLoop(
-            make_executor=partial(self._make_executor, pools, further_link("pg-supervisor steps"), recorder),
-            recorder=recorder,
-            link=link,
-            session=self._session,
-            marks=self._marks,
-            settings=settings,
-            board=self._board,
-            counts=counts,
-            known=self._handlers.keys(),
-            on_short=self._reports.short,
-            on_full=self._reports.full,
-            on_paced=self._reports.paced,
-        )
+        common = WorkerCommon(settings, self._handlers, self._board, counts, link, self._session, config.role)
+        make_executor = partial(self._make_executor, common, pools, further_link("pg-supervisor steps"), recorder)
+        self._claim_loop = ClaimLoop(common, make_executor, recorder, self._marks, self._reports)
         self._executor = executor = self._claim_loop.executor
         self._jobs: WorkerJobs = executor.jobs
         self._pacer, self._calls, self._lending = executor.pacer, executor.calls, executor.lending
@@ -274,9 +263,10 @@ class Worker:
             for task in background:
                 task.cancel()
 
-    def _make_executor(self, pools: HandlerPools, steps_link: Link, recorder: StartRecorder, sink: Sink) -> Executor:
-        settings, session, counts = self._settings, self._session, self._counts
-        runs_alone = self._config.role.runs_alone
+    def _make_executor(
+        self, common: WorkerCommon, pools: HandlerPools, steps_link: Link, recorder: StartRecorder, sink: Sink
+    ) -> Executor:
+        settings, session, counts = common.settings, common.session, common.counts
         timeouts = RunTimeouts(self._board, settings.kill_after_s)
         steps = workflow_engine.step_store(
             steps_link, settings.schema_, session, counts, timeouts, self._draining.begun.is_set
@@ -285,25 +275,16 @@ class Worker:
             pools, settings.schema_, settings.keep_level, lambda: session.id, counts.step_ended, timeouts
         )
         return Executor(
-            slots=settings.most_slots if self._is_extra else settings.concurrency,  # the parent limits an extra worker
-            prefetch=prefetch_of(settings.prefetch, self._handlers.values()),
-            board=self._board,
-            counts=counts,
-            handlers=self._handlers,
-            shared=SharedServices(
+            common,
+            SharedServices(
                 transactions, self._progress.report, steps, self._handlers, self._traces, self._hooks, timeouts
             ),
-            sink=sink,
-            lease_until=session.lease_until,
-            kill_after_s=settings.kill_after_s,
+            sink,
             needs=self._features.needs,
             recorder=recorder,
-            limits=self._limits if self._limits.has_any and not runs_alone else None,
+            limits=self._limits if self._limits.has_any and not common.role.runs_alone else None,
             hand_overs=self._hand_overs,
-            paces=settings.pacing and not runs_alone,
-            has_peers=settings.processes > 1,
             main_thread=self._main_thread,
-            needs_main=partial(needs_main_thread, settings),
         )
 
     def _become_extra(self) -> None:

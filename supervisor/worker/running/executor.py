@@ -28,6 +28,7 @@ import math
 import sys
 import time
 from collections.abc import Callable, Iterable, Mapping, Set
+from functools import partial
 from itertools import islice
 from typing import Protocol
 
@@ -41,19 +42,19 @@ from supervisor.model.job_timeout import effective_timeout
 from supervisor.model.outcome import Outcome
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import LogThrottle, get_logger
-from supervisor.wire.scoreboard import Scoreboard
+from supervisor.wire.worker_config import Role
+from supervisor.worker.common import WorkerCommon
 from supervisor.worker.frameworks import ORM_MODULE, frameworks
 from supervisor.worker.isolation.lending import SlotLending
 from supervisor.worker.pacing.pacer import Pacer
-from supervisor.worker.results.run_metrics import RunMetrics
 from supervisor.worker.running.handler_calls import HandlerCalls, JobWithdrawn
-from supervisor.worker.running.main_thread import MainThread
+from supervisor.worker.running.main_thread import MainThread, needs_main_thread
 from supervisor.worker.running.start_recorder import StartRecorder
 from supervisor.worker.running.threads import NoThread
 from supervisor.worker.services.features import KnownNeeds
 from supervisor.worker.services.shared_services import SharedServices
 from supervisor.worker.state.claim_plan import WorkerRoom
-from supervisor.worker.state.claim_size import Capacity
+from supervisor.worker.state.claim_size import Capacity, prefetch_of
 from supervisor.worker.state.hand_overs import HandOvers
 from supervisor.worker.state.recycling import WorkerLimits
 from supervisor.worker.state.run import Run
@@ -94,50 +95,40 @@ class Executor:
     """Runs a worker's jobs in a limited number of slots.
 
     Args:
-        slots: The maximum number of concurrent jobs.
-        prefetch: How many more jobs may wait in the backlog. None derives it from recent run times.
-        lease_until: Returns the monotonic time until which this worker certainly holds its leases.
-        kill_after_s: The time from a job's timeout until this process is killed. A handler can override it.
         recorder: Records the starts of jobs that must not run twice.
         limits: The limits after which this worker is recycled; None if there are none.
         hand_overs: Passes jobs to extra workers; None if this worker runs all of its jobs itself.
-        paces: Whether to pace the starts (pacing/).
-        has_peers: False for a supervisor's only worker. With one slot, it then runs its jobs strictly in order.
-        main_thread: Runs the handlers for which *needs_main* returns true.
+        main_thread: Runs the handlers that need the main thread.
     """
 
     def __init__(
         self,
-        *,
-        slots: int,
-        prefetch: int | None,
-        board: Scoreboard,
-        counts: RunMetrics,
-        handlers: Mapping[str, Handler[...]],
+        common: WorkerCommon,
         shared: SharedServices,
         sink: Sink,
-        lease_until: Callable[[], float],
-        kill_after_s: float = 5.0,
+        *,
         needs: KnownNeeds,
         recorder: StartRecorder | None = None,
         limits: WorkerLimits | None = None,
         hand_overs: HandOvers | None = None,
-        paces: bool = False,
-        has_peers: bool = True,
         main_thread: MainThread | None = None,
-        needs_main: Callable[[Handler[...]], bool] | None = None,
     ) -> None:
+        settings, handlers, board = common.settings, common.handlers, common.board
+        # The parent limits the jobs of an extra worker.
+        slots = settings.concurrency if common.role is Role.REGULAR else settings.most_slots
+        prefetch = prefetch_of(settings.prefetch, handlers.values())
+        paces = settings.pacing and not common.role.runs_alone
         self._board = board
-        self._counts = counts
+        self._counts = common.counts
         self._handlers = handlers
         self._sink = sink
-        self._lease_until = lease_until
+        self._lease_until = common.session.lease_until
         self._needs = needs
         self._recorder = recorder
         self._recorded_kinds = frozenset[str]() if recorder is None else recorder.kinds
         self._limits = limits
-        self._needs_main = None if main_thread is None else needs_main
-        self._keeps_order = slots == 1 and not has_peers
+        self._needs_main = None if main_thread is None else partial(needs_main_thread, settings)
+        self._keeps_order = slots == settings.processes == 1
         self._prefetch_is_set = bool(prefetch)
         self._capacity = Capacity(slots, prefetch)
         self._capacity.keeps_min_backlog = main_thread is None
@@ -161,9 +152,9 @@ class Executor:
         self.calls = HandlerCalls(
             jobs,
             board,
-            counts,
+            common.counts,
             shared,
-            kill_after_s=kill_after_s,
+            kill_after_s=settings.kill_after_s,
             main_thread=main_thread,
             finish=self._finish_ended,
             starved=self._starved,

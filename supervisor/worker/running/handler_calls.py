@@ -12,8 +12,9 @@ import contextvars
 import math
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from functools import partial
+from typing import Any
 
 from supervisor.model.handler import Handler
 from supervisor.model.progress_timeout import PROGRESS_HEADER, progress_timeout_of
@@ -45,9 +46,9 @@ class JobWithdrawn(Exception):
     """The parent has withdrawn the job, and another worker may have it."""
 
 
-def _run_plain(call: Callable[[Run, Handler[...]], None], run: Run, handler: Handler[...]) -> None:
+def _run_plain(call: Callable[[Run, Handler[...]], Coroutine[Any, Any, None]], run: Run, handler: Handler[...]) -> None:
     run.thread_cpu_s, run.thread = time.thread_time(), this_thread.id
-    call(run, handler)
+    run_without_loop(call(run, handler))
 
 
 class HandlerCalls:
@@ -142,7 +143,7 @@ class HandlerCalls:
             self.ends.new_tasks.append(run)
         else:
             run_in_context = self._context_of_job().run
-            call = self.invoker.call_sync if run.batch_runs is None else self._call_batch_sync
+            call = self.invoker.call if run.batch_runs is None else self._call_batch_sync
             threads = self._main_thread if run.key == self._jobs.in_main_thread else self.threads
             threads.submit(
                 partial(self.ends.call_ended, run), run_in_context, self._marked_sync[run.mark], call, run, handler
@@ -150,7 +151,7 @@ class HandlerCalls:
 
     async def _run_async(self, run: Run, handler: Handler[...]) -> None:
         if run.batch_runs is None:
-            await self.invoker.call_async(run, handler)
+            await self.invoker.call(run, handler)
         else:
             await call_batch(self.invoker, run.batch_runs, handler)
             if ORM_MODULE in sys.modules:
@@ -166,9 +167,9 @@ class HandlerCalls:
                 ends.context.copy().run(self._finish)  # in a clean context, since it starts the next job
         run.task = None  # if the task is not watched yet, this tells `CallEnds` that the call has returned
 
-    def _call_batch_sync(self, run: Run, handler: Handler[...]) -> None:
-        run_without_loop(
-            call_batch(self.invoker, run.batch_runs or [run], handler, HandlerThread(self._loop, run.set_awaited_task))
+    async def _call_batch_sync(self, run: Run, handler: Handler[...]) -> None:
+        await call_batch(
+            self.invoker, run.batch_runs or [run], handler, HandlerThread(self._loop, run.set_awaited_task)
         )
         if ORM_MODULE in sys.modules:
             frameworks.after_sync(run)

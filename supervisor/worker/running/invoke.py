@@ -1,7 +1,7 @@
 """Calls a handler: prepares its arguments, log fields and span, and converts its return or exception to an outcome.
 
-    call_async, in its own task    --.
-    call_sync, in its own thread   --+--> log fields, span, handler, outcome, scoreboard
+`Invoker.call` shows a run from its start to its end. An async handler awaits it in a task of its own. A synchronous
+handler's thread drives the same coroutine without a loop, so nothing on that path may suspend.
 
 A synchronous function may return an awaitable, for example if it is a decorator around an `async def`. The awaitable
 runs on the event loop while the thread waits.
@@ -45,7 +45,7 @@ from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import bind
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.frameworks import ORM_MODULE, frameworks
-from supervisor.worker.hooks.running_hooks import HandlerThread, run_without_loop
+from supervisor.worker.hooks.running_hooks import HandlerThread
 from supervisor.worker.hooks.tracing import NO_SPAN, RunSpan
 from supervisor.worker.isolation.fitness import ProcessReuseCheck
 from supervisor.worker.leftovers import forks, subprocesses
@@ -104,9 +104,9 @@ class Invoker:
         deadline = run.deadline if run.progress_extension is None else run.progress_extension.max_deadline
         return run.context or self.create_job(run, None if deadline == math.inf else deadline)
 
-    async def call_async(self, run: Run, handler: Handler[...]) -> None:
-        """Call an async handler, and set `run.outcome`."""
-        span = NO_SPAN
+    async def call(self, run: Run, handler: Handler[...]) -> None:
+        """Prepare a run, call its handler, set `run.outcome`, and clean up."""
+        span, in_thread = NO_SPAN, not handler.is_async
         try:
             bind(run.log_fields, run)
             if _ENQUEUE_HOOKS or INHERITED_HEADER in run.job.headers:
@@ -115,17 +115,22 @@ class Invoker:
             if run.job.first_origin is not None:
                 run.leave_unless_replayable()
             if self.hooks.lazy.pending:
-                await self.load_hooks(run, handler, in_thread=False)
+                await self.load_hooks(run, handler, in_thread=in_thread)
             if ORM_MODULE in sys.modules:
-                frameworks.before(run, in_thread=False)
+                frameworks.before(run, in_thread=in_thread)
             arguments = handler.signature.bind(run.job.payload, run.context, self.hooks.start_values)
             if self.hooks.middleware and run.context is not None:
-                value = await self.hooks.call_with_middleware(run.context, partial(run.call, handler, arguments))
+                call = partial(self._call_as_coroutine, run) if in_thread else run.call
+                thread = HandlerThread(self._loop, run.set_awaited_task) if in_thread else None
+                value = await self.hooks.call_with_middleware(run.context, partial(call, handler, arguments), thread)
+            elif in_thread:
+                value = self.call_in_current_thread(run, handler, arguments)
             else:
                 value = await (handler.fn(**arguments) if run.root is None else run.call(handler, arguments))
             outcome = run.returned(value)
         except BaseException as error:
-            outcome = await self.failed(run, error, span)
+            thread = HandlerThread(self._loop, run.set_awaited_task) if in_thread else None
+            outcome = await self.failed(run, error, span, thread)
         self.ended(run, outcome)
         if span is not NO_SPAN:
             span.end(outcome)
@@ -133,42 +138,10 @@ class Invoker:
         if run.root is not None and run.root.let_go():
             run.context = run.root = None
         if ORM_MODULE in sys.modules:
-            await frameworks.after_async()
-
-    def call_sync(self, run: Run, handler: Handler[...]) -> None:
-        """Call a synchronous handler, and set `run.outcome`."""
-        span = NO_SPAN
-        try:
-            bind(run.log_fields, run)
-            if _ENQUEUE_HOOKS or INHERITED_HEADER in run.job.headers:
-                parent_headers.set(run.job.headers)
-            span = self._traces.begin(run)
-            if run.job.first_origin is not None:
-                run.leave_unless_replayable()
-            if self.hooks.lazy.pending:
-                run_without_loop(self.load_hooks(run, handler, in_thread=True))
-            if ORM_MODULE in sys.modules:
-                frameworks.before(run, in_thread=True)
-            arguments = handler.signature.bind(run.job.payload, run.context, self.hooks.start_values)
-            if self.hooks.middleware and run.context is not None:
-                thread = HandlerThread(self._loop, run.set_awaited_task)
-                value = run_without_loop(
-                    self.hooks.call_with_middleware(
-                        run.context, partial(self._call_as_coroutine, run, handler, arguments), thread
-                    )
-                )
+            if in_thread:
+                frameworks.after_sync(run)
             else:
-                value = self.call_in_current_thread(run, handler, arguments)
-            outcome = run.returned(value)
-        except BaseException as error:
-            outcome = run_without_loop(self.failed(run, error, span, HandlerThread(self._loop, run.set_awaited_task)))
-        self.ended(run, outcome)
-        if span is not NO_SPAN:
-            span.end(outcome)
-        if run.root is not None and run.root.let_go():
-            run.context = run.root = None
-        if ORM_MODULE in sys.modules:
-            frameworks.after_sync(run)
+                await frameworks.after_async()
 
     async def _call_as_coroutine(self, run: Run, handler: Handler[...], arguments: dict[str, Any]) -> Any:
         return self.call_in_current_thread(run, handler, arguments)
@@ -205,7 +178,7 @@ class Invoker:
         return result.result()
 
     def set_unstarted_outcome(self, run: Run) -> None:
-        """Set the outcome of a run whose task was cancelled before `call_async` started."""
+        """Set the outcome of a run whose task was cancelled before `call` started."""
         self.ended(run, outcome_of_error(run, asyncio.CancelledError()))
 
     async def report_unstarted_failures(self, runs: Iterable[Run]) -> None:
