@@ -77,6 +77,20 @@ def test_branches_work_with_anyio_and_the_task_factory_of_the_application(stage)
         hooks().around.pop()
 
 
+async def test_a_patch_that_has_worked_in_another_worker_is_not_probed_again(monkeypatch):
+    probed = []
+    monkeypatch.setattr(patches, "applied", [])
+    monkeypatch.setattr(patches, "on_late_use", [])
+    for name in ("known", "new"):
+        patch = patches.Patch(name)
+        patch.probe(lambda name=name: probed.append(name) is None)
+        patch.use()
+
+    working = await patch_probes.probe_patches(trusted=["known"])
+
+    assert (probed, working[:2]) == (["new"], ("known", "new"))
+
+
 async def test_the_probes_name_patches_that_another_library_has_broken(monkeypatch):
     broken = []
     monkeypatch.setattr(patch_probes.log, "error", lambda event, patch, **_: broken.append(patch))
