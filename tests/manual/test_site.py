@@ -206,6 +206,7 @@ MISTYPED = [
 @pytest.mark.parametrize(
     ("questions", "least"), [(TUNING, 168), (HELD_OUT, 18), (MISTYPED, 3)], ids=["tuning", "held out", "mistyped"]
 )
+@pytest.mark.timeout(1800)  # the dialog draws the results of each question
 def test_a_question_finds_its_page_among_the_first_three(chromium: Browser, address: str, questions, least) -> None:
     """The questions go through the dialog, which gives the search other locations than search.json has."""
     open_search(chromium, address)
