@@ -142,7 +142,7 @@ def test_a_small_change_repeats_the_checks_and_its_own_tests_and_any_other_repea
     add_test(project, "tests/bench/test_sizes.py", "bench")
     assert project.verify() == (0, "checks bench pages a b c last")
 
-    for file, repeated in (("docs/page.md", "pages"), ("bench/drain.py", "bench"), ("tests/test_it.py", "a b c")):
+    for file, repeated in (("docs/page_one.md", "pages"), ("bench/drain.py", "bench"), ("tests/test_it.py", "a b c")):
         project.edit(file)
         assert project.verify() == (0, f"checks {repeated}")
     add_test(project, "tests/test_new.py", "new")
@@ -151,7 +151,7 @@ def test_a_small_change_repeats_the_checks_and_its_own_tests_and_any_other_repea
     assert project.is_complete()
     assert "6 tests passed" in project.output
 
-    project.edit("docs/page.md")
+    project.edit("docs/page_one.md")
     project.edit("source.py")
     assert project.verify() == (0, "checks bench pages a b c new last")
 
@@ -159,7 +159,7 @@ def test_a_small_change_repeats_the_checks_and_its_own_tests_and_any_other_repea
 def test_what_has_failed_stays_due_after_a_small_change(project):
     assert project.verify("fail-b", "fail-last") == (1, EVERYTHING)
 
-    project.edit("docs/page.md")
+    project.edit("docs/page_one.md")
     code, ran = project.verify()
     assert (code, sorted(ran.split())) == (0, ["b", "checks", "last"])
     assert "passed only when repeated: tests/test_it.py::test_it[b]" in project.output
