@@ -114,7 +114,7 @@ create or replace function {schema}.leave_steps(p_id bigint, p_places integer[],
 language plpgsql set plan_cache_mode = force_custom_plan as $fn$
 declare
     v_now     constant timestamptz := clock_timestamp();
-    v_members constant bigint[] := array(select unnest(s.jobs) from {schema}.step s where s.job_id = p_id and s.place = any (p_places));
+    v_members bigint[];
 begin
     perform {schema}.take_back_step(p_id, s.name, s.number) from {schema}.step s
      where s.job_id = p_id and s.place = any (p_places) and s.kind = 'step';
@@ -123,11 +123,15 @@ begin
     archived as (
         insert into {schema}.past_step ({step_columns}, left_at, follow_up, renewed)
         select {step_columns}, v_now, p_follow_up, false from deleted
-         where kind in ('step', 'transaction', 'jobs') or kind <> 'branch' and p_follow_up is not null)
-    update {schema}.message m set taken = false, step = null
-     where m.job_id = p_id and (m.topic, m.step) in (select g.name, g.number from deleted g where g.kind = 'message');
+         where kind in ('step', 'transaction', 'jobs') or kind <> 'branch' and p_follow_up is not null),
+    returned as (
+        update {schema}.message m set taken = false, step = null
+         where m.job_id = p_id and (m.topic, m.step) in (select g.name, g.number from deleted g where g.kind = 'message'))
+    select array(select unnest(g.jobs) from deleted g) into v_members;
     perform {schema}.mark_replaced(p_id, v_members);
-    perform {schema}.drop_gathered(p_id);
+    if exists (select from {schema}.job_after l where l.child = p_id) then  -- it reads all steps, and a saga calls this for each
+        perform {schema}.drop_gathered(p_id);
+    end if;
 end
 $fn$;
 
