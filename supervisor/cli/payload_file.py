@@ -119,6 +119,8 @@ def _read_lines(path: str) -> Iterator[str]:
 
 def _format_problem(line: str) -> str | None:
     """Why *line* is not a JSON object, and what to do. None if its format is not the problem."""
+    if line.startswith(("PK\3\4", '"{')):
+        return "is a spreadsheet, or has the quotes of CSV. Save one JSON object on each line, as plain text"
     if re.search("[\0\udc80-\udcff]", line):
         return "is not UTF-8 text: save it as UTF-8"
     try:

@@ -24,6 +24,7 @@ from supervisor.runtime.secrets import file_text
 # A line of ours or of libpq's. An unclosed quote can make it a part of another line's value.
 _SETTING: Final = re.compile(r"^(?![ \t]*[#;])[^=\n]*(?:(?i:SUPERVISOR_)|\bPG[A-Z]+\b)", re.MULTILINE)
 _NAME: Final = re.compile(r"[A-Za-z_][\w.-]*", re.ASCII)
+_UNCLEAR_ESCAPE: Final = re.compile(r"\\\$|[\a\b\f\v]|^[A-Za-z]:.*[\n\r\t]")  # as in "pa\$", "p\ass" and "C:\new"
 _QUOTING_HINT: Final = "put the value in single quotes if it is meant as it stands"
 
 
@@ -37,7 +38,7 @@ def read_env_file(path: Path, environ: Mapping[str, str], skipped: Callable[[str
         SettingsInvalid: The file cannot be read, or the line of a setting cannot.
     """
     try:
-        text = file_text(path).replace("\ufeff", "")  # files that were joined have several byte-order marks
+        text = re.sub("(?m)^[\ufeff\u200b]+", "", file_text(path))  # left by joining files, or by pasting
     except OSError as error:
         hint = f". There is {path}.txt: rename it" if Path(f"{path}.txt").is_file() else ""
         raise SettingsInvalid([f"{path} cannot be read: {error.strerror}{hint}"]) from None
@@ -51,7 +52,8 @@ def read_env_file(path: Path, environ: Mapping[str, str], skipped: Callable[[str
             line = binding.original.line + source.removesuffix(source.lstrip()).count("\n")
             if _SETTING.search(source):
                 raise SettingsInvalid([f"{path}, line {line}: {error}"]) from None
-            skipped(f"{path}, line {line} is skipped: {error}")
+            last = line + source.strip().count("\n")
+            skipped(f"{path}, line {line}{f' to {last}' * (last > line)} is skipped: {error}")
     return variables
 
 
@@ -61,18 +63,22 @@ def _variable(binding: Binding, scope: Mapping[str, str]) -> dict[str, str]:
     if not binding.error and (name is None or (value is None and name in scope)):  # a comment, or `export NAME`
         return {}
     if name is None or value is None or not _NAME.fullmatch(name):
-        raise ValueError("it is not NAME=value, or its quotes do not match")
+        raise ValueError("it is not NAME=value, or its quotes do not match (a backslash escapes a quote after it)")
     if re.match(r"[^=]*=\s+#", binding.original.string):  # before 1.2.4, python-dotenv takes the comment as the value
         return {name: ""}
     written = binding.original.string.partition("=")[2].lstrip()
     if written.startswith("'"):
-        return {name: value}
+        return {name: written[1 : written.index("'", 1)] if "'" not in value else value}  # the parser halves \\
     if written.startswith(("\u201c", "\u201e", "\u2018")):
         raise ValueError(f"{name} has typographic quotes: write plain ones")
-    if "\\$" in value or (re.match(r"[A-Za-z]:", value) and not value.isprintable()):  # "C:\new" has a line break
+    if _UNCLEAR_ESCAPE.search(value):
         raise ValueError(f"{name} has a backslash that tools read in different ways: {_QUOTING_HINT}")
     if scope.keys() & re.findall(r"(?<!\$)\$([A-Za-z_]\w+)", value):  # shells and Compose replace it, Docker does not
         raise ValueError(f"{name} has a $ before the name of a variable: write ${{NAME}}, or {_QUOTING_HINT}")
+    if re.search(r"\$\{\w+:(?!-)", value):
+        raise ValueError(
+            f"{name} has a ${{...}} in a form that only shells read: write ${{NAME}} or ${{NAME:-default}}"
+        )
     parts = []
     for part in parse_variables(value):
         if not isinstance(part, Variable):

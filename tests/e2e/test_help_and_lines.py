@@ -77,6 +77,12 @@ def test_a_bad_line_is_named_and_no_job_is_added(db: Database, enqueue: Enqueue,
     assert db.value("select count(*) from supervisor.job") == 0
 
 
+@pytest.mark.parametrize("content", [b'"{""n"":1}"\r\n', b"PK\3\4\x14\0\6\0\x08\0\xff"], ids=["csv", "xlsx"])
+def test_a_spreadsheet_is_refused_as_such(enqueue, content):
+    code, said = enqueue(content)
+    assert (code, "spreadsheet" in said) == (2, True), said
+
+
 def test_lines_whose_unique_key_is_taken_are_reported(enqueue: Enqueue) -> None:
     content = b'{"n": 1}\n{"n": 2}\n{"n": 1}\n'
     _, said = enqueue(content, "--unique-key", "a:{n}")

@@ -30,7 +30,7 @@ def test_encodings_and_line_ends_change_nothing(tmp_path: Path, encoding: str, e
         ("export A=b", "b"),
         ("\t A\xa0= b c  ", "b c"),
         ("X=1\n\ufeffA=b", "b"),
-        ("A=b # why", "b"),
+        ("\u200bA=b # why", "b"),
         ("A= # none", ""),
         ("A=#b#c", "#b#c"),
         ('A=" b # c " # "why"', " b # c "),
@@ -40,6 +40,8 @@ def test_encodings_and_line_ends_change_nothing(tmp_path: Path, encoding: str, e
         (r"A='${HOME}$HOME\n'", r"${HOME}$HOME\n"),
         (r'A="\"b\"\n\\\d"', '"b"\n\\\\d'),
         (r"A='C:\new\table'", r"C:\new\table"),
+        (r"A='\\server\share' # it's", r"\\server\share"),
+        (r"A='it\'s'", "it's"),
         (r'A="C:\Users\Ann"', r"C:\Users\Ann"),
         (r"A=C:\new", r"C:\new"),
         ('B=x\nA="${HOME}/${B}/${EMPTY:-y}${NONE:-}"', "/home/ann/x/y"),
@@ -69,6 +71,8 @@ def test_another_encoding_is_refused_with_the_remedy(tmp_path, encoding):
         ("A=\u201chush\u201d", "typographic quotes"),
         ("A=${hush}", "a variable that is not set"),
         ("A=${X:-${HOME}}", "inside of another"),
+        ("A=${HOME:?hush}", "only shells"),
+        (r'A="hush\ass"', "single quotes"),
         ("A=hush$HOME", "single quotes"),
         (r'A="hush\$"', "single quotes"),
         (r'A="C:\new\hush"', "single quotes"),
@@ -84,6 +88,13 @@ def test_an_unclear_line_is_refused_if_it_is_a_setting_and_skipped_otherwise(tmp
     assert [("line 3" in one, words in one, "hush" in one.replace(str(tmp_path), "")) for one in said] == [
         (True, True, False)
     ] * 4
+
+
+def test_the_lines_that_an_open_quote_takes_with_it_are_named(tmp_path):
+    said = []
+    assert read(tmp_path, b"A='C:\\dir\\'\nB='b'\nC=c", said.append) == {"C": "c"}
+    assert "line 1 to 2 is skipped" in said[0]
+    assert "a backslash escapes a quote" in said[0]
 
 
 def test_a_setting_cannot_use_a_line_that_was_skipped(tmp_path):
