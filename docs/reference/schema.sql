@@ -436,6 +436,7 @@ create unlogged table key_mark (
     server_start timestamptz not null default pg_postmaster_start_time(),
     made_by      xid8 not null default pg_current_xact_id(),
     seen         pg_snapshot not null default pg_current_snapshot(),
+    made_at      timestamptz not null default statement_timestamp(),
     primary key (gate, key, server_start, made_by)
 );
 

@@ -32,6 +32,22 @@ insert into supervisor.rate_owed (key, cost, until) select 'k', 1, now() from ge
 delete from supervisor.rate;
 delete from supervisor.rate_owed
 """
+REWRITE = """
+update supervisor.gated g
+   set priority = n.priority, turn = n.level * supervisor.turns_per_priority() + n.place,
+       due_at = now() - n.place * interval '1 s'
+  from unnest(%s::bigint[], %s::int[], %s::int[], %s::int[]) as n (id, priority, level, place) where g.job_id = n.id
+"""
+BELOW_BOUNDS = """
+select g.job_id
+  from supervisor.gated g, supervisor.key_bounds(3, 'k', null) of_key,
+       supervisor.key_bounds(3, 'k', g.priority) of_level,
+       supervisor.key_bounds(3, 'k', floor(g.turn::numeric / supervisor.turns_per_priority())::smallint) of_range
+ where g.turn < greatest(of_key.turn, of_range.turn) or g.priority <> all (of_key.levels)
+    or (g.due_at, g.job_id) < (of_key.due_at, of_key.job_id)
+    or (g.due_at, g.job_id) < (of_level.due_at, of_level.job_id)
+    or g.turn is null and (g.due_at, g.job_id) < (of_key.undealt_at, of_key.undealt_id)
+"""
 
 
 @pytest.fixture
@@ -158,6 +174,33 @@ def test_retried_and_rescheduled_jobs_pass_in_order_under_marks(db, backup, seed
         ended.append(first)
 
 
+@pytest.mark.parametrize("level", [-3, 0, 5])
+@pytest.mark.parametrize("priority", [-1, 0, 5])
+def test_a_turn_in_the_range_of_another_priority_is_found(db, backup, priority, level):
+    """Release 0.10 dealt all turns in the range of priority 0."""
+    conn = db.connect()
+    ids = add(conn, 6, fair_key="a", priority=priority, **ALONE)
+    db.execute("update supervisor.gated set turn = %s * supervisor.turns_per_priority() + job_id", [level])
+    db.execute(ADD_DEAD_ROWS)
+    assert [finish(db, conn)[0] for _ in ids] == [[job_id] for job_id in ids]
+    assert db.value(MARKS)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_no_bound_is_above_a_waiting_job_whatever_has_written_it(db, seed):
+    conn, rng = db.connect(), random.Random(seed)
+    ids = add(conn, 12, fair_key="a", **ALONE)
+    for _ in range(30):
+        some = rng.sample(ids, 4)
+        priorities, levels = ([rng.choice([-100, -1, 0, 5]) for _ in some] for _ in range(2))
+        conn.execute(REWRITE, [some, priorities, levels, rng.sample(range(1000), 4)])
+        assert conn.execute(BELOW_BOUNDS).fetchall() == []
+        if rng.random() < 0.5:
+            conn.execute("select supervisor.mark_keys(3, '{k}', -1000, 0)")
+            assert conn.execute(BELOW_BOUNDS).fetchall() == []
+    assert db.value(MARKS)
+
+
 def test_keys_without_dead_rows_store_nothing(db):
     conn = db.connect()
     add(conn, 20, **ORDERED | LIMITED | RATED)
@@ -176,3 +219,22 @@ def test_marks_and_bounds_are_deleted_once_no_snapshot_is_old(db, backup):
     wait_until(lambda: db.value(PRUNE))
     assert db.rows("select from supervisor.key_mark union all select from supervisor.key_bound") == []
     assert finish(db, conn)[0] == waiting
+
+
+def test_marks_and_bounds_are_deleted_after_an_hour_although_a_snapshot_is_old(db, backup):
+    conn = db.connect()
+    mark(db, conn, ORDERED)
+    for _ in range(30):
+        add(conn, ordering_key="other")
+    db.execute("select supervisor.cancel_job(array(select id from supervisor.job))")
+    conn.execute("do $$ begin for i in 1..1001 loop perform pg_current_xact_id(); commit; end loop; end $$")
+    db.execute("update supervisor.key_mark set made_at = now() - interval '59 minutes'")
+    assert db.value(PRUNE) == 0
+    db.execute("update supervisor.key_mark set made_at = now() - interval '61 minutes'")
+    stored = [one for (one,) in db.rows("select id from supervisor.key_bound")]
+    for _ in range(20):  # the key stays busy between the batches
+        db.execute("select supervisor.prune_marks(15)")
+        assert add(conn, **ORDERED) == finish(db, conn)[0]
+    assert db.rows("select from supervisor.key_bound where id = any (%s)", [stored]) == []
+    assert db.rows("select from supervisor.key_mark where made_at < now() - interval '1 hour'") == []
+    assert db.value(MARKS)

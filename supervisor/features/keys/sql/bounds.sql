@@ -8,13 +8,15 @@
 --
 --   a gate check reads too many pages --mark_keys--> the switch, and a mark for each of its keys
 --   a scan --key_bounds--> the lowest bounds of the latest mark, and of each transaction that the mark did not see
---   no snapshot is old any more --prune_marks--> no marks, no switch and no bounds
+--   no snapshot is old any more, or the switch is an hour old --prune_marks--> no marks, no switch and no bounds
 --
 -- What must hold   A write that a mark has not seen has stored its bounds, however late it commits. So a transaction
 --                  stores none only if it shares marks_key and then finds no switch, and a mark needs that lock alone.
 --                  Nobody waits for the lock.
 --                  A scan reads its bounds in its own statement. Otherwise it could see a job whose bound it has missed.
 --                  A bound may be too low, and may name jobs that have gone. Any mark of a key is as right as its latest.
+--                  Each range of turns (deal_turns) has its own bounds, whatever gated.priority is. The two differ for a
+--                  failure handler, and for a job that an earlier release has added or given its turn.
 
 -- marks_key: the key of the advisory lock that separates marks from writes without bounds. Internal.
 create or replace function {schema}.marks_key() returns bigint
@@ -60,7 +62,7 @@ begin
                       {schema}.holds_key(v.gate, w.gate, w.ordering_hold) as holds
                  from (values ({order_gate}, w.ordering_key), ({concurrency_gate}, w.concurrency_key), ({rate_gate}, w.rate_key)) as v (gate, key)) k
          where k.key is not null and (k.waits or k.holds)
-         group by 1, 2, 3;
+         group by 1, 2, 3, w.turn & -{schema}.turns_per_priority();
     end if;
     return null;
 end
@@ -97,8 +99,9 @@ begin
          cross join lateral (
                select * from {schema}.key_bound x where x.gate = p_mark.gate and x.key = p_mark.key and x.made_by = t.made_by offset 0) b)
     select coalesce(array_agg(distinct b.priority) filter (where b.priority is not null), '{}'), coalesce(min(b.due_at), 'infinity'),
-           coalesce(min(b.job_id), c_none), coalesce(min(b.turn), c_none), coalesce(min(b.undealt_at), 'infinity'),
-           coalesce(min(b.undealt_id), c_none), array(select distinct unnest(h.holders) from bounds h),
+           coalesce(min(b.job_id), c_none),
+           (select coalesce(min(t.turn), c_none) from bounds t where p_level is null or t.turn >= p_level * {schema}.turns_per_priority()),
+           coalesce(min(b.undealt_at), 'infinity'), coalesce(min(b.undealt_id), c_none), array(select distinct unnest(h.holders) from bounds h),
            coalesce(min(b.start_id), c_none), array(select distinct unnest(d.debts) from bounds d)
       into levels, due_at, job_id, turn, undealt_at, undealt_id, holders, start_id, debts
       from bounds b where p_level is null or b.priority = p_level;
@@ -118,7 +121,7 @@ $fn$;
 
 -- key_bounds: where the scans of a key at a gate begin. Internal; inlined.
 --
--- Params   p_level: only the waiting jobs of this priority; null: all.
+-- Params   p_level: only the waiting jobs of this priority, and the turns from its range on; null: all.
 -- Returns  one row, with the columns of key_bound. levels: the priorities of the waiting jobs. holders: exactly the jobs
 --          that hold the key. The arrays are null if the key has no mark, and must then be read from the indexes.
 create or replace function {schema}.key_bounds(p_gate integer, p_key text, p_level smallint)

@@ -7,6 +7,14 @@ language sql volatile as $fn$
          + pg_stat_get_xact_blocks_fetched('{schema}.rate'::regclass) + pg_stat_get_xact_blocks_fetched('{schema}.rate_owed'::regclass)
 $fn$;
 
+-- expired_switch: the switch, if it is an hour old. Internal; inlined.
+--
+-- A database may never be without an old snapshot. No key gets a mark until prune_marks has deleted such a switch.
+create or replace function {schema}.expired_switch() returns setof {schema}.key_mark
+language sql stable as $fn$
+    select m.* from {schema}.key_mark m where m.gate = 0 and m.made_at < statement_timestamp() - interval '1 hour'
+$fn$;
+
 -- mark_keys: give keys a new mark, if their gate check has read more pages than its jobs explain. Internal.
 --
 -- Params   p_pages: key_pages() before the check. p_jobs: how many live jobs it has read.
@@ -17,6 +25,8 @@ declare
     v_locked boolean;
 begin
     if {schema}.key_pages() - p_pages <= 20 * cardinality(p_keys) + 10 * p_jobs then
+        return;
+    elsif exists (select from {schema}.expired_switch()) then
         return;
     end if;
     v_locked := pg_try_advisory_xact_lock({schema}.marks_key());
@@ -60,41 +70,57 @@ begin
              from (select) one
              left join lateral (select * from {schema}.undealt(p_gate, k.key, 'infinity', 1) where p_gate <> {order_gate}) u on true
             union all
-           select l.level, w.due_at, w.job_id,
-                  (select g.turn from {schema}.turns_at(p_gate, k.key) g
-                    where g.turn >= greatest(f.turn, l.level * c_range) and g.turn < (l.level + 1) * c_range order by g.turn limit 1),
-                  null, null, null, null, null
+           select l.level, w.due_at, w.job_id, null, null, null, null, null, null
              from unnest(case when p_gate <> {order_gate} then coalesce(b.levels, {schema}.levels_at(p_gate, k.key)) end) as l (level)
             cross join lateral {schema}.key_bounds(p_gate, k.key, l.level) f
             cross join lateral (
                   select g.due_at, g.job_id from {schema}.waiting_at(p_gate, k.key) g
                    where g.priority = l.level and (g.due_at, g.job_id) >= (f.due_at, f.job_id)
-                   order by g.due_at, g.job_id limit 1) w) x;
+                   order by g.due_at, g.job_id limit 1) w
+            union all
+           -- The ranges that may have turns: those of the previous bounds, or else those in the index.
+          (with recursive ranges (turn, above) as (
+               select null::bigint, -32768 * c_range where p_gate <> {order_gate}
+                union all
+               select n.turn, (n.turn & -c_range) + c_range from ranges r
+                cross join lateral (
+                      (select f.turn from {schema}.key_bounds(p_gate, k.key, (r.above / c_range)::smallint) f
+                        where b.levels is not null and f.turn < 32767 * c_range)
+                       union all
+                      (select g.turn from {schema}.turns_at(p_gate, k.key) g
+                        where b.levels is null and g.turn >= r.above order by g.turn limit 1)) n)
+           select null, null, null, t.turn, null, null, null, null, null from ranges r
+            cross join lateral (
+                  select g.turn from {schema}.turns_at(p_gate, k.key) g
+                   where g.turn >= r.turn and g.turn < r.above order by g.turn limit 1) t)) x;
 end
 $fn$;
 
--- prune_marks: delete the marks, and then the switch and the bounds, unless a snapshot is old. Internal.
+-- prune_marks: delete the marks, and then the bounds and the switch, if no snapshot is old or the switch has expired. Internal.
 --
 -- Params   p_limit: the most rows to delete from each table.
 -- Locks    shares marks_key, because a mark that is not committed yet needs the bounds too.
 create or replace function {schema}.prune_marks(p_limit integer) returns bigint
 language plpgsql {pinned_scans} as $fn$
 declare
-    c_old    constant integer := 1000;  -- transactions
-    v_marks  bigint;
-    v_bounds bigint := 0;
+    c_old     constant integer := 1000;  -- transactions
+    c_expired constant boolean := exists (select from {schema}.expired_switch());
+    v_marks   bigint;
+    v_bounds  bigint := 0;
 begin
-    if exists (select from pg_stat_activity a
-                where coalesce(a.datname = current_database(), true) and greatest(age(a.backend_xmin), age(a.backend_xid)) > c_old)
+    if not c_expired and exists (
+           select from pg_stat_activity a
+            where coalesce(a.datname = current_database(), true) and greatest(age(a.backend_xmin), age(a.backend_xid)) > c_old)
        or current_setting('transaction_isolation') <> 'read committed' or not pg_try_advisory_xact_lock_shared({schema}.marks_key()) then
         return 0;
     end if;
     delete from {schema}.key_mark m where m.ctid = any (array(select x.ctid from {schema}.key_mark x where x.gate > 0 limit p_limit));
     get diagnostics v_marks = row_count;
     if not exists (select from {schema}.key_mark m where m.gate > 0) then
-        delete from {schema}.key_mark m where m.gate = 0;
         delete from {schema}.key_bound b where b.ctid = any (array(select x.ctid from {schema}.key_bound x where x.gate > 0 limit p_limit));
         get diagnostics v_bounds = row_count;
+        -- An expired switch goes last, because a new mark would keep the remaining bounds for another hour.
+        delete from {schema}.key_mark m where m.gate = 0 and (not c_expired or v_bounds < p_limit);
     end if;
     return v_marks + v_bounds;
 end
