@@ -206,7 +206,7 @@ def test_keys_without_dead_rows_store_nothing(db):
     add(conn, 20, **ORDERED | LIMITED | RATED)
     while db.value("select count(*) from supervisor.job"):
         finish(db, conn)
-    assert db.rows("select from supervisor.key_mark union all select from supervisor.key_bound") == []
+    assert db.rows("select key from supervisor.key_mark union all select key from supervisor.key_bound") == []
 
 
 def test_marks_and_bounds_are_deleted_once_no_snapshot_is_old(db, backup):
@@ -217,7 +217,7 @@ def test_marks_and_bounds_are_deleted_once_no_snapshot_is_old(db, backup):
     assert db.value(PRUNE) == 0
     backup.rollback()
     wait_until(lambda: db.value(PRUNE))
-    assert db.rows("select from supervisor.key_mark union all select from supervisor.key_bound") == []
+    assert db.rows("select key from supervisor.key_mark union all select key from supervisor.key_bound") == []
     assert finish(db, conn)[0] == waiting
 
 
@@ -235,6 +235,6 @@ def test_marks_and_bounds_are_deleted_after_an_hour_although_a_snapshot_is_old(d
     for _ in range(20):  # the key stays busy between the batches
         db.execute("select supervisor.prune_marks(15)")
         assert add(conn, **ORDERED) == finish(db, conn)[0]
-    assert db.rows("select from supervisor.key_bound where id = any (%s)", [stored]) == []
-    assert db.rows("select from supervisor.key_mark where made_at < now() - interval '1 hour'") == []
+    assert db.rows("select key from supervisor.key_bound where id = any (%s)", [stored]) == []
+    assert db.rows("select key from supervisor.key_mark where made_at < now() - interval '1 hour'") == []
     assert db.value(MARKS)
