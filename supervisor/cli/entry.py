@@ -1,6 +1,6 @@
-"""The entry point of the command `supervisor`. It gives `run` and `drain` a head start before the slow imports.
+"""The entry point of the command `supervisor`. `run` and `drain` begin their work before all commands are imported.
 
-Elsewhere: the commands (app.py); the head starts (parent/workers/processes/head_start.py, early_drain.py).
+Elsewhere: the commands (app.py); the start of a drain (early_drain.py).
 """
 
 import os
@@ -32,24 +32,19 @@ def _run() -> None:
 
         early_drain.signal_supervisor(sys.argv[2:])
     if has_proc() and not is_windows() and starts_workers():
-        _run_with_head_start()
+        _run_service()
     else:
         from supervisor.cli import app
 
         app.main()
 
 
-def _run_with_head_start() -> None:
-    from supervisor.parent.workers.processes import head_start
-
+def _run_service() -> None:
     try:
-        head_start.begin()
         # Keep the garbage collector from scanning what these imports create.
         with lasting_imports():
             import supervisor.parent.service  # noqa: F401
             from supervisor.cli import root, service
-            from supervisor.cli.common import before_exit
-        before_exit.add(head_start.cancel)
         app = root.new_app()
         app.command()(service.run)  # importing and building the other commands would delay the first job
         root.finalize_commands(app)
@@ -58,5 +53,3 @@ def _run_with_head_start() -> None:
         from supervisor.cli.error_report import report_unexpected_error
 
         sys.exit(report_unexpected_error())
-    finally:
-        head_start.cancel()

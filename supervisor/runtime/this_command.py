@@ -4,7 +4,7 @@ import os
 import sys
 from typing import Final
 
-_NO_HEAD_START_OPTIONS: Final = ("--help", "-h", "--reload", "--env-file")
+_INDIRECT_OPTIONS: Final = ("--help", "-h", "--reload", "--env-file")
 """With these options, the process starts no worker, or sets variables that libraries read when they are imported."""
 
 
@@ -29,4 +29,4 @@ def is_drain_command() -> bool:
 def starts_workers() -> bool:
     """Guess whether the command will start workers from this process, in its present environment."""
     args = _own_args()
-    return args[:1] == ["run"] and not any(arg.partition("=")[0] in _NO_HEAD_START_OPTIONS for arg in args)
+    return args[:1] == ["run"] and not any(arg.partition("=")[0] in _INDIRECT_OPTIONS for arg in args)

@@ -36,7 +36,6 @@ from supervisor.parent.workers.processes.concurrency import WorkerSlots
 from supervisor.parent.workers.processes.drain_deadlines import DrainDeadlines
 from supervisor.parent.workers.processes.fleet import Fleet
 from supervisor.parent.workers.processes.fork_server import ForkServer
-from supervisor.parent.workers.processes.head_start import can_fork
 from supervisor.parent.workers.processes.side_process import SideProcess, side_processes
 from supervisor.parent.workers.processes.spare import SpareSpawner
 from supervisor.parent.workers.processes.worker_process import WorkerProcess
@@ -49,10 +48,12 @@ from supervisor.parent.workers.watchdogs.run_memory import RunMemoryWatch
 from supervisor.parent.workers.watchdogs.timeout_watchdog import TimeoutWatchdog
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.formatting import clean
+from supervisor.runtime.platform import has_proc
 from supervisor.runtime.secrets import mask
 from supervisor.runtime.this_worker import RunOptions
 from supervisor.wire.messages import Ready, Wake
 from supervisor.wire.worker_config import Role, WorkerConfig
+from supervisor.worker.starting.fork_hazards import breaks_fork_server
 
 _TRACING_MODULES: Final = ("opentelemetry.sdk.trace.export",)  # imported once, before the fork
 
@@ -69,7 +70,7 @@ class Workers:
         """Called regularly while some worker has nothing to do."""
         self.on_check: Callbacks[[]] = Callbacks()
         """Called twice a second."""
-        spawner = (ForkServer if can_fork() else SpareSpawner)(
+        spawner = (ForkServer if has_proc() and not breaks_fork_server() else SpareSpawner)(
             settings.modules,
             str(common.metrics_dir),
             () if settings.traces == "off" else _TRACING_MODULES,

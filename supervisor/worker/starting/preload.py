@@ -17,7 +17,7 @@ before its fork, unless a Celery application expects that.
 
 Elsewhere: what cannot be shared (fork_hazards.py), and Celery's exceptions (sharing.py); replacing the fork server
 (parent/workers/processes/fork_server.py); files that have changed since the start (changed_code.py); when the workflow
-engine is imported (worker/services/workflow_engine.py); waiting for a parent that is still starting (go_ahead.py).
+engine is imported (worker/services/workflow_engine.py).
 """
 
 import contextlib
@@ -47,7 +47,7 @@ from supervisor.runtime.platform.this_process import resident_bytes
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
 from supervisor.worker.lifecycle import gevent_check
 from supervisor.worker.services import workflow_engine
-from supervisor.worker.starting import changed_code, go_ahead
+from supervisor.worker.starting import changed_code
 from supervisor.worker.starting.fork_hazards import (
     Hazard,
     HazardRole,
@@ -79,7 +79,6 @@ for _signum in () if _in_spare else (signal.SIGTERM, signal.SIGHUP, signal.SIGUS
     signal.signal(_signum, signal.SIG_IGN)
 
 statements.preload()  # workers need the SQL even if the files or their descriptors are gone
-go_ahead.wait()  # all that follows may depend on the settings
 programs.wrap_subprocess_starts()
 failure: HandlersFailed | None = None
 replaced = False  # the parent replaces this fork server, because the import left something open

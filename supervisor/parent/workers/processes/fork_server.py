@@ -15,7 +15,7 @@ server is replaced by one that imports only our own code, and each worker import
 Always true: the parent notices a worker's death even if the fork server is gone, but may then not learn the exit code.
 
 Elsewhere: what is imported (worker/starting/); what a worker does (worker/lifecycle/main.py); time limits
-(spawning.py); systems on which a fork is not safe (spare.py); starting the first fork server early (head_start.py).
+(spawning.py); systems on which a fork is not safe (spare.py).
 """
 
 import contextlib
@@ -28,7 +28,6 @@ from pathlib import Path
 from typing import Any
 
 from supervisor import metrics
-from supervisor.parent.workers.processes import head_start
 from supervisor.parent.workers.processes.spawning import SpawnedProcess, Spawner, SpawnerLost, start
 from supervisor.patches.worker_processes import fork_server_pid
 from supervisor.runtime.log import get_logger
@@ -66,7 +65,6 @@ class ForkServer(Spawner):
         processes.adopt_orphans()  # workers of a dead fork server, and processes that handlers have left
 
     def _spawn(self, config: WorkerConfig, entries: int) -> SpawnedProcess:
-        head_start.allow_handler_import()
         try:
             spawned = self._fork(config, entries)
         except (OSError, EOFError):  # what the import has left may have broken the fork server itself

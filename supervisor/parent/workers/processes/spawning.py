@@ -13,13 +13,14 @@ import json
 import os
 import signal
 import socket
+import sys
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from multiprocessing import resource_tracker
 from multiprocessing.process import BaseProcess
 from typing import Any, ClassVar, Final
 
 from supervisor import patches
-from supervisor.parent.workers.processes.head_start import python_path, start_resource_tracker
 from supervisor.parent.workers.processes.working_directory import WorkingDirectory
 from supervisor.patches import worker_processes
 from supervisor.runtime.log import get_logger
@@ -36,6 +37,7 @@ from supervisor.worker.starting.preload_names import (
     MODULES_VARIABLE,
     OPTIONS_VARIABLE,
     PATH_VARIABLE,
+    SPARE_BLOCKED_SIGNALS,
 )
 
 SPAWN_TIMEOUT_S: Final = 10.0
@@ -156,7 +158,7 @@ class Spawner(abc.ABC):
                 MODULES_VARIABLE: json.dumps(handlers),
                 PATH_VARIABLE: os.environ.get(PATH_VARIABLE, os.environ.get("PYTHONPATH", "")),
                 patches.VARIABLE: ",".join(patches.switched_off()),
-                "PYTHONPATH": python_path(),
+                "PYTHONPATH": os.pathsep.join(entry or os.getcwd() for entry in sys.path),
             }
         )
         self._directory = WorkingDirectory()
@@ -238,7 +240,12 @@ def start(
     Args:
         child: Whether it is a child of this process, and not of a fork server.
     """
-    start_resource_tracker()
+    # Signals to the whole process group must not kill the resource tracker of `multiprocessing`.
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, SPARE_BLOCKED_SIGNALS)
+    try:
+        resource_tracker.ensure_running()  # this unblocks SIGINT and SIGTERM here
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
     board = Scoreboard.create(entries)
     parent_end, child_end = open_pair()
     parent_stack_end, child_stack_end = socket.socketpair()

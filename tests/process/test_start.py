@@ -1,4 +1,4 @@
-"""The fork server starts before the parent reads its settings, and imports the handlers only when the parent asks."""
+"""A supervisor imports little before its first job, and imports the handlers only after the schema check."""
 
 import json
 import os
@@ -13,7 +13,6 @@ import pytest
 
 from supervisor.runtime import exit_codes
 from supervisor.runtime.this_command import starts_workers
-from supervisor.worker.starting.go_ahead import WAIT_VARIABLE
 from tests.support import packages, proc
 from tests.support.database import Database
 from tests.support.service import ROOT, Service
@@ -43,14 +42,13 @@ def fork_servers(one: Service) -> list[int]:
 
 
 @contextmanager
-def held_at_schema_check(db: Database, one: Service) -> Iterator[int]:
-    """Start *one*, and yield the pid of its fork server while the parent cannot read the schema's version."""
+def held_at_schema_check(db: Database, one: Service) -> Iterator[None]:
+    """Start *one*, and yield while the parent cannot read the schema's version."""
     with db.connect() as conn, conn.transaction():
         conn.execute("lock table supervisor.migration")
         one.start()
         one.wait_event("supervisor.starting", 60)
-        [pid] = fork_servers(one)
-        yield pid
+        yield
 
 
 @pytest.fixture
@@ -60,16 +58,16 @@ def unstarted(db: Database, tmp_path: Path) -> Iterator[Service]:
     one.close()
 
 
-def test_the_early_fork_server_imports_the_handlers_after_the_schema_check(db, unstarted, tmp_path):
-    with held_at_schema_check(db, unstarted) as early:
+def test_the_fork_server_imports_the_handlers_after_the_schema_check(db, unstarted, tmp_path):
+    with held_at_schema_check(db, unstarted):
         assert not (tmp_path / "imported.json").exists()
     unstarted.wait_ready()
 
-    assert json.loads((tmp_path / "imported.json").read_text())["pid"] == early
+    assert [json.loads((tmp_path / "imported.json").read_text())["pid"]] == fork_servers(unstarted)
     assert unstarted.stop() == exit_codes.OK
 
 
-def test_handlers_find_the_same_environment_and_input_as_without_a_head_start(db, tmp_path):
+def test_handlers_find_the_same_environment_and_input_with_and_without_an_env_file(db, tmp_path):
     (tmp_path / "empty.env").touch()
     seen = []
     for arguments in ([], ["--env-file", str(tmp_path / "empty.env")]):
@@ -81,15 +79,17 @@ def test_handlers_find_the_same_environment_and_input_as_without_a_head_start(db
         seen.append((found["stdin"], found["environment"]))
 
     assert seen[0] == seen[1]
-    assert not {WAIT_VARIABLE, "WATCHDOG_PID"} & seen[0][1].keys()
+    assert "WATCHDOG_PID" not in seen[0][1]
 
 
 def test_the_fork_server_gets_the_current_directory_in_its_copy_of_the_path(db, tmp_path):
     """The console script does not have that directory in `sys.path`, and neither has Python in safe-path mode."""
     one = Service(db, root=tmp_path, env={"PYTHONSAFEPATH": "1", "PYTHONPATH": str(ROOT)}, under=["env"], processes=1)
     try:
-        with held_at_schema_check(db, one) as early:
-            assert f"'sys_path': [{str(tmp_path)!r}," in proc.command_line(early)
+        one.start()
+        one.wait_ready()
+        [pid] = fork_servers(one)
+        assert f"'sys_path': [{str(tmp_path)!r}," in proc.command_line(pid)
     finally:
         one.close()
 
@@ -109,18 +109,8 @@ def test_the_installed_command_finds_handlers_in_the_current_directory_on_python
     assert db.statuses() == {"done": 1}
 
 
-def test_a_fork_server_that_dies_while_it_waits_is_replaced(db, unstarted):
-    with held_at_schema_check(db, unstarted) as early:
-        os.kill(early, signal.SIGKILL)
-        wait_until(lambda: not fork_servers(unstarted), 30, "the fork server has ended")
-    unstarted.wait_ready()
-
-    assert not unstarted.events("worker.spawn_failed")
-    assert unstarted.stop() == exit_codes.OK
-
-
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT], ids=["parent killed", "Ctrl-C"])
-def test_a_waiting_fork_server_ends_quietly_with_its_parent(db, unstarted, tmp_path, number):
+def test_a_supervisor_that_waits_for_its_schema_ends_quietly(db, unstarted, tmp_path, number):
     with held_at_schema_check(db, unstarted):
         (os.kill if number == signal.SIGKILL else os.killpg)(unstarted.parent_pid, number)
         if number == signal.SIGINT:
@@ -132,13 +122,11 @@ def test_a_waiting_fork_server_ends_quietly_with_its_parent(db, unstarted, tmp_p
     assert unstarted.noise == []
 
 
-def test_a_hangup_of_the_group_before_the_first_worker_kills_no_helper(db, unstarted):
+def test_a_hangup_of_the_group_before_the_first_worker_does_no_harm(db, unstarted):
     with held_at_schema_check(db, unstarted):
-        [tracker] = [one.pid for one in proc.children(unstarted.parent_pid) if "tracker" in proc.command_line(one.pid)]
         os.killpg(unstarted.parent_pid, signal.SIGHUP)
     unstarted.wait_ready()
 
-    assert tracker in [one.pid for one in unstarted.processes()]
     assert unstarted.stop() == exit_codes.OK
     assert unstarted.noise == []
 
@@ -168,7 +156,7 @@ def test_a_refused_start_leaves_no_fork_server_and_no_socket(db, tmp_path, wrong
         ("--env-file .env run", False),
     ],
 )
-def test_only_a_command_that_starts_workers_as_it_is_gets_a_head_start(monkeypatch, line, expected):
+def test_only_a_command_that_starts_workers_as_it_is_skips_the_other_commands(monkeypatch, line, expected):
     monkeypatch.setattr(sys, "argv", ["supervisor", *line.split()])
     monkeypatch.setattr(sys, "orig_argv", ["python", *sys.argv])
     assert starts_workers() is expected
@@ -198,7 +186,7 @@ NEVER = {
 @pytest.mark.parametrize(
     ("code", "budget", "unwanted"),
     [
-        ("import supervisor.cli.entry, supervisor.parent.workers.processes.head_start", 26, LIBRARIES),
+        ("import supervisor.cli.entry", 26, LIBRARIES),
         (
             "import supervisor.cli.root, supervisor.cli.service, supervisor.parent.service",
             323,
@@ -206,7 +194,7 @@ NEVER = {
         ),
         ("import supervisor.worker.starting.preload", 331, {"typer", "supervisor.parent", "supervisor.cli"}),
     ],
-    ids=["before the fork server starts", "parent", "plain worker"],
+    ids=["entry point", "parent", "plain worker"],
 )
 def test_the_imports_before_the_first_job_stay_within_their_budget(code, budget, unwanted):
     """Only our own modules are counted, because the number of the others depends on their versions."""
