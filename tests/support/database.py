@@ -126,7 +126,7 @@ class Database:
                 self._watcher.prepare_threshold = None
             try:
                 done = self._watcher.execute(sql.encode(), params)
-                return done.fetchall() if done.description else []
+                return done.fetchall() if done.description is not None else []
             except psycopg.OperationalError:
                 self._watcher.close()
                 if attempt == 2:
