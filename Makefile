@@ -149,7 +149,7 @@ chat:
 
 chat-turns:
 	@sh scripts/venv.sh dev
-	@TEST_FULL=1 .venv/bin/python -m pytest tests/durable/test_chat_turns.py $(ARGS)
+	@TEST_FULL=1 .venv/bin/python -m pytest tests/workflows/test_chat_turns.py $(ARGS)
 
 chat-kills:
 	@sh scripts/venv.sh dev
@@ -206,14 +206,14 @@ contract:
 .PHONY: ledger
 ledger:
 	@sh scripts/venv.sh dev
-	@.venv/bin/python -m tests.durable.ledger $(ARGS)
-	@$(if $(ARGS),,.venv/bin/python -m tests.durable.ledger --nested --programs 1000)
-	@$(if $(ARGS),,.venv/bin/python -m tests.durable.ledger --keys --programs 300)
+	@.venv/bin/python -m tests.workflows.ledger $(ARGS)
+	@$(if $(ARGS),,.venv/bin/python -m tests.workflows.ledger --nested --programs 1000)
+	@$(if $(ARGS),,.venv/bin/python -m tests.workflows.ledger --keys --programs 300)
 
 .PHONY: cancellations
 cancellations:
 	@sh scripts/venv.sh dev
-	@TEST_FULL=1 .venv/bin/python -m pytest -s tests/follow_ups/test_slow_provider.py $(ARGS)
+	@TEST_FULL=1 .venv/bin/python -m pytest -s tests/features/follow_ups/test_slow_provider.py $(ARGS)
 
 .PHONY: restores
 restores:
@@ -259,8 +259,8 @@ manifests: deploy-tools
 
 docs:
 	@sh scripts/venv.sh dev
-	@.venv/bin/python -m supervisor.settings
-	@.venv/bin/python -m supervisor.metrics
+	@.venv/bin/python -m supervisor.core.settings
+	@.venv/bin/python -m supervisor.core.metrics
 	@.venv/bin/python -m manual reference
 
 site:

@@ -25,9 +25,9 @@ from bench.tools.ground import Ground, opened, row, server_options, until
 from bench.tools.report import Chart, Report, Say, Shown, Table
 from bench.tools.service import BenchService
 from bench.tools.stats import percentile, readable
-from supervisor.db.arrays import numbers, quoted, row_places
-from supervisor.db.statements import statement
-from supervisor.model.claims import EPOCH
+from supervisor.core.db.arrays import numbers, quoted, row_places
+from supervisor.core.db.statements import statement
+from supervisor.core.model.claims import EPOCH
 
 HELP: Final = "jobs a second and claim time under a pinned snapshot, over the jobs processed"
 _STEP: Final = 50_000

@@ -8,7 +8,7 @@ autocommit connection. Every call is therefore counted, whatever happens to the 
 Always true: the row is written before anything else happens. The connection is opened at the first call, so
 never before the fork.
 
-Elsewhere: what the demo expects of them (supervisor/demo).
+Elsewhere: what the demo expects of them (supervisor/tools/demo).
 """
 
 import asyncio

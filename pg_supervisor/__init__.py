@@ -5,7 +5,7 @@ the programs that the service starts use this name.
 
 The other modules of this folder are only for type checkers and editors: one for each public module.
 
-Elsewhere: why the first name is not enough (supervisor/patches/namesake.py); what keeps it working (hook/).
+Elsewhere: why the first name is not enough (supervisor/core/patches/namesake.py); what keeps it working (hook/).
 """
 
 import os
@@ -61,7 +61,7 @@ def _package() -> ModuleType:
             raise ImportError(f"{found} hides the package 'supervisor' of pg-supervisor: rename it")
         package.__path__ = [os.path.join(os.path.dirname(os.path.dirname(__file__)), "supervisor"), *places]
     if "_complete" not in vars(package):  # our own __init__.py has not run
-        import_module("supervisor.patches.namesake").complete(package)
+        import_module("supervisor.core.patches.namesake").complete(package)
     return package
 
 

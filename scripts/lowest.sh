@@ -36,14 +36,14 @@ install "$extras" --requirement "$work/tools.txt" \
 [ -n "$quick" ] || run_tests "$@" \
     tests/unit --ignore tests/unit/test_log.py --ignore tests/unit/test_typing.py --ignore tests/unit/test_circles.py \
     --ignore tests/unit/test_programs_in_strings.py \
-    tests/cron/test_timetable.py tests/forecast/test_estimate.py \
-    tests/needs/test_model.py tests/needs/test_outage_errors.py tests/outbox/test_driver.py \
-    tests/outbox/test_event_buffer.py tests/outbox/test_event_content.py tests/queue_limits/test_parent.py \
-    tests/stacks/test_reading_threads.py \
+    tests/features/cron/test_timetable.py tests/features/forecast/test_estimate.py \
+    tests/features/needs/test_model.py tests/features/needs/test_outage_errors.py tests/outbox/test_driver.py \
+    tests/outbox/test_event_buffer.py tests/outbox/test_event_content.py tests/features/queue_limits/test_parent.py \
+    tests/features/stacks/test_reading_threads.py \
     tests/adapters \
     tests/testing/test_drain.py tests/testing/test_durable.py tests/testing/test_run.py \
-    tests/durable/test_branches.py tests/durable/test_gather.py tests/durable/test_unseen_changes.py \
-    tests/db/test_link.py tests/results/test_sql.py tests/db/test_service_connection.py \
+    tests/workflows/test_branches.py tests/workflows/test_gather.py tests/workflows/test_unseen_changes.py \
+    tests/db/test_link.py tests/features/results/test_sql.py tests/db/test_service_connection.py \
     tests/process/test_drain.py tests/process/test_sentry.py tests/process/test_traces.py \
     tests/faults/test_pool.py \
     tests/e2e/test_cli.py \
@@ -65,6 +65,6 @@ run_tests "$@" tests/celery --ignore tests/celery/compare tests/unit/test_progra
 # The libraries of these two extras need newer releases of others, so only their own bounds hold here.
 .venv/bin/python scripts/lowest.py mcp,pydantic-ai | grep -E '^(mcp|pydantic-ai-slim)==' > "$work/lowest.txt"
 install mcp,pydantic-ai
-run_tests "$@" tests/durable/test_agents.py tests/durable/test_run_agent.py \
-    tests/durable/test_stored_errors.py tests/testing/test_pydantic_ai.py \
+run_tests "$@" tests/workflows/test_agents.py tests/workflows/test_run_agent.py \
+    tests/workflows/test_stored_errors.py tests/testing/test_pydantic_ai.py \
     tests/e2e/test_mcp.py

@@ -19,7 +19,7 @@ from urllib.request import urlopen
 import psycopg
 
 import supervisor
-from supervisor.db.embedded.server import EmbeddedPostgres
+from supervisor.core.db.embedded.server import EmbeddedPostgres
 
 HANDLERS = """
 from supervisor import Job, handler
@@ -41,7 +41,7 @@ EACH = 20
 DEADLINE_S = 60.0
 # These modules import an optional library, or run a program when they are imported.
 LEFT_OUT = (
-    "supervisor.adapters.", "supervisor.celery", "supervisor.django", "supervisor.pydantic_ai", "supervisor.sqlalchemy",
+    "supervisor.core.adapters.", "supervisor.celery", "supervisor.django", "supervisor.pydantic_ai", "supervisor.sqlalchemy",
     "supervisor.testing.pytest",
 )  # fmt: skip
 

@@ -23,6 +23,6 @@ logging or command line.
 
 import sys as _sys
 
-from supervisor.patches.namesake import complete as _complete
+from supervisor.core.patches.namesake import complete as _complete
 
 _complete(_sys.modules[__name__])  # the names are listed in public.py

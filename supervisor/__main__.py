@@ -1,6 +1,6 @@
 """`python -m supervisor` is the command `supervisor`."""
 
-from supervisor.cli.entry import main
+from supervisor.tools.cli.entry import main
 
 if __name__ == "__main__":
     main()

@@ -5,7 +5,7 @@
 Always true: no two runs, steps or branches share a context, and so none share Flask-SQLAlchemy's `db.session`. A
 job with steps fails rather than lose a write that was left in one of these sessions.
 
-Elsewhere: where the engine enters `step_scope` (durable/calls/one_try.py, spawn.py); a context that is open when the
+Elsewhere: where the engine enters `step_scope` (workflows/calls/one_try.py, spawn.py); a context that is open when the
 worker starts (worker/frameworks/).
 """
 
@@ -17,10 +17,10 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from flask import Flask, current_app, g, has_app_context
 
+from supervisor.core.model.hooks import Hook, StartHook, hooks, on_worker_start
+from supervisor.core.model.job import Job
+from supervisor.core.model.steps import current_step, inside_own_statement, step_scope
 from supervisor.errors import InvalidStep
-from supervisor.model.hooks import Hook, StartHook, hooks, on_worker_start
-from supervisor.model.job import Job
-from supervisor.model.steps import current_step, inside_own_statement, step_scope
 
 if TYPE_CHECKING:
     from sqlalchemy.orm import Session

@@ -2,8 +2,8 @@
 
 import sys
 
-from supervisor.model.handler import BoundHandler, Handler, Job, handler, registry
-from supervisor.patches.namesake import is_complete
+from supervisor.core.model.handler import BoundHandler, Handler, Job, handler, registry
+from supervisor.core.patches.namesake import is_complete
 
 __all__ = ["BoundHandler", "Handler", "Job", "handler", "registry"]
 

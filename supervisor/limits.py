@@ -3,6 +3,6 @@
 This is the public import path. The implementation is in features/keys/api.py.
 """
 
-from supervisor.features.keys.api import LimitChange, set_key_limit
+from supervisor.core.features.keys.api import LimitChange, set_key_limit
 
 __all__ = ["LimitChange", "set_key_limit"]

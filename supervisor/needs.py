@@ -3,6 +3,6 @@
 This is the public import path. The implementation is in features/needs/api.py.
 """
 
-from supervisor.features.needs.api import Need, close_need, needs, open_need
+from supervisor.core.features.needs.api import Need, close_need, needs, open_need
 
 __all__ = ["Need", "close_need", "needs", "open_need"]

@@ -1,5 +1,5 @@
 """An alternative import path. Prefer `from supervisor import retry_jobs`, and likewise for the other functions."""
 
-from supervisor.control.jobs import Cancelled, Retried, cancel_jobs, release_order, retry_jobs
+from supervisor.core.control.jobs import Cancelled, Retried, cancel_jobs, release_order, retry_jobs
 
 __all__ = ["Cancelled", "Retried", "cancel_jobs", "release_order", "retry_jobs"]

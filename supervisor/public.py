@@ -6,17 +6,16 @@ Elsewhere: how they get into the package (patches/namesake.py).
 """
 
 from supervisor import errors
-from supervisor.attached import supervisor_service
-from supervisor.client.enqueueing import Enqueued, EnqueuedBatch, NewJob, enqueue, enqueue_batch, enqueue_many
-from supervisor.client.event_response import EventResponse, event_response
-from supervisor.client.inbox import inbox
-from supervisor.client.messages import hand_on_messages, send, send_or_start
-from supervisor.client.nodes import CitusNode, node_connection, node_of
-from supervisor.client.publish import NewEvent, Published, publish, publish_many
-from supervisor.client.signals import remove_signal, signal, signal_many
-from supervisor.client.streams import server_sent_events, stream_of
-from supervisor.control.correction import correct_job
-from supervisor.control.jobs import (
+from supervisor.core.client.enqueueing import Enqueued, EnqueuedBatch, NewJob, enqueue, enqueue_batch, enqueue_many
+from supervisor.core.client.event_response import EventResponse, event_response
+from supervisor.core.client.inbox import inbox
+from supervisor.core.client.messages import hand_on_messages, send, send_or_start
+from supervisor.core.client.nodes import CitusNode, node_connection, node_of
+from supervisor.core.client.publish import NewEvent, Published, publish, publish_many
+from supervisor.core.client.signals import remove_signal, signal, signal_many
+from supervisor.core.client.streams import server_sent_events, stream_of
+from supervisor.core.control.correction import correct_job
+from supervisor.core.control.jobs import (
     answer_step,
     cancel_jobs,
     compensate_jobs,
@@ -25,25 +24,26 @@ from supervisor.control.jobs import (
     reschedule_jobs,
     retry_jobs,
 )
-from supervisor.control.reading import JobInfo, JobList, get_job, list_jobs
-from supervisor.features.forecast.api import Forecast, forecast
-from supervisor.features.results.api import Results, result_of
-from supervisor.features.stacks.api import JobStack, job_stack
+from supervisor.core.control.reading import JobInfo, JobList, get_job, list_jobs
+from supervisor.core.features.forecast.api import Forecast, forecast
+from supervisor.core.features.results.api import Results, result_of
+from supervisor.core.features.stacks.api import JobStack, job_stack
+from supervisor.core.model.backoff import Backoff
+from supervisor.core.model.batch import Batch
+from supervisor.core.model.branches import JobBranch
+from supervisor.core.model.child_job import ChildJob
+from supervisor.core.model.cron import Cron
+from supervisor.core.model.ended import Ended, EndedJob, EndedStep
+from supervisor.core.model.hooks import middleware, on_enqueue, on_error, on_worker_start, on_worker_stop
+from supervisor.core.model.job_views import AsyncJob, SyncJob
+from supervisor.core.model.outcome import Cancel, InDoubt, Reject, Retry, Snooze, Unavailable
+from supervisor.core.model.outlive import outlive
+from supervisor.core.model.steps import Found
+from supervisor.core.model.streams import Chunk, PartKept, StreamEnd, TakenBack
+from supervisor.core.model.workflow import workflow
+from supervisor.core.runtime.version import VERSION as __version__
 from supervisor.handler import Handler, Job, handler
-from supervisor.model.backoff import Backoff
-from supervisor.model.batch import Batch
-from supervisor.model.branches import JobBranch
-from supervisor.model.child_job import ChildJob
-from supervisor.model.cron import Cron
-from supervisor.model.ended import Ended, EndedJob, EndedStep
-from supervisor.model.hooks import middleware, on_enqueue, on_error, on_worker_start, on_worker_stop
-from supervisor.model.job_views import AsyncJob, SyncJob
-from supervisor.model.outcome import Cancel, InDoubt, Reject, Retry, Snooze, Unavailable
-from supervisor.model.outlive import outlive
-from supervisor.model.steps import Found
-from supervisor.model.streams import Chunk, PartKept, StreamEnd, TakenBack
-from supervisor.model.workflow import workflow
-from supervisor.runtime.version import VERSION as __version__
+from supervisor.service.attached import supervisor_service
 
 __all__ = [
     "AsyncJob",

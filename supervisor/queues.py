@@ -3,7 +3,7 @@
 This is the public import path. The implementation is in features/queue_limits/api.py.
 """
 
-from supervisor.features.queue_limits.api import (
+from supervisor.core.features.queue_limits.api import (
     QueueSettings,
     pause_queue,
     queue_settings,

@@ -3,7 +3,7 @@
 This is the public import path. The implementation is in features/cron/api.py and backfill.py.
 """
 
-from supervisor.features.cron.api import (
+from supervisor.core.features.cron.api import (
     Added,
     add_schedule,
     next_ticks,
@@ -15,9 +15,9 @@ from supervisor.features.cron.api import (
     set_schedule,
     unset_schedule,
 )
-from supervisor.features.cron.backfill import Backfill, BackfillRun, backfill_schedule
-from supervisor.features.cron.queries import Schedule
-from supervisor.model.options import ScheduledOptions
+from supervisor.core.features.cron.backfill import Backfill, BackfillRun, backfill_schedule
+from supervisor.core.features.cron.queries import Schedule
+from supervisor.core.model.options import ScheduledOptions
 
 __all__ = [
     "Added",

@@ -26,12 +26,12 @@ import sentry_sdk
 from sentry_sdk.integrations import Integration
 from sentry_sdk.scope import add_global_event_processor, use_isolation_scope
 
-from supervisor.client.tracing import DESTINATION, MESSAGE_ID, MESSAGING_SYSTEM, SYSTEM, add_header_provider
+from supervisor.core.client.tracing import DESTINATION, MESSAGE_ID, MESSAGING_SYSTEM, SYSTEM, add_header_provider
+from supervisor.core.model.hooks import middleware, on_error, on_worker_stop
+from supervisor.core.model.job import Job
+from supervisor.core.model.outcome import is_failure
+from supervisor.core.runtime.encryption import keyring
 from supervisor.errors import SettingsInvalid
-from supervisor.model.hooks import middleware, on_error, on_worker_stop
-from supervisor.model.job import Job
-from supervisor.model.outcome import is_failure
-from supervisor.runtime.encryption import keyring
 
 if TYPE_CHECKING:
     from sentry_sdk import Scope

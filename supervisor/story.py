@@ -3,8 +3,8 @@
 This is the public import path. The implementation is in control/story.py.
 """
 
-from supervisor.control.handler_steps import HandlerStep, steps_of
-from supervisor.control.story import Step, Story, tell
-from supervisor.control.time_spent import Period
+from supervisor.core.control.handler_steps import HandlerStep, steps_of
+from supervisor.core.control.story import Step, Story, tell
+from supervisor.core.control.time_spent import Period
 
 __all__ = ["HandlerStep", "Period", "Step", "Story", "steps_of", "tell"]

@@ -30,8 +30,8 @@ import pytest
 import structlog
 import uvloop
 
-from supervisor.runtime import log, secrets
-from supervisor.runtime.application_log import leave_root_logger
+from supervisor.core.runtime import log, secrets
+from supervisor.core.runtime.application_log import leave_root_logger
 from tests.support import once, order, proc, selection
 from tests.support.database import Database
 from tests.support.roles import Roles

@@ -17,7 +17,7 @@ from bench.tools.ground import row
 from bench.tools.ports import free_port
 from bench.tools.service import BenchService, django_environment
 from supervisor import NewJob, enqueue_many
-from supervisor.cli.app import app
+from supervisor.tools.cli.app import app
 
 _DEADLINE_S: Final = 600.0
 _TOKEN: Final = "the-token-of-bench-growth"

@@ -13,7 +13,7 @@ import psycopg
 
 from bench.peers.shell import NOTE, Clock, Producer, main
 from bench.tools.jobs import mark, noop
-from supervisor.db.schema.migrate import migrate
+from supervisor.core.db.schema.migrate import migrate
 
 
 class _Producer:

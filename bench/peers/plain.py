@@ -8,7 +8,7 @@ from typing import Any
 import psycopg
 
 from bench.peers.shell import NOTE, Clock, Producer, main
-from supervisor.db.schema.migrate import migrate
+from supervisor.core.db.schema.migrate import migrate
 
 
 class _Producer:

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import psycopg
 
-from supervisor.db.statements import DEFAULT_SCHEMA, render
+from supervisor.core.db.statements import DEFAULT_SCHEMA, render
 
 KEEP: Final = dict.fromkeys(("keep_history_days", "keep_dead_days", "keep_sent_days", "keep_inbox_days"), 400)
 

@@ -16,7 +16,7 @@ import psycopg
 from bench.tools.ground import Conn, row
 from bench.tools.jobs import noop
 from bench.tools.report import Say
-from supervisor.db.statements import statement
+from supervisor.core.db.statements import statement
 
 INDEXES: Final = ("job_lane", "job_pkey", "job_unique")
 _OLD_ROWS: Final = 20_000

@@ -17,8 +17,8 @@ from types import CodeType, FrameType
 from typing import Any, Final
 
 from supervisor import Job, handler
-from supervisor.worker.lifecycle.main import Worker
-from supervisor.worker.pacing import connections, rule
+from supervisor.service.worker.lifecycle.main import Worker
+from supervisor.service.worker.pacing import connections, rule
 
 SOCKET: Final = "BENCH_COUNTS"
 IN_TICK: Final = "tick: "

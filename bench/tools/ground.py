@@ -20,7 +20,7 @@ from bench.tools import machine
 from bench.tools.report import Say
 from bench.tools.server import BenchServer
 from bench.tools.service import BenchService
-from supervisor.runtime.platform.cgroup import usable_cpus
+from supervisor.core.runtime.platform.cgroup import usable_cpus
 
 T = TypeVar("T")
 Conn = psycopg.Connection[Any]

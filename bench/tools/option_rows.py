@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from bench.tools import floors, jobs
-from supervisor.model.handler import Handler
+from supervisor.core.model.handler import Handler
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,7 @@ from typing import Final
 import psycopg
 
 from bench.tools.ports import free_port
-from supervisor.db.embedded.installation import server_account
+from supervisor.core.db.embedded.installation import server_account
 
 _CONFIG: Final = """
 [databases]

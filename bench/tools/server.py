@@ -22,8 +22,8 @@ import psycopg
 
 from bench.tools import machine
 from bench.tools.ports import free_port
-from supervisor.db.embedded.installation import AsUser, find_programs, server_account
-from supervisor.db.schema.migrate import migrate
+from supervisor.core.db.embedded.installation import AsUser, find_programs, server_account
+from supervisor.core.db.schema.migrate import migrate
 
 VERSION: Final = 18
 _TEMPLATE: Final = "migrated"

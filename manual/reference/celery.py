@@ -6,7 +6,7 @@ from typing import Final
 from supervisor.celery import internals
 from supervisor.celery.allow_list import queues, settings, tasks
 from supervisor.celery.allow_list.entry import AllowListEntry
-from supervisor.preflight.findings import RULES
+from supervisor.tools.preflight.findings import RULES
 
 _HEAD: Final = """\
 # Celery settings and options

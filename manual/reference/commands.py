@@ -15,8 +15,8 @@ import typer.main
 
 from manual.pages import anchor
 from manual.reference import markdown
-from supervisor.cli.app import app
-from supervisor.cli.help_page import EXAMPLES
+from supervisor.tools.cli.app import app
+from supervisor.tools.cli.help_page import EXAMPLES
 
 _INTRODUCTION: Final = """\
 This page lists every command with its arguments and options. `supervisor COMMAND --help` prints the same text. For

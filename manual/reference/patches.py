@@ -4,7 +4,7 @@ import ast
 from typing import Final
 
 from manual.pages import ROOT
-from supervisor import patches
+from supervisor.core import patches
 
 _LABELS: Final = ("Changes", "For", "Why", "Without it")
 _HEAD: Final = """\

@@ -18,7 +18,7 @@ from griffe import Attribute, Class, Function, Module, Object, ParameterKind
 
 from manual.pages import ROOT, anchor
 from manual.reference import markdown
-from supervisor.control.selection import CONDITIONS
+from supervisor.core.control.selection import CONDITIONS
 
 _INTRODUCTION: Final = """\
 This page describes every public class and function. If you are new to the API, start with [`handler`](#handler),

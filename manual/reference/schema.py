@@ -1,6 +1,6 @@
 """Makes docs/reference/schema.sql: the tables, columns and indexes of a newly migrated database.
 
-The server's catalog supplies the definitions, and the table in supervisor/db/README.md says what a row is.
+The server's catalog supplies the definitions, and the table in supervisor/core/db/README.md says what a row is.
 """
 
 import re
@@ -11,8 +11,8 @@ from typing import Any, Final
 import psycopg
 
 from manual.pages import REFERENCE, ROOT
-from supervisor.db.embedded.server import EmbeddedPostgres
-from supervisor.db.schema.migrate import migrate
+from supervisor.core.db.embedded.server import EmbeddedPostgres
+from supervisor.core.db.schema.migrate import migrate
 
 FILE: Final = REFERENCE / "schema.sql"
 CORE: Final = ("job", "history", "dead_letter", "session", "look", "lane", "parent", "waiting")
@@ -71,7 +71,7 @@ def write() -> None:
 
 def _meanings() -> dict[str, str]:
     """What a row is, by table."""
-    section = (ROOT / "supervisor/db/README.md").read_text(encoding="utf-8").partition("\n## Tables\n")[2]
+    section = (ROOT / "supervisor/core/db/README.md").read_text(encoding="utf-8").partition("\n## Tables\n")[2]
     rows = re.findall(r"(?m)^\| (`.*?) \| (.*?) \|", section.partition("\n## ")[0])
     return {name: meaning.removesuffix(".") for names, meaning in rows for name in re.findall(r"`(\w+)`", names)}
 

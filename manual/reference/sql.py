@@ -11,8 +11,8 @@ from functools import cache
 from typing import Final
 
 from manual.reference import markdown
-from supervisor.db.schema.rights import FUNCTIONS as GRANTED
-from supervisor.db.statements import DEFAULT_SCHEMA, render, scripts
+from supervisor.core.db.schema.rights import FUNCTIONS as GRANTED
+from supervisor.core.db.statements import DEFAULT_SCHEMA, render, scripts
 
 _INTRODUCTION: Final = """\
 Use these functions to enqueue and manage jobs from any language that can connect to PostgreSQL. A call takes effect

@@ -6,7 +6,7 @@ start. It only adds a finder, which acts on the import of `supervisor`.
 Always true: nothing is imported at the start that Python has not loaded yet. If supervisord is not on the path and our
 `__init__.py` is there, Python imports the package as it would without this file.
 
-Elsewhere: what is done to the package (supervisor/patches/namesake.py).
+Elsewhere: what is done to the package (supervisor/core/patches/namesake.py).
 """
 
 import os

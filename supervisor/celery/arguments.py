@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 
 from kombu.utils import json as typed_json
 
+from supervisor.core.model.payload import encode
 from supervisor.errors import InvalidJob
-from supervisor.model.payload import encode
 
 
 class ReadableArguments(NamedTuple):

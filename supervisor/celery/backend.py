@@ -20,7 +20,7 @@ from kombu.utils.encoding import bytes_to_str
 
 from supervisor.celery import database, internals, store, waits
 from supervisor.celery.redis_client import OWN_CLIENT_HINT
-from supervisor.db.connections.link import is_outage
+from supervisor.core.db.connections.link import is_outage
 from supervisor.errors import DatabaseUnavailable
 
 _MIN_CHORD_TTL_S: Final = 90 * 86_400.0

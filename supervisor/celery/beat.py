@@ -18,11 +18,11 @@ from celery.beat import Scheduler
 from supervisor.celery import store
 from supervisor.celery.beat_loop import BeatLoop
 from supervisor.celery.transport import Transport, queues_on_our_transport
-from supervisor.wire.companion import READY_TIMEOUT_S
+from supervisor.service.wire.companion import READY_TIMEOUT_S
 
 if TYPE_CHECKING:
-    from supervisor.settings import Settings
-    from supervisor.worker.lifecycle.celery_companion import Companion
+    from supervisor.core.settings import Settings
+    from supervisor.service.worker.lifecycle.celery_companion import Companion
 
 _STOP_TIMEOUT_S: Final = 2.0
 _FILE_SCHEDULER: Final = "celery.beat:PersistentScheduler"

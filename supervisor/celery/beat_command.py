@@ -8,8 +8,8 @@ from __future__ import annotations
 import sys
 from typing import Any, Final
 
+from supervisor.core.runtime import this_worker
 from supervisor.errors import SettingsInvalid
-from supervisor.runtime import this_worker
 
 _REFUSAL: Final = (
     "Supervisors send the periodic tasks of this application, so `celery beat` would send each of them twice. Stop "
@@ -35,7 +35,7 @@ def on_connect() -> None:
 
 def _is_second_beat(app: Any) -> bool:
     from supervisor.celery import beat
-    from supervisor.settings import Settings
+    from supervisor.core.settings import Settings
 
     if this_worker.facts is not None or not beat.runs_in_supervisors(app):
         return False

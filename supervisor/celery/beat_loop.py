@@ -25,9 +25,9 @@ from celery.beat import Service
 from supervisor.celery import database, internals, receiver_errors
 from supervisor.celery.beat_lease import LEASE_S, RENEW_INTERVAL_S, BeatLease
 from supervisor.celery.beat_sending import BeatSendDeduplicator
+from supervisor.core.runtime.log import LogThrottle, get_logger
 from supervisor.errors import DatabaseUnavailable
-from supervisor.runtime.log import LogThrottle, get_logger
-from supervisor.worker.frameworks.connections import close_stale_connections
+from supervisor.service.worker.frameworks.connections import close_stale_connections
 
 _BLOCKED_S: Final = LEASE_S
 """A call that takes longer is reported."""

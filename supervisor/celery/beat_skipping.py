@@ -14,7 +14,7 @@ from celery.schedules import schedule
 
 from supervisor.celery.beat import in_zone, last_run_key
 from supervisor.celery.handlers import application
-from supervisor.features.cron.skipping import BeatTiming
+from supervisor.core.features.cron.skipping import BeatTiming
 
 
 def timing(key: str, last_run: datetime, until: datetime) -> BeatTiming | None:

@@ -9,8 +9,8 @@ import importlib
 import json
 from typing import Any, Final
 
+from supervisor.core.model.payload import MAX_PAYLOAD_BYTES
 from supervisor.errors import InvalidJob
-from supervisor.model.payload import MAX_PAYLOAD_BYTES
 
 JSON: Final = "application/json"
 _YAML: Final = "application/x-yaml"

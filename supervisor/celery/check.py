@@ -40,7 +40,7 @@ from supervisor.celery.allow_list.settings import (
 )
 from supervisor.celery.allow_list.tasks import SIGNALS, TASK_OPTIONS
 from supervisor.celery.transport import larger_priority_runs_first
-from supervisor.settings import Settings
+from supervisor.core.settings import Settings
 
 _MAX_NAMES: Final = 5
 _PLAIN_SERIALIZERS: Final = (None, "json", "msgpack", "yaml", "pickle")

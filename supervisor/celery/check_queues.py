@@ -21,7 +21,7 @@ from supervisor.celery.allow_list.entry import (
 )
 from supervisor.celery.allow_list.queues import EXCHANGE_TYPES, OTHER_QUEUE_ARGUMENT, QUEUE_ARGUMENTS, QUEUE_OPTIONS
 from supervisor.celery.transport import may_be_rabbitmq, queues_on_our_transport
-from supervisor.model.handler import registry
+from supervisor.core.model.handler import registry
 
 _BROADCAST: Final = unsupported(
     "A Broadcast queue cannot work, because each job runs in one worker. Give each supervisor its own queue with "

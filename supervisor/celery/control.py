@@ -18,8 +18,8 @@ from celery import states
 from supervisor.celery import internals, store
 from supervisor.celery.backend import Backend
 from supervisor.celery.message import unique_key_of
-from supervisor.db.sending import array
-from supervisor.runtime import this_worker
+from supervisor.core.db.sending import array
+from supervisor.core.runtime import this_worker
 
 _REVOKED_STEP_TTL_S: Final = 30 * 86_400.0
 _REVOKED_TTL_S: Final = 3 * 3600.0  # as in Celery; after that, a caller can use the id again

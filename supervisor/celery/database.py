@@ -21,18 +21,18 @@ from contextvars import ContextVar
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
-from supervisor.adapters.operation import Statement
 from supervisor.celery.send_errors import as_kombu_errors
 from supervisor.celery.transactions import CommitWithConnection, adapter_of, has_failed
-from supervisor.db.configured_database import database
-from supervisor.db.connections.client_pool import ClientPool
-from supervisor.db.connections.dashboard_pool import has_pending_data
-from supervisor.db.statements import queue_schema
+from supervisor.core.adapters.operation import Statement
+from supervisor.core.db.configured_database import database
+from supervisor.core.db.connections.client_pool import ClientPool
+from supervisor.core.db.connections.dashboard_pool import has_pending_data
+from supervisor.core.db.statements import queue_schema
+from supervisor.core.runtime import this_worker
 from supervisor.errors import DatabaseUnavailable
-from supervisor.runtime import this_worker
 
 if TYPE_CHECKING:
-    from supervisor.model.connections import UserConn
+    from supervisor.core.model.connections import UserConn
 
 T = TypeVar("T")
 
@@ -111,7 +111,7 @@ def connection(*, for_task: bool = False) -> Iterator[Any]:
     elif _is_async() or (
         _is_atomic(django_conn) and (commit_with_connection.get() is not None or not _takes_tasks(django_conn))
     ):
-        from supervisor.adapters.django import conninfo_of
+        from supervisor.core.adapters.django import conninfo_of
 
         # It is closed as Django's own are: an open one would keep a test's database from being dropped.
         with closing(_pool(conninfo_of(django_conn))) as pool, pool.connection() as conn:
@@ -192,7 +192,7 @@ def close_own_connections() -> None:
 @cache
 def _configured_url(_variable: str | None) -> str:
     """The address by the settings. It is read again if a test changes the variable."""
-    from supervisor.settings import Settings
+    from supervisor.core.settings import Settings
 
     exit_stack = ExitStack()
     atexit.register(exit_stack.close)
@@ -249,9 +249,9 @@ def _of_django(*, for_task: bool) -> Any:
 def _has_queue(alias: str) -> bool:
     from django.db import connections
 
-    from supervisor.adapters.django import compare_databases
+    from supervisor.core.adapters.django import compare_databases
+    from supervisor.core.settings import Settings
     from supervisor.django.settings import has_own_database_url
-    from supervisor.settings import Settings
 
     if connections[alias].vendor != "postgresql":
         return False

@@ -11,13 +11,13 @@ from supervisor.celery.message import TaskMessage
 from supervisor.celery.running import TaskRun, announce_dead_or_cancelled, hard_limit
 from supervisor.celery.sending import rate_options
 from supervisor.celery.signature import signature_of
-from supervisor.model.ended import Ended
-from supervisor.model.finders import finders, settings_checks
-from supervisor.model.handler import Handler, Job, handler, registry
-from supervisor.model.options import DEFAULT_MAX_CRASHES
-from supervisor.model.task_rules import TaskRules
-from supervisor.runtime import this_worker
-from supervisor.runtime.log import get_logger
+from supervisor.core.model.ended import Ended
+from supervisor.core.model.finders import finders, settings_checks
+from supervisor.core.model.handler import Handler, Job, handler, registry
+from supervisor.core.model.options import DEFAULT_MAX_CRASHES
+from supervisor.core.model.task_rules import TaskRules
+from supervisor.core.runtime import this_worker
+from supervisor.core.runtime.log import get_logger
 
 _CLEAN_UP_S: Final = 1.0
 """After a hard time limit, the time between SIGTERM and the kill of the worker. Celery allows 0.1 s."""

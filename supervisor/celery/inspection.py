@@ -21,11 +21,11 @@ from kombu.utils import json as typed_json
 
 from supervisor.celery import internals, store
 from supervisor.celery.message import TaskMessage, unique_key_of
-from supervisor.db.sending import array
+from supervisor.core.db.sending import array
+from supervisor.core.model.claims import ServedQueues
+from supervisor.core.runtime.advice import warn
+from supervisor.core.runtime.encryption import unseal
 from supervisor.errors import CannotDecrypt
-from supervisor.model.claims import ServedQueues
-from supervisor.runtime.advice import warn
-from supervisor.runtime.encryption import unseal
 
 MAX_LISTED_TASKS: Final = 10_000  # the maximum number of tasks that one command lists
 _MAX_REVOKED: Final = 50_000  # as many as a Celery worker remembers

@@ -22,9 +22,9 @@ from typing import Any, Final, NamedTuple
 from celery.exceptions import SoftTimeLimitExceeded
 
 from supervisor.celery import control, database
-from supervisor.model.job import Job
-from supervisor.runtime import this_worker
-from supervisor.worker.leftovers import forks
+from supervisor.core.model.job import Job
+from supervisor.core.runtime import this_worker
+from supervisor.service.worker.leftovers import forks
 
 
 class _Task(NamedTuple):

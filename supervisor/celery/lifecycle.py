@@ -31,16 +31,16 @@ from supervisor.celery import (
 from supervisor.celery.check import check_application, check_choices, check_repeated_signals
 from supervisor.celery.receiver_errors import send
 from supervisor.celery.worker_stand_in import worker_of
+from supervisor.core.model.handler import registry
+from supervisor.core.model.hooks import on_worker_start
+from supervisor.core.runtime import this_worker
+from supervisor.core.runtime.log import get_logger
+from supervisor.core.settings import Settings
 from supervisor.errors import DatabaseUnavailable
-from supervisor.model.handler import registry
-from supervisor.model.hooks import on_worker_start
-from supervisor.runtime import this_worker
-from supervisor.runtime.log import get_logger
-from supervisor.settings import Settings
-from supervisor.worker.frameworks.connections import close_all_connections
-from supervisor.worker.lifecycle.celery_companion import Companion, wait_until_announced
-from supervisor.worker.starting.sharing import has_only_celery_tasks
-from supervisor.worker.state.claim_size import prefetch_of
+from supervisor.service.worker.frameworks.connections import close_all_connections
+from supervisor.service.worker.lifecycle.celery_companion import Companion, wait_until_announced
+from supervisor.service.worker.starting.sharing import has_only_celery_tasks
+from supervisor.service.worker.state.claim_size import prefetch_of
 
 log = get_logger("celery")
 

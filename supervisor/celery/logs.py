@@ -19,7 +19,7 @@ from celery.app.log import TaskFormatter
 from celery.utils.log import ColorFormatter
 
 from supervisor.celery import internals, removed_log_handlers
-from supervisor.runtime.application_log import adopt_logger, quiet_http_clients
+from supervisor.core.runtime.application_log import adopt_logger, quiet_http_clients
 
 _SIGNALS: Final = (signals.setup_logging, signals.after_setup_logger, signals.after_setup_task_logger)
 

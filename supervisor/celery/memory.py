@@ -13,9 +13,9 @@ import sys
 from typing import Any, Final
 
 from supervisor.celery import internals
+from supervisor.core.runtime import this_worker
+from supervisor.core.runtime.advice import warn
 from supervisor.errors import SettingsInvalid
-from supervisor.runtime import this_worker
-from supervisor.runtime.advice import warn
 
 _MEMORY_URLS: Final = ("memory:", "memory://localhost")
 _TEST_WARNING: Final = (

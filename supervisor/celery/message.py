@@ -24,11 +24,11 @@ from kombu.utils import json as typed_json
 
 from supervisor.celery import bodies, hiding
 from supervisor.celery.arguments import ReadableArguments, survives_jsonb
+from supervisor.core.model import hidden_arguments
+from supervisor.core.model.options import MAX_TAG_CHARACTERS
+from supervisor.core.model.payload import MAX_PAYLOAD_BYTES, encode
+from supervisor.core.runtime.encryption import seal
 from supervisor.errors import InvalidJob
-from supervisor.model import hidden_arguments
-from supervisor.model.options import MAX_TAG_CHARACTERS
-from supervisor.model.payload import MAX_PAYLOAD_BYTES, encode
-from supervisor.runtime.encryption import seal
 
 _JSON: Final = bodies.JSON
 _ALWAYS_FITS_BYTES: Final = MAX_PAYLOAD_BYTES // 32  # a body of this size, with its escapes and a readable copy

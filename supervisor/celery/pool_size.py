@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from supervisor.runtime import this_worker
-from supervisor.settings.fields import MAX_PROCESSES
+from supervisor.core.runtime import this_worker
+from supervisor.core.settings.fields import MAX_PROCESSES
 
 
 def has_processes(app: Any) -> bool:

@@ -8,7 +8,7 @@ from typing import Final
 
 from supervisor.celery import database
 from supervisor.celery.transactions import adapter_of
-from supervisor.db.sending import ask_prepared, retry_on_deadlock
+from supervisor.core.db.sending import ask_prepared, retry_on_deadlock
 
 BATCH: Final = 1000
 _MAX_COUNTED_JOBS: Final = 100_000

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from celery.utils.dispatch import Signal
 
-from supervisor.runtime.log import get_logger
+from supervisor.core.runtime.log import get_logger
 
 _CELERY_LOG: Final = logging.getLogger(Signal.__module__)
 _unlogged_errors: Final[list[tuple[str, BaseException | None]]] = []

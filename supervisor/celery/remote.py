@@ -16,8 +16,8 @@ from kombu.exceptions import OperationalError
 
 from supervisor.celery import control, database, inspection
 from supervisor.celery.old_broker import OldBroker
+from supervisor.core.runtime.advice import warn
 from supervisor.errors import InvalidJob
-from supervisor.runtime.advice import warn
 
 reply_queues: Final[dict[str, dict[str, Any]]] = {}
 """How each reply queue was declared."""

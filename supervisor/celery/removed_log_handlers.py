@@ -4,7 +4,7 @@ import logging
 import sys
 from typing import Final
 
-from supervisor.runtime.log import get_logger
+from supervisor.core.runtime.log import get_logger
 
 _LOGGERS: Final = ("root", "celery", "celery.task", "celery.redirected")  # each parent before its children
 _original_handlers: Final[list[tuple[logging.Logger, logging.Handler]]] = []

@@ -30,10 +30,18 @@ from supervisor.celery import control, database, idle_tasks, internals, interrup
 from supervisor.celery.backend import Backend
 from supervisor.celery.message import TaskMessage, encode_stored_payload
 from supervisor.celery.sending import SentTask
+from supervisor.core.model.ended import Ended
+from supervisor.core.model.job import Job
+from supervisor.core.model.outcome import (
+    CANCELLED_PREFIX,
+    MAX_DELAY_S,
+    TIMEOUT_PREFIX,
+    Cancel,
+    Retry,
+    Snooze,
+    Unavailable,
+)
 from supervisor.errors import DatabaseUnavailable, InvalidJob
-from supervisor.model.ended import Ended
-from supervisor.model.job import Job
-from supervisor.model.outcome import CANCELLED_PREFIX, MAX_DELAY_S, TIMEOUT_PREFIX, Cancel, Retry, Snooze, Unavailable
 
 _DEDUPLICATE_FOR_S: Final = 3 * 86_400.0
 _SIGKILL: Final = 9

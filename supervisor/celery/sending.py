@@ -18,11 +18,11 @@ from celery.utils.time import rate
 from supervisor.celery import database, internals, send_errors, store, waits
 from supervisor.celery.message import TaskMessage, encode_stored_payload, unique_key_of
 from supervisor.celery.transactions import adapter_of
-from supervisor.client.enqueueing import enqueue
+from supervisor.core.client.enqueueing import enqueue
+from supervisor.core.model.job_options import MAX_DELAY_S
+from supervisor.core.model.options import MAX_STARTS_PER_S
+from supervisor.core.model.payload import MAX_PAYLOAD_BYTES
 from supervisor.errors import UniqueConflict
-from supervisor.model.job_options import MAX_DELAY_S
-from supervisor.model.options import MAX_STARTS_PER_S
-from supervisor.model.payload import MAX_PAYLOAD_BYTES
 
 _LARGE_MESSAGE_BYTES: Final = MAX_PAYLOAD_BYTES * 7 // 8
 

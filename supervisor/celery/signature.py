@@ -9,11 +9,11 @@ from typing import Any, Final
 from celery import Task
 
 from supervisor.celery import internals
-from supervisor.model.annotations import inspect_signature
-from supervisor.model.job import Job
-from supervisor.model.signature import Mismatch
-from supervisor.model.task_parameters import ParameterList, TaskParameters
-from supervisor.model.task_signature import TaskSignature, call_in
+from supervisor.core.model.annotations import inspect_signature
+from supervisor.core.model.job import Job
+from supervisor.core.model.signature import Mismatch
+from supervisor.core.model.task_parameters import ParameterList, TaskParameters
+from supervisor.core.model.task_signature import TaskSignature, call_in
 
 _SIGNALS_WITH_THE_CALL: Final = frozenset({"task_received", "task_prerun"})
 

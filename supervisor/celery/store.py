@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Any
 
 from supervisor.celery import database
 from supervisor.celery.transactions import adapter_of
-from supervisor.db.sending import array, ask_prepared
-from supervisor.runtime.encryption import seal, unseal
+from supervisor.core.db.sending import array, ask_prepared
+from supervisor.core.runtime.encryption import seal, unseal
 
 if TYPE_CHECKING:
-    from supervisor.adapters.operation import Rows
+    from supervisor.core.adapters.operation import Rows
 
 
 def execute_on(conn: object, name: str, **arguments: Any) -> Rows:

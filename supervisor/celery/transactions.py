@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from supervisor import adapters
-from supervisor.adapters.base import SyncAdapter
-from supervisor.adapters.operation import Statement
+from supervisor.core import adapters
+from supervisor.core.adapters.base import SyncAdapter
+from supervisor.core.adapters.operation import Statement
 from supervisor.errors import InvalidJob
 
 

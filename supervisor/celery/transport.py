@@ -29,11 +29,11 @@ from supervisor.celery import (
 from supervisor.celery.message import TaskMessage
 from supervisor.celery.old_broker import OldBroker
 from supervisor.celery.redis_client import LIST_TASKS_HINT, RedisStandIn
+from supervisor.core.model.options import MAX_PRIORITY, MIN_PRIORITY
+from supervisor.core.runtime import this_worker
+from supervisor.core.runtime.callbacks import Callbacks
+from supervisor.core.runtime.version import VERSION
 from supervisor.errors import DatabaseUnavailable, InvalidJob
-from supervisor.model.options import MAX_PRIORITY, MIN_PRIORITY
-from supervisor.runtime import this_worker
-from supervisor.runtime.callbacks import Callbacks
-from supervisor.runtime.version import VERSION
 
 _CONTROL_SUFFIX: Final = ".pidbox"
 _MIN_TTL_S: Final = 1.0  # RabbitMQ delivers to an idle worker even with a TTL of 0

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from supervisor.celery import database, store, transactions
 from supervisor.celery.message import TaskMessage, unique_key_of
-from supervisor.db.sending import array, send
+from supervisor.core.db.sending import array, send
 from supervisor.errors import DatabaseUnavailable
 
 _MAX_RECORDS: Final = 1000

@@ -17,8 +17,8 @@ from celery.utils.nodenames import default_nodename
 from celery.utils.timer2 import Timer
 
 from supervisor.celery import pool_size
-from supervisor.model.claims import ServedQueues
-from supervisor.runtime import this_worker
+from supervisor.core.model.claims import ServedQueues
+from supervisor.core.runtime import this_worker
 
 _SETTING_BY_ATTRIBUTE: Final = {
     "time_limit": "task_time_limit",

@@ -24,13 +24,13 @@ import re
 from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
+from supervisor.core.runtime.package import install_extra_command
 from supervisor.dashboard.users import DashboardUser, UserSource
 from supervisor.errors import SettingsInvalid
-from supervisor.runtime.package import install_extra_command
 
 if TYPE_CHECKING:
+    from supervisor.core.settings import Settings
     from supervisor.dashboard.app import Dashboard
-    from supervisor.settings import Settings
 
 __all__ = ["DEFAULT_PORT", "DashboardUser", "dashboard_app", "missing_packages", "require_packages"]
 
@@ -82,8 +82,8 @@ def dashboard_app(
             have no authentication.
     """
     require_packages(server=False)
+    from supervisor.core.settings import Settings
     from supervisor.dashboard.app import Dashboard
-    from supervisor.settings import Settings
 
     settings = settings or Settings.load()
     configured_url = settings.database_url.get_secret_value() if settings.database_url else None

@@ -9,11 +9,11 @@ import sys
 
 import uvloop
 
+from supervisor.core.runtime import exit_codes, log
+from supervisor.core.settings import Settings
 from supervisor.dashboard import require_packages
 from supervisor.errors import SettingsInvalid
-from supervisor.runtime import exit_codes, log
-from supervisor.settings import Settings
-from supervisor.wire.handover import parent_gone, receive
+from supervisor.service.wire.handover import parent_gone, receive
 
 
 def main() -> int:

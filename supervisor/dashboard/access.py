@@ -22,8 +22,8 @@ from typing import Final
 
 from starlette.requests import Request
 
+from supervisor.core.settings import Settings, is_loopback
 from supervisor.dashboard import cookies
-from supervisor.settings import Settings, is_loopback
 
 COOKIE: Final = "session"
 SESSION_S: Final = 12 * 3600

@@ -12,19 +12,19 @@ from datetime import UTC, datetime
 from typing import Any, Final
 from urllib.parse import unquote
 
-from supervisor.adapters.psycopg import PsycopgAdapter
-from supervisor.control import job_commands, jobs, signals
-from supervisor.control.commands import JobCommand
+from supervisor.core.adapters.psycopg import PsycopgAdapter
+from supervisor.core.control import job_commands, jobs, signals
+from supervisor.core.control.commands import JobCommand
+from supervisor.core.db.connections.dashboard_pool import Conn
+from supervisor.core.model.payload import parse_json
+from supervisor.core.runtime.durations import SECONDS_PER_UNIT
 from supervisor.dashboard import parameters, versions
 from supervisor.dashboard.correction import correct
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.job_results import FORCE_GRACE_S, JOB_COMMANDS, JobsResult
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.dashboard.submissions import Answer, AppliedChange, Submission, report
-from supervisor.db.connections.dashboard_pool import Conn
 from supervisor.errors import InvalidJob, MessageRefused
-from supervisor.model.payload import parse_json
-from supervisor.runtime.durations import SECONDS_PER_UNIT
 
 COMMANDS: Final = (*JOB_COMMANDS, "force", "answer", "signal", "send", "correct")
 _MAX_IDS: Final = 200

@@ -22,6 +22,11 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 from starlette.types import Receive, Scope, Send
 
+from supervisor.core.db import statements
+from supervisor.core.db.connections.dashboard_pool import acting_user
+from supervisor.core.runtime.log import LogThrottle, get_logger
+from supervisor.core.runtime.version import VERSION
+from supervisor.core.settings import Settings
 from supervisor.dashboard import csrf, flash, forms, refusals
 from supervisor.dashboard.access import AccessGuard
 from supervisor.dashboard.cookies import DASHBOARD_ROOT_SCOPE_KEY
@@ -39,12 +44,7 @@ from supervisor.dashboard.render import (
 )
 from supervisor.dashboard.routes import Endpoint, routes
 from supervisor.dashboard.users import DashboardUser, UserSource, known_user, with_name
-from supervisor.db import statements
-from supervisor.db.connections.dashboard_pool import acting_user
 from supervisor.errors import SupervisorError
-from supervisor.runtime.log import LogThrottle, get_logger
-from supervisor.runtime.version import VERSION
-from supervisor.settings import Settings
 
 _IS_REFUSED_SCOPE_KEY = "supervisor.is_refused"
 _HUGE_ID = re.compile("/jobs/[0-9]{20}")

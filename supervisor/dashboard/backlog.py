@@ -6,9 +6,9 @@ Elsewhere: the counts (db/queries/depths.py) and their history (db/queries/backl
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from supervisor.db.queries.backlog import BacklogSample, BacklogSize
-from supervisor.db.queries.status import QueueDepth
-from supervisor.runtime.formatting import count, format_duration
+from supervisor.core.db.queries.backlog import BacklogSample, BacklogSize
+from supervisor.core.db.queries.status import QueueDepth
+from supervisor.core.runtime.formatting import count, format_duration
 
 _MIN_TREND_S: Final = 20.0
 _MAX_LATEST_SAMPLE_AGE_S: Final = 180.0

@@ -14,10 +14,10 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from supervisor.db.queries.status import QueueDepth
-from supervisor.features.queue_limits.queries import QueueSettings
-from supervisor.model.bottleneck import EXTRA_WORKER_SHORTAGE_TEXTS, Bottleneck
-from supervisor.model.claims import ServedQueues
+from supervisor.core.db.queries.status import QueueDepth
+from supervisor.core.features.queue_limits.queries import QueueSettings
+from supervisor.core.model.bottleneck import EXTRA_WORKER_SHORTAGE_TEXTS, Bottleneck
+from supervisor.core.model.claims import ServedQueues
 
 _MIN_BACKLOG_AGE_S: Final = 5.0
 _RATE_REACHED_SHARE: Final = 0.8

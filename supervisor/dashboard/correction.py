@@ -11,16 +11,16 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 from urllib.parse import quote_plus
 
-from supervisor.adapters.psycopg import PsycopgAdapter
-from supervisor.control.correction import Corrected, Correction
+from supervisor.core.adapters.psycopg import PsycopgAdapter
+from supervisor.core.control.correction import Corrected, Correction
+from supervisor.core.db.connections.dashboard_pool import Conn
+from supervisor.core.db.queries import operator as operator_sql
+from supervisor.core.model.payload import parse_json
+from supervisor.core.runtime.encryption import key_id_of
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.render import pretty_json
 from supervisor.dashboard.submissions import Answer, AppliedChange
-from supervisor.db.connections.dashboard_pool import Conn
-from supervisor.db.queries import operator as operator_sql
 from supervisor.errors import CannotDecrypt, InvalidJob
-from supervisor.model.payload import parse_json
-from supervisor.runtime.encryption import key_id_of
 
 _MAX_BYTES: Final = 32 * 1024
 

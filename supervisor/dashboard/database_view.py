@@ -3,10 +3,10 @@
 Always true: databases share none of these, so one that does not answer uses up nothing of another.
 """
 
+from supervisor.core.db.connections.dashboard_pool import DashboardPool
+from supervisor.core.settings import Settings
 from supervisor.dashboard.shared_answers import STATEMENT_TIMEOUT_S, SharedAnswers
 from supervisor.dashboard.trials import Trials
-from supervisor.db.connections.dashboard_pool import DashboardPool
-from supervisor.settings import Settings
 
 
 class DatabaseView:

@@ -11,11 +11,11 @@ from typing import Any
 
 from starlette.exceptions import HTTPException
 
+from supervisor.core.db.connections.link import TIMEOUT_SQLSTATES
+from supervisor.core.db.queries.operator import StatementRefused
+from supervisor.core.runtime.secrets import mask
 from supervisor.dashboard.render import Page
-from supervisor.db.connections.link import TIMEOUT_SQLSTATES
-from supervisor.db.queries.operator import StatementRefused
 from supervisor.errors import DatabaseUnavailable, SchemaMissing, SettingsInvalid, SupervisorError
-from supervisor.runtime.secrets import mask
 
 
 class RequestRefused(HTTPException):

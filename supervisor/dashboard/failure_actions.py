@@ -10,15 +10,15 @@ from dataclasses import asdict, replace
 from functools import partial
 from typing import Any, Final
 
-from supervisor.adapters.operation import Operation
-from supervisor.control import job_commands, paging
-from supervisor.control.selection import Selection
+from supervisor.core.adapters.operation import Operation
+from supervisor.core.control import job_commands, paging
+from supervisor.core.control.selection import Selection
+from supervisor.core.db.queries.failures import MAX_COUNTED, check_failure_id
 from supervisor.dashboard import actions, job_groups, parameters
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.job_results import JobsResult
 from supervisor.dashboard.submissions import Answer, Submission, log_command
 from supervisor.dashboard.trials import Trials
-from supervisor.db.queries.failures import MAX_COUNTED, check_failure_id
 from supervisor.errors import InvalidJob
 
 COMMANDS: Final = ("retry", "rehearse", "canary", "stop")

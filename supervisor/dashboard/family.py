@@ -10,8 +10,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from supervisor.adapters.operation import Operation
-from supervisor.features.follow_ups import queries
+from supervisor.core.adapters.operation import Operation
+from supervisor.core.features.follow_ups import queries
 
 _MAX_CHILDREN: Final = 10
 _MAX_ROWS: Final = 50

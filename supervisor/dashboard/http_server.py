@@ -20,14 +20,14 @@ from typing import Final
 
 import uvicorn
 
+from supervisor.core.runtime.log import get_logger
+from supervisor.core.runtime.platform.loops import on_stop_signals
+from supervisor.core.runtime.platform.windows import is_windows
+from supervisor.core.runtime.stop_signals import StopSignals
+from supervisor.core.settings import Settings
 from supervisor.dashboard import DEFAULT_PORT
 from supervisor.dashboard.app import Dashboard
 from supervisor.errors import SettingsInvalid
-from supervisor.runtime.log import get_logger
-from supervisor.runtime.platform.loops import on_stop_signals
-from supervisor.runtime.platform.windows import is_windows
-from supervisor.runtime.stop_signals import StopSignals
-from supervisor.settings import Settings
 
 _SHUTDOWN_TIMEOUT_S: Final = 2
 _KEEP_ALIVE_S: Final = 15

@@ -7,17 +7,17 @@ from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from typing import Final
 
-from supervisor.control import paging
-from supervisor.control.selection import QUEUED_SORTS, Selection
+from supervisor.core.control import paging
+from supervisor.core.control.selection import QUEUED_SORTS, Selection
+from supervisor.core.db.queries import status as status_sql
+from supervisor.core.db.queries.backlog import BacklogSize
+from supervisor.core.db.queries.depths import MAX_COUNTED
+from supervisor.core.db.queries.operator import StatementRefused
+from supervisor.core.runtime.formatting import count
 from supervisor.dashboard import backlog
 from supervisor.dashboard.pages.queues import read_queue_overview
 from supervisor.dashboard.shared_answers import SharedAnswers
-from supervisor.db.queries import status as status_sql
-from supervisor.db.queries.backlog import BacklogSize
-from supervisor.db.queries.depths import MAX_COUNTED
-from supervisor.db.queries.operator import StatementRefused
 from supervisor.errors import DatabaseUnavailable
-from supervisor.runtime.formatting import count
 
 UNKNOWN: Final = "?"
 _COUNTS_TTL_S: Final = 1.0

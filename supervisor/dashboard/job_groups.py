@@ -9,13 +9,13 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from supervisor.control import paging
-from supervisor.control.selection import Selection
+from supervisor.core.control import paging
+from supervisor.core.control.selection import Selection
+from supervisor.core.db.queries import dashboard as dashboard_sql
+from supervisor.core.db.queries.failures import without_numbers
 from supervisor.dashboard import versions
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.dashboard.submissions import PageOutdated, Submission
-from supervisor.db.queries import dashboard as dashboard_sql
-from supervisor.db.queries.failures import without_numbers
 
 MAX_PREVIEWED_JOBS: Final = 20_000
 _MAX_ERRORS: Final = 5  # of each kind

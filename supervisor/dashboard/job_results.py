@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import asdict, astuple, dataclass
 from typing import Final
 
-from supervisor.control import job_commands
+from supervisor.core.control import job_commands
 from supervisor.dashboard.submissions import Answer, AppliedChange
 
 JOB_COMMANDS: Final = {command.name.partition("-")[0]: command for command in job_commands.COMMANDS}

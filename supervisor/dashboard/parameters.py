@@ -3,9 +3,9 @@
 from collections.abc import Collection, Mapping
 from typing import Final
 
-from supervisor.control.paging import BatchCursor
+from supervisor.core.control.paging import BatchCursor
+from supervisor.core.model.result_ids import ResultId
 from supervisor.dashboard.error_pages import RequestRefused
-from supervisor.model.result_ids import ResultId
 
 _MAX_TEXT_CHARS: Final = 1_000
 _MAX_BIGINT: Final = 2**63 - 1

@@ -8,10 +8,10 @@ from datetime import UTC, datetime
 from math import ceil, floor, inf, log10
 from typing import Final, NamedTuple
 
+from supervisor.core.db.queries.backlog import BacklogSize
+from supervisor.core.db.queries.run_stats import DurationHistogram, Stats
+from supervisor.core.runtime.formatting import format_duration
 from supervisor.dashboard.backlog import format_backlog_size
-from supervisor.db.queries.backlog import BacklogSize
-from supervisor.db.queries.run_stats import DurationHistogram, Stats
-from supervisor.runtime.formatting import format_duration
 
 _DAY_S: Final = 86_400
 _TICKS_S: Final = (300, 900, 7_200, 21_600, 2 * _DAY_S, 7 * _DAY_S)

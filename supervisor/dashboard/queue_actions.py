@@ -9,22 +9,22 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
 
+from supervisor.core.db.connections.dashboard_pool import Conn
+from supervisor.core.features.cron import listing
+from supervisor.core.features.cron.api import pause_schedule, resume_schedule, run_schedule
+from supervisor.core.features.needs import queries as needs_sql
+from supervisor.core.features.needs.api import close_need, open_need
+from supervisor.core.features.paused_kinds import queries as paused_sql
+from supervisor.core.features.paused_kinds.api import pause_kind, resume_kind
+from supervisor.core.features.queue_limits import queries as queues_sql
+from supervisor.core.features.queue_limits.api import pause_queue, read_rate, resume_queue, set_queue, unset_queue
+from supervisor.core.runtime.formatting import rate
 from supervisor.dashboard import actions, versions
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.pages.schedules import describe_schedule
 from supervisor.dashboard.submissions import Answer, AppliedChange, Submission
-from supervisor.db.connections.dashboard_pool import Conn
 from supervisor.errors import InvalidJob, InvalidQueue, InvalidSchedule
-from supervisor.features.cron import listing
-from supervisor.features.cron.api import pause_schedule, resume_schedule, run_schedule
-from supervisor.features.needs import queries as needs_sql
-from supervisor.features.needs.api import close_need, open_need
-from supervisor.features.paused_kinds import queries as paused_sql
-from supervisor.features.paused_kinds.api import pause_kind, resume_kind
-from supervisor.features.queue_limits import queries as queues_sql
-from supervisor.features.queue_limits.api import pause_queue, read_rate, resume_queue, set_queue, unset_queue
 from supervisor.outbox.queries import operator as outbox_sql
-from supervisor.runtime.formatting import rate
 
 _REMOVED_LIMITS: Final = {"unlimit": "max_running", "unrate": "rate"}
 _LIMIT_NAMES: Final = {"max_running": "concurrency limit", "rate": "rate limit"}

@@ -2,7 +2,7 @@
 
 from typing import Final, NamedTuple
 
-from supervisor.db.queries.run_stats import MINUTE_S, QUARTER_HOUR_S, SIX_HOURS_S
+from supervisor.core.db.queries.run_stats import MINUTE_S, QUARTER_HOUR_S, SIX_HOURS_S
 
 
 class ChartRange(NamedTuple):

@@ -10,12 +10,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from supervisor.core.db.queries.operator import StatementRefused
 from supervisor.dashboard import csrf, versions
 from supervisor.dashboard.actions import named
 from supervisor.dashboard.error_pages import RequestRefused, page_for_error
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.submissions import ID_FIELD, UNSURE_FIELD, PageOutdated, Submission
-from supervisor.db.queries.operator import StatementRefused
 from supervisor.errors import DatabaseUnavailable
 
 TYPED_FIELDS: Final = {

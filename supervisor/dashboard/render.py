@@ -22,15 +22,15 @@ from markupsafe import Markup
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
-from supervisor.control.selection import CONDITIONS
+from supervisor.core.control.selection import CONDITIONS
+from supervisor.core.db.schema import job_columns
+from supervisor.core.runtime import formatting
+from supervisor.core.runtime.tracebacks import shorten_traceback
 from supervisor.dashboard import backlog, cookies, csrf, plots, versions
 from supervisor.dashboard.cookies import DASHBOARD_ROOT_SCOPE_KEY
 from supervisor.dashboard.navigation import NAV
 from supervisor.dashboard.ranges import RANGES
 from supervisor.dashboard.sparkline import spark
-from supervisor.db.schema import job_columns
-from supervisor.runtime import formatting
-from supervisor.runtime.tracebacks import shorten_traceback
 
 _DIRECTION_CHANGES: Final = re.compile("[\u061c\u200e\u200f\u202a-\u202e\u2066-\u2069]")
 _WORD_STARTS: Final = re.compile(r"(?<=[._/])(?=[^\W_])")

@@ -39,6 +39,7 @@ from starlette.responses import RedirectResponse, Response
 from starlette.routing import BaseRoute, Mount, Route
 from starlette.staticfiles import StaticFiles
 
+from supervisor.core.runtime.id_ranges import DEFAULT, id_range_of
 from supervisor.dashboard import cookies, flash, parameters
 from supervisor.dashboard.access import COOKIE, SESSION_S, AccessGuard
 from supervisor.dashboard.action_routes import ACTIONS, ActionRoute
@@ -65,7 +66,6 @@ from supervisor.dashboard.pages import (
 from supervisor.dashboard.render import Page, as_json, wants_json
 from supervisor.dashboard.submissions import Submission
 from supervisor.errors import SupervisorError
-from supervisor.runtime.id_ranges import DEFAULT, id_range_of
 
 PageEndpoint = Callable[[Request], Awaitable[Page]]
 Endpoint = Callable[[Request], Awaitable[Response]]

@@ -14,15 +14,15 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Final, NamedTuple
 
+from supervisor.core.db.connections.dashboard_pool import Conn
+from supervisor.core.features.cron import listing
+from supervisor.core.features.cron.api import set_schedule, unset_schedule
+from supervisor.core.features.cron.queries import Schedule
+from supervisor.core.model.cron import Timetable, read_timing
+from supervisor.core.runtime.durations import parse_seconds, parse_with_units
 from supervisor.dashboard import parameters
 from supervisor.dashboard.error_pages import RequestRefused
-from supervisor.db.connections.dashboard_pool import Conn
 from supervisor.errors import InvalidSchedule
-from supervisor.features.cron import listing
-from supervisor.features.cron.api import set_schedule, unset_schedule
-from supervisor.features.cron.queries import Schedule
-from supervisor.model.cron import Timetable, read_timing
-from supervisor.runtime.durations import parse_seconds, parse_with_units
 
 TIMING_COMMANDS: Final = ("set", "unset")
 

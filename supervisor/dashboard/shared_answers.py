@@ -15,15 +15,15 @@ from contextlib import asynccontextmanager
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from supervisor.adapters.operation import Operation
-from supervisor.adapters.psycopg import PsycopgAdapter
-from supervisor.control import paging
-from supervisor.control.selection import Selection
-from supervisor.db.connections.dashboard_pool import DashboardPool
-from supervisor.db.queries import dashboard as dashboard_sql
-from supervisor.db.queries import stuck as stuck_sql
+from supervisor.core.adapters.operation import Operation
+from supervisor.core.adapters.psycopg import PsycopgAdapter
+from supervisor.core.control import paging
+from supervisor.core.control.selection import Selection
+from supervisor.core.db.connections.dashboard_pool import DashboardPool
+from supervisor.core.db.queries import dashboard as dashboard_sql
+from supervisor.core.db.queries import stuck as stuck_sql
+from supervisor.core.runtime.log import LogThrottle, get_logger
 from supervisor.errors import SupervisorError
-from supervisor.runtime.log import LogThrottle, get_logger
 
 T = TypeVar("T")
 

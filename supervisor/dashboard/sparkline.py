@@ -9,7 +9,7 @@ from functools import lru_cache
 
 from markupsafe import Markup, escape
 
-from supervisor.runtime.formatting import format_duration
+from supervisor.core.runtime.formatting import format_duration
 
 _WIDTH, _HEIGHT = 120, 28
 

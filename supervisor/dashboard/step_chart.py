@@ -14,9 +14,9 @@ from typing import Final
 
 from markupsafe import Markup
 
-from supervisor.control.handler_steps import HandlerStep
-from supervisor.control.time_spent import Period, step_period
-from supervisor.db.schema.constants import TIMER_STEP
+from supervisor.core.control.handler_steps import HandlerStep
+from supervisor.core.control.time_spent import Period, step_period
+from supervisor.core.db.schema.constants import TIMER_STEP
 
 _WORK_ACTIVITIES: Final = ("step", "tries", "compensation", "failed")
 _MIN_WIDTH_PERCENT: Final = 0.8

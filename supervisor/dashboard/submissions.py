@@ -30,14 +30,14 @@ from typing import Any, Final
 from starlette.datastructures import QueryParams
 from starlette.requests import Request
 
+from supervisor.core.db.connections.dashboard_pool import Conn, acting_user
+from supervisor.core.db.queries import dashboard as dashboard_sql
+from supervisor.core.runtime.log import get_logger
 from supervisor.dashboard import csrf, versions
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.render import wants_json
 from supervisor.dashboard.shared_answers import SharedAnswers
-from supervisor.db.connections.dashboard_pool import Conn, acting_user
-from supervisor.db.queries import dashboard as dashboard_sql
 from supervisor.errors import DatabaseUnavailable, SupervisorError
-from supervisor.runtime.log import get_logger
 
 ID_FIELD: Final = "submission"
 UNSURE_FIELD: Final = "unsure"

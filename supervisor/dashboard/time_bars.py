@@ -8,7 +8,7 @@ from typing import Final
 
 from markupsafe import Markup
 
-from supervisor.control.time_spent import ACTIVITIES, Period, format_precise_duration
+from supervisor.core.control.time_spent import ACTIVITIES, Period, format_precise_duration
 
 _MIN_WIDTH_PERCENT: Final = 0.6  # so that a step of milliseconds shows beside a wait of days
 _RECT: Final = Markup('<rect class="in-{}" x="{:.2f}%" width="{:.2f}%" height="100%"><title>{} {}</title></rect>')

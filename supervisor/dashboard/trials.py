@@ -13,16 +13,16 @@ import asyncio
 from dataclasses import dataclass
 from typing import Any, Final
 
-from supervisor import rehearsal
-from supervisor.control.canary import POLL_INTERVAL_S, Canary
-from supervisor.control.job_commands import RetryJobs
-from supervisor.control.paging import BatchCursor
+from supervisor.core.control.canary import POLL_INTERVAL_S, Canary
+from supervisor.core.control.job_commands import RetryJobs
+from supervisor.core.control.paging import BatchCursor
+from supervisor.core.db.queries.failures import dead_kinds
+from supervisor.core.runtime.log import get_logger
+from supervisor.core.settings import Settings
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.shared_answers import SharedAnswers
-from supervisor.db.queries.failures import dead_kinds
 from supervisor.errors import SupervisorError
-from supervisor.runtime.log import get_logger
-from supervisor.settings import Settings
+from supervisor.tools import rehearsal
 
 REHEARSAL_SAMPLE_SIZE: Final = 20
 _CANARY_SHARE: Final = 0.01

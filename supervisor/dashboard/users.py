@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from supervisor.runtime.formatting import escaped
+from supervisor.core.runtime.formatting import escaped
 
 if TYPE_CHECKING:
     from starlette.requests import Request

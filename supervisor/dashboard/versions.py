@@ -15,8 +15,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from supervisor.db.connections.dashboard_pool import Conn
-from supervisor.db.queries import dashboard as dashboard_sql
+from supervisor.core.db.connections.dashboard_pool import Conn
+from supervisor.core.db.queries import dashboard as dashboard_sql
 
 Facts: TypeAlias = dict[str, dict[str, str]]
 """The facts of each thing, by its name."""

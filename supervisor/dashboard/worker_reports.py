@@ -7,10 +7,10 @@ from that row, not from the report.
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from supervisor.db.connections.dashboard_pool import Conn
-from supervisor.db.queries import dashboard as dashboard_sql
-from supervisor.db.queries import status as status_sql
-from supervisor.db.queries.dashboard import JobSummary, WorkerRow
+from supervisor.core.db.connections.dashboard_pool import Conn
+from supervisor.core.db.queries import dashboard as dashboard_sql
+from supervisor.core.db.queries import status as status_sql
+from supervisor.core.db.queries.dashboard import JobSummary, WorkerRow
 
 _JOBS_SHOWN: Final = 20
 _MAX_JOBS_LOOKED_UP: Final = 2_000

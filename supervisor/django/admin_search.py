@@ -12,12 +12,12 @@ from typing import Any, Final
 from django.db.models import Q, QuerySet
 from django.db.models.expressions import RawSQL
 
-from supervisor import adapters
-from supervisor.control import filter_choices, paging
-from supervisor.control.selection import STATUSES, Selection
-from supervisor.db.statements import queue_schema, render
+from supervisor.core import adapters
+from supervisor.core.control import filter_choices, paging
+from supervisor.core.control.selection import STATUSES, Selection
+from supervisor.core.db.statements import queue_schema, render
+from supervisor.core.model.result_ids import ResultId
 from supervisor.django.database import queue_connection
-from supervisor.model.result_ids import ResultId
 
 _HIGHEST_ID: Final = 2**63 - 1
 WINDOW: Final = 10_000

@@ -15,9 +15,9 @@ from typing import Final
 
 from django.db import DEFAULT_DB_ALIAS, connections
 
-from supervisor.adapters.django import conninfo_of
-from supervisor.db.queries.database_identity import DatabaseFacts, identify
-from supervisor.db.statements import queue_schema
+from supervisor.core.adapters.django import conninfo_of
+from supervisor.core.db.queries.database_identity import DatabaseFacts, identify
+from supervisor.core.db.statements import queue_schema
 from supervisor.django.database import LABEL, allows_queue, database_name, has_tenant_databases, queue_alias
 
 SHARING_REMEDY: Final = (

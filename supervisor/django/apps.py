@@ -31,11 +31,11 @@ class SupervisorConfig(AppConfig):
 
     def ready(self) -> None:
         """Register the system checks, and what is to follow each `migrate`, `flush`, request and connect."""
+        from supervisor.core.patches.django_flush import after_flush
+        from supervisor.core.patches.django_nesting import track_atomic_block_order
         from supervisor.django.checks import check_queue, check_schema
         from supervisor.django.schema import after_migrate, empty_queue
         from supervisor.django.surrounding import note_request
-        from supervisor.patches.django_flush import after_flush
-        from supervisor.patches.django_nesting import track_atomic_block_order
 
         checks.register(check_queue)
         checks.register(check_schema, checks.Tags.database)

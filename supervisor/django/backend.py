@@ -28,10 +28,17 @@ from django.conf import settings
 from django.db import connections
 from django.utils import timezone
 
-from supervisor import adapters
-from supervisor.client.enqueueing import enqueue
-from supervisor.db.queries import tasks as tasks_sql
-from supervisor.db.statements import queue_schema
+from supervisor.core import adapters
+from supervisor.core.client.enqueueing import enqueue
+from supervisor.core.db.queries import tasks as tasks_sql
+from supervisor.core.db.statements import queue_schema
+from supervisor.core.model.inherited import OWN_MARK, RESULT_ID_HEADER, UNFIT_CALL_HEADER, OwnMark
+from supervisor.core.model.job_timeout import COPIED_TIMEOUT_HEADERS
+from supervisor.core.model.keys import fill_keys, key_templates
+from supervisor.core.model.new_job import NewJob, job_options
+from supervisor.core.model.options import merge_handler_and_job_options
+from supervisor.core.model.payload import encode
+from supervisor.core.model.result_ids import SECRET_BYTES, ResultId, job_id_of
 from supervisor.django import backport
 from supervisor.django.declaration import JOB_OPTIONS, Task, options_of, parameters_of_task, with_checked_keys
 from supervisor.django.interface import (
@@ -46,13 +53,6 @@ from supervisor.django.one_database import check_task_database
 from supervisor.django.results import databases_of, is_readable, new_result, read, result_id, task_of
 from supervisor.django.surrounding import enqueue_alias
 from supervisor.errors import InvalidJob
-from supervisor.model.inherited import OWN_MARK, RESULT_ID_HEADER, UNFIT_CALL_HEADER, OwnMark
-from supervisor.model.job_timeout import COPIED_TIMEOUT_HEADERS
-from supervisor.model.keys import fill_keys, key_templates
-from supervisor.model.new_job import NewJob, job_options
-from supervisor.model.options import merge_handler_and_job_options
-from supervisor.model.payload import encode
-from supervisor.model.result_ids import SECRET_BYTES, ResultId, job_id_of
 
 
 class Backend(BaseTaskBackend):

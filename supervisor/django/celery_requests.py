@@ -11,10 +11,10 @@ from typing import Any, Final
 from django.conf import settings
 from django.db import connections
 
+from supervisor.core.patches.django_internals import is_test_block
 from supervisor.django.database import allows_queue
 from supervisor.django.settings import exported_variables
 from supervisor.django.surrounding import may_be_in_request
-from supervisor.patches.django_internals import is_test_block
 
 _SETTING: Final = "SUPERVISOR_CELERY_IN_REQUESTS"
 REMEDY: Final = (

@@ -34,9 +34,9 @@ from django.conf import settings as project
 from django.core.checks import CheckMessage, Error, Warning
 from django.db import connections
 
-from supervisor.adapters.django import compare_databases
-from supervisor.db.schema.migrate import InstalledSchema, check_version
-from supervisor.db.statements import queue_schema, statement
+from supervisor.core.adapters.django import compare_databases
+from supervisor.core.db.schema.migrate import InstalledSchema, check_version
+from supervisor.core.db.statements import queue_schema, statement
 from supervisor.django import settings
 from supervisor.django.aliases import SHARING_REMEDY, find_sharing_problem, sharing_problem_in_settings
 from supervisor.django.database import (
@@ -116,8 +116,8 @@ def _check_driver() -> list[CheckMessage]:
 
 
 def _check_settings() -> list[CheckMessage]:
-    from supervisor.settings import Settings
-    from supervisor.settings.environment import unknown_variable_warnings
+    from supervisor.core.settings import Settings
+    from supervisor.core.settings.environment import unknown_variable_warnings
 
     project_settings = settings.supervisor_settings()
     if not project_settings:
@@ -152,7 +152,7 @@ def _check_tasks() -> list[CheckMessage]:
 
 
 def _check_zones() -> list[CheckMessage]:
-    from supervisor.model.handler import registry
+    from supervisor.core.model.handler import registry
 
     zone = project.TIME_ZONE
     year = datetime.now(UTC).year
@@ -178,7 +178,7 @@ def check_address() -> list[CheckMessage]:
     connection = connections[worker_database() or queue_alias()]
     if connection.vendor != "postgresql" or not settings.has_own_database_url():
         return []
-    from supervisor.settings import Settings
+    from supervisor.core.settings import Settings
 
     try:
         url = Settings.load().database_url

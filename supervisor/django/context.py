@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from supervisor.core.model.job import Job
 from supervisor.django import interface
-from supervisor.model.job import Job
 
 if TYPE_CHECKING:
     PlainContext = interface.TaskContext[..., Any]

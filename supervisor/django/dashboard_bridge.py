@@ -20,7 +20,9 @@ from django.utils.crypto import salted_hmac
 from django.utils.encoding import iri_to_uri
 from starlette.types import Message, Scope
 
-from supervisor.adapters.django import conninfo_of, may_sign_tokens, without_password
+from supervisor.core.adapters.django import conninfo_of, may_sign_tokens, without_password
+from supervisor.core.runtime.tokens import TokenSource, follow_backend
+from supervisor.core.settings import Settings
 from supervisor.dashboard.app import UNCHECKED_SCOPE_KEY, Dashboard
 from supervisor.dashboard.cookies import DASHBOARD_ROOT_SCOPE_KEY
 from supervisor.dashboard.error_pages import RequestRefused
@@ -31,8 +33,6 @@ from supervisor.dashboard.submissions import change_recorder
 from supervisor.dashboard.users import DashboardUser
 from supervisor.django.dashboard_history import History
 from supervisor.errors import SettingsInvalid
-from supervisor.runtime.tokens import TokenSource, follow_backend
-from supervisor.settings import Settings
 
 _USERNAME_SCOPE_KEY: Final = "supervisor.username"
 

@@ -13,10 +13,10 @@ from typing import Any, Final
 from django.apps import apps
 from django.db import connections, router, transaction
 
+from supervisor.core.runtime.formatting import clean
+from supervisor.core.runtime.log import get_logger
 from supervisor.dashboard.submissions import AppliedChange
 from supervisor.django.models import Job, Queue, Schedule
-from supervisor.runtime.formatting import clean
-from supervisor.runtime.log import get_logger
 
 MAX_ENTRIES: Final = 200
 """How many objects of one request get their own entry. The others are only counted."""

@@ -20,11 +20,11 @@ from typing import Any, Final
 from django.apps import apps
 from django.db import DEFAULT_DB_ALIAS, connections, router
 
-from supervisor import adapters
-from supervisor.adapters.base import inline_job_db_alias
-from supervisor.db.queries import tasks as tasks_sql
-from supervisor.db.statements import queue_schema
-from supervisor.runtime.id_ranges import check_database_name
+from supervisor.core import adapters
+from supervisor.core.adapters.base import inline_job_db_alias
+from supervisor.core.db.queries import tasks as tasks_sql
+from supervisor.core.db.statements import queue_schema
+from supervisor.core.runtime.id_ranges import check_database_name
 
 LABEL: Final = "supervisor"
 """The label of this app."""

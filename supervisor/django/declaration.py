@@ -34,22 +34,22 @@ from typing import (
     overload,
 )
 
+from supervisor.core.model.job import Job
+from supervisor.core.model.keys import key_templates, template_arguments
+from supervisor.core.model.options import OPTIONS, DeclaredOptions, OptionScope, merge_options
+from supervisor.core.model.task_parameters import TaskParameters, own_signature
 from supervisor.django import backport, immediate, interface
 from supervisor.django.context import TaskContext
 from supervisor.errors import InvalidJob
-from supervisor.model.job import Job
-from supervisor.model.keys import key_templates, template_arguments
-from supervisor.model.options import OPTIONS, DeclaredOptions, OptionScope, merge_options
-from supervisor.model.task_parameters import TaskParameters, own_signature
 
 if TYPE_CHECKING:
-    from supervisor.model.backoff import Backoff, BackoffFunction
-    from supervisor.model.cron import Cron
-    from supervisor.model.handler import Handler
-    from supervisor.model.job_options import Enqueued, Seconds
-    from supervisor.model.new_job import NewJob
-    from supervisor.model.options import AfterFailed, OnConflict
-    from supervisor.model.retry_on import RetryOn
+    from supervisor.core.model.backoff import Backoff, BackoffFunction
+    from supervisor.core.model.cron import Cron
+    from supervisor.core.model.handler import Handler
+    from supervisor.core.model.job_options import Enqueued, Seconds
+    from supervisor.core.model.new_job import NewJob
+    from supervisor.core.model.options import AfterFailed, OnConflict
+    from supervisor.core.model.retry_on import RetryOn
 
     DjangoTask = interface.Task
 else:
@@ -166,7 +166,7 @@ class Task(DjangoTask[P, R]):
 
     def _as_handler(self) -> Handler[...]:
         """The handler that runs this task. Raises InvalidJob."""
-        from supervisor.model.handler import registry
+        from supervisor.core.model.handler import registry
 
         if self.overridden:
             raise InvalidJob("kind", "has options from using(): give the task itself, and its options as keywords")
@@ -286,9 +286,9 @@ def with_checked_keys(task: interface.Task[P, R]) -> interface.Task[P, R]:
 
 def declare(task: interface.Task[..., Any]) -> Handler[Any]:
     """Make a handler of *task*. Raises InvalidHandler."""
+    from supervisor.core.model.handler import handler
+    from supervisor.core.model.task_signature import DjangoTaskSignature
     from supervisor.django.running import handler_function  # a process that only enqueues needs no worker's code
-    from supervisor.model.handler import handler
-    from supervisor.model.task_signature import DjangoTaskSignature
 
     options = {name: value for name, value in options_of(task).items() if name in HANDLER_OPTIONS}
     run = handler_function(task)

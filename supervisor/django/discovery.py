@@ -29,12 +29,12 @@ from django.apps import AppConfig, apps
 from django.conf import settings
 from django.utils.module_loading import module_has_submodule
 
+from supervisor.core.model.finders import finders, settings_checks
+from supervisor.core.model.hooks import hooks
+from supervisor.core.model.parameters import call_of
+from supervisor.core.runtime.log import get_logger
 from supervisor.django.tasks_release import why_no_tasks
-from supervisor.model.finders import finders, settings_checks
-from supervisor.model.hooks import hooks
-from supervisor.model.parameters import call_of
-from supervisor.runtime.log import get_logger
-from supervisor.worker.starting.handler_import import failed_imports, import_handlers
+from supervisor.service.worker.starting.handler_import import failed_imports, import_handlers
 
 _NO_APPLICATION: Final = (
     "The settings send Celery's tasks here, but the project imports no application that reads them. Set "

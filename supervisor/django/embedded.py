@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import parse_qsl, urlsplit
 
-from supervisor.db.embedded.project_databases import root_of
-from supervisor.db.embedded.server import EmbeddedPostgres
+from supervisor.core.db.embedded.project_databases import root_of
+from supervisor.core.db.embedded.server import EmbeddedPostgres
 
 SERVER: Final = EmbeddedPostgres(quiet=True)
 

@@ -8,7 +8,7 @@ import django
 from django.apps import apps
 
 from supervisor.django.discovery import declare_celery_tasks, declare_tasks, import_tasks, import_urls
-from supervisor.worker.lifecycle import gevent_check
+from supervisor.service.worker.lifecycle import gevent_check
 
 if not apps.ready:
     django.setup()

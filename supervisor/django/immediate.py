@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Any, NoReturn
 
-from supervisor.model.job import Job
-from supervisor.model.run_services import LibraryTransactionFactory
+from supervisor.core.model.job import Job
+from supervisor.core.model.run_services import LibraryTransactionFactory
 
 
 def job_of(kind: str, queue: str) -> Job:
@@ -30,7 +30,9 @@ class ImmediateServices:
     will_roll_back = False
 
     def __init__(self, kind: str) -> None:
-        from supervisor.worker.frameworks.connections import atomic_blocks  # web processes need no code of workers
+        from supervisor.service.worker.frameworks.connections import (
+            atomic_blocks,  # web processes need no code of workers
+        )
 
         self._kind = kind
         self.result: object = None

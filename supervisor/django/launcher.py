@@ -32,10 +32,10 @@ import django
 from django.apps import apps
 from django.conf import ENVIRONMENT_VARIABLE, global_settings, settings
 
+from supervisor.core.runtime.log import get_logger
 from supervisor.django.settings import current_settings, settings_at_setup
 from supervisor.django.settings_changes import Change, Outline, apply, changes, copy_containers, outline
-from supervisor.runtime.log import get_logger
-from supervisor.worker.starting.preload_names import DJANGO_VARIABLE
+from supervisor.service.worker.starting.preload_names import DJANGO_VARIABLE
 
 _IMPORT_TIMEOUT_S: Final = 120.0
 _MAX_VARIABLE_LENGTH: Final = 30_000 if sys.platform == "win32" else 120_000  # of one environment variable

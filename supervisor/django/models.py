@@ -15,7 +15,7 @@ from typing import Any
 
 from django.db import models
 
-from supervisor.db.statements import queue_schema
+from supervisor.core.db.statements import queue_schema
 from supervisor.errors import SupervisorError
 
 

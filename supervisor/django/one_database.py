@@ -5,8 +5,8 @@ from typing import Final
 
 from django.db import connections
 
+from supervisor.core.model.job import Job
 from supervisor.errors import NotExactlyOnce
-from supervisor.model.job import Job
 
 current_atomic_block: Final[ContextVar[tuple[Job, str] | None]] = ContextVar("job_atomic", default=None)
 """The job and the alias of the block around the caller."""

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Final
 
-from supervisor.model.outcome import Reject, decisive_error
+from supervisor.core.model.outcome import Reject, decisive_error
 
 _LOGGERS: Final = ("django.tasks", "django_tasks")
 _is_rejection: Final = ContextVar("is_rejection", default=False)

@@ -15,9 +15,9 @@ from contextvars import ContextVar
 from dataclasses import fields
 from typing import TYPE_CHECKING, Any, Final, SupportsIndex, cast
 
+from supervisor.core.model.result_ids import job_id_of
 from supervisor.django import interface
 from supervisor.errors import ResultGone, ResultNotStored
-from supervisor.model.result_ids import job_id_of
 
 if TYPE_CHECKING:
     PlainResult = interface.TaskResult[..., Any]

@@ -30,14 +30,14 @@ from django.utils.module_loading import import_string
 
 import supervisor
 from supervisor import errors
+from supervisor.core.model.outcome import CLASS_PREFIX, RECEIVER_FAILED_NOTE, TIMEOUT_PREFIX, TRACEBACK_HEADER
+from supervisor.core.model.result_ids import ResultId
+from supervisor.core.model.steps import WAIT_STEP_KINDS
+from supervisor.core.patches.django_internals import set_return_value
+from supervisor.core.runtime.tracebacks import KEPT_START_CHARS
 from supervisor.django import result_class
 from supervisor.django.database import allows_queue, has_queue, needs_alias_in_ids, queue_alias
 from supervisor.django.interface import Task, TaskError, TaskResult, TaskResultStatus
-from supervisor.model.outcome import CLASS_PREFIX, RECEIVER_FAILED_NOTE, TIMEOUT_PREFIX, TRACEBACK_HEADER
-from supervisor.model.result_ids import ResultId
-from supervisor.model.steps import WAIT_STEP_KINDS
-from supervisor.patches.django_internals import set_return_value
-from supervisor.runtime.tracebacks import KEPT_START_CHARS
 
 _STATUS: Final = {
     "queued": TaskResultStatus.READY,

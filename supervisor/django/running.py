@@ -21,6 +21,13 @@ from typing import Any, Final
 from django.db import DEFAULT_DB_ALIAS, DatabaseError, connections
 from django.utils import timezone
 
+from supervisor.core.model.handler import Job, registry
+from supervisor.core.model.inherited import RESULT_ID_HEADER
+from supervisor.core.model.outcome import RECEIVER_FAILED_NOTE, Outcome, errors_in
+from supervisor.core.model.retry_on import apply_retry_rules
+from supervisor.core.model.transitions import JobEvent
+from supervisor.core.patches import django_internals
+from supervisor.core.runtime.secrets import mask_error
 from supervisor.django import backport, interface
 from supervisor.django.context import TaskContext
 from supervisor.django.database import queue_alias, worker_database
@@ -28,15 +35,8 @@ from supervisor.django.interface import Task, TaskError, TaskResult, TaskResultS
 from supervisor.django.rejections import quiet_if_rejected
 from supervisor.django.results import new_result
 from supervisor.errors import InvalidResult
-from supervisor.model.handler import Job, registry
-from supervisor.model.inherited import RESULT_ID_HEADER
-from supervisor.model.outcome import RECEIVER_FAILED_NOTE, Outcome, errors_in
-from supervisor.model.retry_on import apply_retry_rules
-from supervisor.model.transitions import JobEvent
-from supervisor.patches import django_internals
-from supervisor.runtime.secrets import mask_error
-from supervisor.worker.frameworks import frameworks
-from supervisor.worker.state.run import Run
+from supervisor.service.worker.frameworks import frameworks
+from supervisor.service.worker.state.run import Run
 
 _NO_HOOK_VALUES: Final[dict[str, Any]] = {}
 _senders: Final[dict[str, type]] = {}

@@ -26,14 +26,14 @@ from django.db.migrations.exceptions import IrreversibleError
 from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.operations.base import Operation
 
-from supervisor.adapters.django import conninfo_of
-from supervisor.db.queries.operator import connect, translate_database_errors
-from supervisor.db.schema import citus, migrate, naming
-from supervisor.db.schema.test_databases import delete_all_queue_data
-from supervisor.db.statements import queue_schema
+from supervisor.core.adapters.django import conninfo_of
+from supervisor.core.db.queries.operator import connect, translate_database_errors
+from supervisor.core.db.schema import citus, migrate, naming
+from supervisor.core.db.schema.test_databases import delete_all_queue_data
+from supervisor.core.db.statements import queue_schema
+from supervisor.core.runtime.id_ranges import check_ranges
 from supervisor.django.database import LABEL, allows_queue, database_name, needs_alias_in_ids
 from supervisor.errors import DatabaseUnavailable, SchemaTooNew, SettingsInvalid
-from supervisor.runtime.id_ranges import check_ranges
 
 FIRST_MIGRATION: Final = "0001_initial"
 _TIMEOUT_S: Final = 10.0

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from django.conf import settings
 
-PREFIX: Final = "SUPERVISOR_"  # not imported from supervisor.settings, which web processes do not need
+PREFIX: Final = "SUPERVISOR_"  # not imported from supervisor.core.settings, which web processes do not need
 
 
 exported_variables: Final[set[str]] = set()

@@ -29,9 +29,11 @@ from django.db import DEFAULT_DB_ALIAS, connections, router
 from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.recorder import MigrationRecorder
 
-from supervisor import adapters
-from supervisor.adapters.django import divert_tasks
-from supervisor.db.queries import tasks as tasks_sql
+from supervisor.core import adapters
+from supervisor.core.adapters.django import divert_tasks
+from supervisor.core.db.queries import tasks as tasks_sql
+from supervisor.core.patches.django_internals import is_test_block
+from supervisor.core.patches.django_nesting import Nesting, committed_aliases, nesting_of
 from supervisor.django.aliases import are_same_database
 from supervisor.django.database import (
     LABEL,
@@ -43,8 +45,6 @@ from supervisor.django.database import (
     was_served,
 )
 from supervisor.errors import InvalidJob
-from supervisor.patches.django_internals import is_test_block
-from supervisor.patches.django_nesting import Nesting, committed_aliases, nesting_of
 
 _thread_state: Final = threading.local()
 

@@ -16,10 +16,10 @@ from django.core.exceptions import AppRegistryNotReady
 from django.core.management import CommandError
 from django.db import connections
 
-from supervisor.adapters.django import conninfo_of, logs_in_only_through_django, may_sign_tokens, with_password_of
+from supervisor.core.adapters.django import conninfo_of, logs_in_only_through_django, may_sign_tokens, with_password_of
+from supervisor.core.runtime.address_setting import note_signed_by
 from supervisor.django import launcher
-from supervisor.runtime.address_setting import note_signed_by
-from supervisor.worker.starting.preload_names import DJANGO_VARIABLE
+from supervisor.service.worker.starting.preload_names import DJANGO_VARIABLE
 
 
 def check_login(alias: str) -> None:

@@ -20,15 +20,15 @@ from typing import Any
 
 from django.db import connections, transaction
 
-from supervisor.adapters.django import own_transaction
+from supervisor.core.adapters.django import own_transaction
+from supervisor.core.model.batch import Batch, first_job
+from supervisor.core.model.job import Job
+from supervisor.core.model.run_services import MarkableTransaction, TransactionInStep
+from supervisor.core.patches.django_internals import is_test_block
+from supervisor.core.patches.sql_text import ends_transaction, may_modify_data, text_of
 from supervisor.django.database import queue_alias, worker_database
 from supervisor.django.one_database import current_atomic_block, other_database_error
 from supervisor.errors import NotExactlyOnce
-from supervisor.model.batch import Batch, first_job
-from supervisor.model.job import Job
-from supervisor.model.run_services import MarkableTransaction, TransactionInStep
-from supervisor.patches.django_internals import is_test_block
-from supervisor.patches.sql_text import ends_transaction, may_modify_data, text_of
 
 
 @contextmanager

@@ -18,10 +18,10 @@ from typing import Final
 from django.apps import apps
 from django.conf import settings
 
+from supervisor.core.model.finders import DJANGO_HANDLERS
+from supervisor.core.runtime.log import get_logger
 from supervisor.django.discovery import is_in_site_packages
-from supervisor.model.finders import DJANGO_HANDLERS
-from supervisor.runtime.log import get_logger
-from supervisor.worker.starting.preload_names import PUT_DJANGO_FIRST
+from supervisor.service.worker.starting.preload_names import PUT_DJANGO_FIRST
 
 _DECORATOR: Final = re.compile(rb"^@(tasks\.|django_tasks\.|[\w.]*django[\w.]*\.)?task\b", re.MULTILINE)
 

@@ -10,12 +10,12 @@ import sys
 
 import uvloop
 
-from supervisor import metrics
+from supervisor.core import metrics
+from supervisor.core.runtime import exit_codes, log
+from supervisor.core.settings import Settings
 from supervisor.errors import SupervisorError
 from supervisor.outbox import process as roles
-from supervisor.runtime import exit_codes, log
-from supervisor.settings import Settings
-from supervisor.wire.handover import parent_gone, receive
+from supervisor.service.wire.handover import parent_gone, receive
 
 
 def main() -> int:

@@ -11,7 +11,7 @@ broker would deliver it again and again.
 Always true: an event is acknowledged only after its transaction was committed.
 
 Elsewhere: the brokers (driver.py, brokers/); an event's job (event_jobs.py); replays (parked_events.py); the
-process (process.py); consumers of your own (supervisor/client/inbox.py); retention (retention.py).
+process (process.py); consumers of your own (supervisor/core/client/inbox.py); retention (retention.py).
 """
 
 from __future__ import annotations
@@ -23,29 +23,29 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from supervisor.db.connections.link import DatabaseError, Link, first_line, in_transaction
-from supervisor.db.connections.refusals import is_transient_sqlstate
-from supervisor.db.queries import kinds as kinds_sql
+from supervisor.core.db.connections.link import DatabaseError, Link, first_line, in_transaction
+from supervisor.core.db.connections.refusals import is_transient_sqlstate
+from supervisor.core.db.queries import kinds as kinds_sql
+from supervisor.core.metrics import metrics
+from supervisor.core.runtime import encryption
+from supervisor.core.runtime.database_faults import (
+    with_cause,
+)
+from supervisor.core.runtime.lateness import Lateness, LatenessLimit
+from supervisor.core.runtime.log import LogThrottle, get_logger
+from supervisor.core.runtime.pauses import RetryDelays, wait_at_most
+from supervisor.core.runtime.secrets import mask
+from supervisor.core.settings import Settings
 from supervisor.errors import DatabaseUnavailable, InvalidJob
-from supervisor.metrics import metrics
 from supervisor.outbox.driver import Delivery, Subscriber
 from supervisor.outbox.event import BrokerDown, TopicDown
 from supervisor.outbox.event_jobs import EventJobs, as_parked
 from supervisor.outbox.parked_events import ParkedEvents, Subscriptions
 from supervisor.outbox.queries import inbox as inbox_sql
 from supervisor.outbox.retention import run_retention
-from supervisor.runtime import encryption
-from supervisor.runtime.database_faults import (
-    with_cause,
-)
-from supervisor.runtime.lateness import Lateness, LatenessLimit
-from supervisor.runtime.log import LogThrottle, get_logger
-from supervisor.runtime.pauses import RetryDelays, wait_at_most
-from supervisor.runtime.secrets import mask
-from supervisor.settings import Settings
 
 if TYPE_CHECKING:
-    from supervisor.db.connections.service_connection import ServiceConnection
+    from supervisor.core.db.connections.service_connection import ServiceConnection
 
 T = TypeVar("T")
 

@@ -25,11 +25,11 @@ from importlib.metadata import entry_points
 from typing import Final, Protocol, cast, runtime_checkable
 from urllib.parse import parse_qsl, unquote
 
+from supervisor.core.runtime import secrets
+from supervisor.core.runtime.package import install_extra_command
 from supervisor.errors import BrokerRefused
 from supervisor.outbox.brokers import BUILT_IN
 from supervisor.outbox.event import Event
-from supervisor.runtime import secrets
-from supervisor.runtime.package import install_extra_command
 
 GROUP: Final = "supervisor.brokers"
 

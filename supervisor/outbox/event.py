@@ -15,8 +15,8 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Final
 
-from supervisor.model.new_event import HEADER_NAME, HEADER_NAME_RULE
-from supervisor.model.payload import MAX_HEADERS_BYTES
+from supervisor.core.model.new_event import HEADER_NAME, HEADER_NAME_RULE
+from supervisor.core.model.payload import MAX_HEADERS_BYTES
 
 CONTENT_TYPE: Final = "application/json"
 _PREFIX: Final = "ce-"

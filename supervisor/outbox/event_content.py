@@ -15,8 +15,8 @@ import json
 from base64 import b64decode
 from typing import Any, Final
 
+from supervisor.core.model.payload import json_text
 from supervisor.errors import InvalidJob
-from supervisor.model.payload import json_text
 from supervisor.outbox.driver import Delivery, as_texts
 
 _STRUCTURED_CONTENT_TYPE: Final = "application/cloudevents+json"

@@ -8,9 +8,9 @@ import json
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from supervisor.core.model.new_job import NewJob
+from supervisor.core.model.payload import MAX_KEY_BYTES
 from supervisor.errors import InvalidJob
-from supervisor.model.new_job import NewJob
-from supervisor.model.payload import MAX_KEY_BYTES
 from supervisor.outbox.driver import Delivery
 from supervisor.outbox.event_content import decode_content
 from supervisor.outbox.queries.inbox import Parked

@@ -27,17 +27,17 @@ import time
 from collections.abc import Callable
 from typing import Any, Final
 
-from supervisor.db.connections.link import DatabaseError, Link, first_line
+from supervisor.core.db.connections.link import DatabaseError, Link, first_line
+from supervisor.core.runtime.database_faults import (
+    fault_of,
+)
+from supervisor.core.runtime.log import LogThrottle, get_logger
+from supervisor.core.runtime.pauses import wait_at_most
+from supervisor.core.runtime.version import VERSION
+from supervisor.core.settings import Settings
 from supervisor.errors import DatabaseUnavailable
 from supervisor.outbox.event_buffer import EventBuffer
 from supervisor.outbox.queries import relay as relay_sql
-from supervisor.runtime.database_faults import (
-    fault_of,
-)
-from supervisor.runtime.log import LogThrottle, get_logger
-from supervisor.runtime.pauses import wait_at_most
-from supervisor.runtime.version import VERSION
-from supervisor.settings import Settings
 
 _SAFE_LEASE_SHARE: Final = 0.85
 """A relay that cannot renew its lease gives up its parts after this share of the lease."""

@@ -3,7 +3,7 @@
 Elsewhere: the state (outbox/queries/operator.py); what the gauges mean (metrics/gauges.py).
 """
 
-from supervisor.metrics.gauges import GaugeValues
+from supervisor.core.metrics.gauges import GaugeValues
 from supervisor.outbox.queries.operator import OutboxState
 
 

@@ -16,17 +16,17 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Final, NamedTuple
 
-from supervisor.db.connections.link import DatabaseError, Link, first_line
-from supervisor.db.connections.refusals import is_transient_sqlstate
-from supervisor.db.connections.service_connection import ServiceConnection
-from supervisor.db.queries import kinds as kinds_sql
+from supervisor.core.db.connections.link import DatabaseError, Link, first_line
+from supervisor.core.db.connections.refusals import is_transient_sqlstate
+from supervisor.core.db.connections.service_connection import ServiceConnection
+from supervisor.core.db.queries import kinds as kinds_sql
+from supervisor.core.runtime import encryption
+from supervisor.core.runtime.log import LogThrottle, get_logger
 from supervisor.errors import DatabaseUnavailable, InvalidJob
 from supervisor.outbox.driver import Delivery
 from supervisor.outbox.event_jobs import NO_KIND_REASON, EventJobs, as_delivery
 from supervisor.outbox.queries import inbox as inbox_sql
 from supervisor.outbox.queries.inbox import ParkedEntry
-from supervisor.runtime import encryption
-from supervisor.runtime.log import LogThrottle, get_logger
 
 _PAGE_SIZE: Final = 1000
 _EVERY_S: Final = 3.0

@@ -20,21 +20,21 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final
 
-from supervisor.db.connections.link import DatabaseError, Link, first_line
-from supervisor.db.queries import citus as citus_sql
-from supervisor.db.queries import parent as parent_sql
-from supervisor.db.schema import naming
-from supervisor.db.schema.migrate import check_version
+from supervisor.core.db.connections.link import DatabaseError, Link, first_line
+from supervisor.core.db.queries import citus as citus_sql
+from supervisor.core.db.queries import parent as parent_sql
+from supervisor.core.db.schema import naming
+from supervisor.core.db.schema.migrate import check_version
+from supervisor.core.runtime import exit_codes
+from supervisor.core.runtime.log import LogThrottle, get_logger
+from supervisor.core.runtime.pauses import RetryDelays, wait_at_most
+from supervisor.core.settings import Settings
+from supervisor.core.settings.environment import read_secret
 from supervisor.errors import BrokerRefused, DatabaseUnavailable, SchemaMissing, SchemaTooNew
 from supervisor.outbox.consumer import Consumer
 from supervisor.outbox.driver import Address, Publisher, Subscriber, find_driver
 from supervisor.outbox.relay import Relay
 from supervisor.outbox.url_file import PublisherFromFile, SubscriberFromFile
-from supervisor.runtime import exit_codes
-from supervisor.runtime.log import LogThrottle, get_logger
-from supervisor.runtime.pauses import RetryDelays, wait_at_most
-from supervisor.settings import Settings
-from supervisor.settings.environment import read_secret
 
 _SCHEMA_MISSING_SQLSTATES: Final = ("42P01", "42703", "3F000")
 

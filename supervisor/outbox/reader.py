@@ -24,12 +24,12 @@ import time
 from dataclasses import dataclass
 from typing import Final
 
-from supervisor.db.connections.link import Link
+from supervisor.core.db.connections.link import Link
+from supervisor.core.settings import Settings
 from supervisor.errors import DatabaseUnavailable
 from supervisor.outbox.event import Event
 from supervisor.outbox.event_buffer import EventBuffer, OutboxPart
 from supervisor.outbox.queries import relay as relay_sql
-from supervisor.settings import Settings
 
 _MAX_LATE_ROWS: Final = 2000
 """The maximum number of late rows per read: those that were committed below a position that was already read."""

@@ -28,8 +28,16 @@ import time
 from collections.abc import Iterator
 from typing import Any, Final
 
-from supervisor.db.connections.link import DatabaseError, Link, first_line
-from supervisor.db.connections.listener import Listener
+from supervisor.core.db.connections.link import DatabaseError, Link, first_line
+from supervisor.core.db.connections.listener import Listener
+from supervisor.core.runtime.database_faults import (
+    with_cause,
+)
+from supervisor.core.runtime.lateness import Lateness, LatenessLimit
+from supervisor.core.runtime.log import LogThrottle, get_logger
+from supervisor.core.runtime.notify_throttle import NotifyThrottle
+from supervisor.core.runtime.pauses import wait_at_most
+from supervisor.core.settings import Settings
 from supervisor.errors import DatabaseUnavailable
 from supervisor.outbox.driver import Publisher
 from supervisor.outbox.event_buffer import EventBuffer
@@ -39,14 +47,6 @@ from supervisor.outbox.reader import Reader
 from supervisor.outbox.retention import run_retention
 from supervisor.outbox.sender import Sender
 from supervisor.outbox.writer import Writer
-from supervisor.runtime.database_faults import (
-    with_cause,
-)
-from supervisor.runtime.lateness import Lateness, LatenessLimit
-from supervisor.runtime.log import LogThrottle, get_logger
-from supervisor.runtime.notify_throttle import NotifyThrottle
-from supervisor.runtime.pauses import wait_at_most
-from supervisor.settings import Settings
 
 _BUSY_S: Final = 0.2
 _FIRST_PAUSE_S: Final = 0.002

@@ -8,12 +8,12 @@ Elsewhere: retention of jobs (parent/maintenance/retention.py).
 import asyncio
 from typing import Final, Literal
 
-from supervisor.db.chores import Chore
-from supervisor.db.connections.link import DatabaseError, Link, first_line
+from supervisor.core.db.chores import Chore
+from supervisor.core.db.connections.link import DatabaseError, Link, first_line
+from supervisor.core.runtime.log import LogThrottle, get_logger
+from supervisor.core.settings import Settings
 from supervisor.errors import DatabaseUnavailable
 from supervisor.outbox.queries import relay as relay_sql
-from supervisor.runtime.log import LogThrottle, get_logger
-from supervisor.settings import Settings
 
 _DAY_S: Final = 86400.0
 _MAX_BATCH_SIZE: Final = 1000

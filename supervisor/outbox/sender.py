@@ -32,14 +32,14 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
-from supervisor.db.connections.link import first_line
+from supervisor.core.db.connections.link import first_line
+from supervisor.core.runtime.log import LogThrottle, get_logger
+from supervisor.core.runtime.secrets import mask
+from supervisor.core.settings import Settings
 from supervisor.outbox.closed_topics import ClosedTopics
 from supervisor.outbox.driver import Publisher
 from supervisor.outbox.event import BrokerDown, Event, EventRefused, TopicDown
 from supervisor.outbox.event_buffer import EventBuffer
-from supervisor.runtime.log import LogThrottle, get_logger
-from supervisor.runtime.secrets import mask
-from supervisor.settings import Settings
 
 _FIRST_WINDOW: Final = 8
 _CONNECT_S: Final = 10.0

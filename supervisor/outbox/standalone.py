@@ -11,7 +11,7 @@ Always true: a probe asks neither the database nor the broker. The metrics conta
 (supervisor_ready, workers, leases), because alerts on those would mistake a relay for a supervisor. With
 SUPERVISOR_HEALTH_PORT=off there is no server, and nothing is written to the run directory.
 
-Elsewhere: the server (supervisor/runtime/health_server.py); the work itself (relay.py, consumer.py).
+Elsewhere: the server (supervisor/core/runtime/health_server.py); the work itself (relay.py, consumer.py).
 """
 
 from __future__ import annotations
@@ -25,19 +25,19 @@ from typing import Any, Final, Literal, Protocol
 
 import uvloop
 
-from supervisor import metrics
-from supervisor.db.connections.link import DatabaseError, Link, first_line
+from supervisor.core import metrics
+from supervisor.core.db.connections.link import DatabaseError, Link, first_line
+from supervisor.core.metrics.gauges import GaugeValues
+from supervisor.core.runtime.health_server import STALE_S, HealthServer
+from supervisor.core.runtime.lateness import Lateness
+from supervisor.core.runtime.log import LogThrottle, dropped_lines, get_logger
+from supervisor.core.runtime.systemd import Systemd
+from supervisor.core.runtime.version import VERSION
+from supervisor.core.settings import Settings
 from supervisor.errors import DatabaseUnavailable
-from supervisor.metrics.gauges import GaugeValues
 from supervisor.outbox import process as roles
 from supervisor.outbox.outbox_metrics import outbox_gauges
 from supervisor.outbox.queries import operator as outbox_sql
-from supervisor.runtime.health_server import STALE_S, HealthServer
-from supervisor.runtime.lateness import Lateness
-from supervisor.runtime.log import LogThrottle, dropped_lines, get_logger
-from supervisor.runtime.systemd import Systemd
-from supervisor.runtime.version import VERSION
-from supervisor.settings import Settings
 
 Role = Literal["relay", "consume"]
 NO_DATABASE: Final = "the database cannot be reached"

@@ -6,10 +6,10 @@ Always true: while the file is unreadable or its URL is unusable, the last usabl
 from collections.abc import Callable, Sequence
 from typing import Generic, TypeVar
 
+from supervisor.core.runtime.log import LogThrottle, get_logger
 from supervisor.errors import BrokerRefused
 from supervisor.outbox.driver import Address, Delivery, Publisher, Subscriber
 from supervisor.outbox.event import BrokerDown, Event, TopicDown
-from supervisor.runtime.log import LogThrottle, get_logger
 
 Client = TypeVar("Client", bound=Publisher | Subscriber)
 

@@ -19,16 +19,16 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Final
 
-from supervisor.db.connections.link import DatabaseError, Link, first_line
+from supervisor.core.db.connections.link import DatabaseError, Link, first_line
+from supervisor.core.metrics import metrics
+from supervisor.core.runtime.lateness import Lateness
+from supervisor.core.runtime.log import LogThrottle, get_logger
+from supervisor.core.runtime.secrets import mask
+from supervisor.core.settings import Settings
 from supervisor.errors import DatabaseUnavailable
-from supervisor.metrics import metrics
 from supervisor.outbox.event import Event
 from supervisor.outbox.event_buffer import EventBuffer
 from supervisor.outbox.queries import relay as relay_sql
-from supervisor.runtime.lateness import Lateness
-from supervisor.runtime.log import LogThrottle, get_logger
-from supervisor.runtime.secrets import mask
-from supervisor.settings import Settings
 
 _MAX_BATCH_SIZE: Final = 1000
 _MAX_ERROR_LENGTH: Final = 500

@@ -44,14 +44,14 @@ from pydantic_ai.models import Model, ModelRequestContext
 from pydantic_ai.tools import AgentDepsT, ToolDefinition
 from pydantic_ai.toolsets import AbstractToolset
 
+from supervisor.core.model.job import Job
+from supervisor.core.model.outcome import Cancel
+from supervisor.core.model.steps import StepName, Waiting, current_step, inside_workflow
+from supervisor.core.model.streams import MAX_CHUNK_BYTES, StreamWriter
+from supervisor.core.runtime.log import get_logger
+from supervisor.core.runtime.suggestions import retry_preview_command
 from supervisor.errors import InvalidStep, SignalTimeout
-from supervisor.model.job import Job
-from supervisor.model.outcome import Cancel
-from supervisor.model.steps import StepName, Waiting, current_step, inside_workflow
-from supervisor.model.streams import MAX_CHUNK_BYTES, StreamWriter
 from supervisor.pydantic_ai.workflow import Operation, Recorder, agent_run, recorder
-from supervisor.runtime.log import get_logger
-from supervisor.runtime.suggestions import retry_preview_command
 
 _MAX_QUOTED_CHARS: Final = 300
 _CHUNK_CHARS: Final = MAX_CHUNK_BYTES // 8

@@ -19,8 +19,8 @@ from anyio.lowlevel import RunVar
 from anyio.to_thread import current_default_thread_limiter
 from pydantic_ai import Agent
 
-from supervisor.runtime import log
-from supervisor.runtime.blocking_calls import CHECK_EVERY_S, ThreadWait, runs_with_own_thread
+from supervisor.core.runtime import log
+from supervisor.core.runtime.blocking_calls import CHECK_EVERY_S, ThreadWait, runs_with_own_thread
 
 _ANYIO_THREADS: Final = 40
 _MAX_IDLE_CHECKS: Final = 3

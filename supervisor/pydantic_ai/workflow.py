@@ -7,7 +7,7 @@
 Always true: an item, and so an idempotency key, belongs to one response. If a retry asks the model again, another call
 with the same id gets neither the recorded result nor the earlier approval.
 
-Elsewhere: the helper task and the branches (durable/calls/bridge.py).
+Elsewhere: the helper task and the branches (workflows/calls/bridge.py).
 """
 
 from __future__ import annotations
@@ -37,15 +37,15 @@ from pydantic_ai.models import Model
 from pydantic_ai.toolsets import AbstractToolset
 from pydantic_core import PydanticSerializationError
 
-from supervisor.durable.calls.bridge import CANCELLATION_MESSAGE, CONCURRENT_RUNS_MESSAGE, Bridge
-from supervisor.durable.calls.steps import WorkerSteps
+from supervisor.core.model.job import Job
+from supervisor.core.model.outcome import Retry
+from supervisor.core.model.steps import StepName, current_step
+from supervisor.core.runtime.causes import leaf_errors
 from supervisor.errors import InvalidStep
-from supervisor.model.job import Job
-from supervisor.model.outcome import Retry
-from supervisor.model.steps import StepName, current_step
 from supervisor.pydantic_ai.internals import with_clock
 from supervisor.pydantic_ai.tool_threads import thread_for_tool
-from supervisor.runtime.causes import leaf_errors
+from supervisor.workflows.calls.bridge import CANCELLATION_MESSAGE, CONCURRENT_RUNS_MESSAGE, Bridge
+from supervisor.workflows.calls.steps import WorkerSteps
 
 T = TypeVar("T")
 Body: TypeAlias = Callable[[], Awaitable[object]]

@@ -31,10 +31,10 @@ from typing import TYPE_CHECKING, Any, TypeVar, overload
 from sqlalchemy.orm import Session, scoped_session
 from sqlalchemy.util import await_only
 
-from supervisor.model.batch import Batch, first_job
-from supervisor.model.job import Job
-from supervisor.model.run_services import TransactionInStep
-from supervisor.patches import sqlalchemy_session
+from supervisor.core.model.batch import Batch, first_job
+from supervisor.core.model.job import Job
+from supervisor.core.model.run_services import TransactionInStep
+from supervisor.core.patches import sqlalchemy_session
 from supervisor.sqlalchemy.binding import SessionBinding
 from supervisor.sqlalchemy.claims import claim
 from supervisor.sqlalchemy.commits import Commits

@@ -26,12 +26,12 @@ from sqlalchemy import Connection, Engine, event
 from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.orm import Session
 
-from supervisor.adapters.step_writes import buffers
+from supervisor.core.adapters.step_writes import buffers
+from supervisor.core.model.job import Job
+from supervisor.core.model.steps import inside_step
+from supervisor.core.patches.sql_text import ends_transaction, may_modify_data
+from supervisor.core.patches.sqlalchemy_session import overriding_get_bind, private_attribute
 from supervisor.errors import NotExactlyOnce
-from supervisor.model.job import Job
-from supervisor.model.steps import inside_step
-from supervisor.patches.sql_text import ends_transaction, may_modify_data
-from supervisor.patches.sqlalchemy_session import overriding_get_bind, private_attribute
 from supervisor.sqlalchemy.dialect import BorrowedConnection
 from supervisor.sqlalchemy.uncommitted import has_changed_since, unflushed_changes
 

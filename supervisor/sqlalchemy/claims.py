@@ -14,8 +14,8 @@ from typing import Final
 from sqlalchemy import event
 from sqlalchemy.orm import Session
 
+from supervisor.core.model.steps import inside_step, inside_workflow
 from supervisor.errors import NotExactlyOnce
-from supervisor.model.steps import inside_step, inside_workflow
 
 _USES: Final = ("do_orm_execute", "before_attach", "before_flush", "before_commit")
 

@@ -21,7 +21,7 @@ from typing import Any, Final
 from sqlalchemy import event, inspect
 from sqlalchemy.orm import Session, SessionTransaction
 
-from supervisor.patches.sqlalchemy_session import replacing_commit_listeners
+from supervisor.core.patches.sqlalchemy_session import replacing_commit_listeners
 
 _END_EVENTS: Final = ("after_transaction_end", "after_soft_rollback")
 

@@ -26,7 +26,7 @@ from sqlalchemy.dialects.postgresql.psycopg import PGDialect_psycopg, PGDialectA
 from sqlalchemy.engine import URL
 from sqlalchemy.pool import NullPool
 
-from supervisor.patches.sqlalchemy_session import private_attribute, share_listeners
+from supervisor.core.patches.sqlalchemy_session import private_attribute, share_listeners
 
 _URL: Final = "postgresql+supervisor_job://"
 #: Execution options that would change the job's connection itself.

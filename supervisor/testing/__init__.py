@@ -13,16 +13,16 @@ Always true: payloads are encoded and decoded, and outcomes and retries are deci
 here commits, so the caller's rollback undoes everything.
 
 Elsewhere: how a handler is run (inline/); how `run` predicts the
-record (run.py); the statements (supervisor/db/queries/testing.py); the page for users (docs/testing.md).
+record (run.py); the statements (supervisor/core/db/queries/testing.py); the page for users (docs/testing.md).
 """
 
-from supervisor.inline.due_jobs import drain
-from supervisor.inline.hooks import provide
-from supervisor.inline.ran import Ran
-from supervisor.preflight.strictness import why_not_strict
+from supervisor.service.inline.due_jobs import drain
+from supervisor.service.inline.hooks import provide
+from supervisor.service.inline.ran import Ran
 from supervisor.testing.assertions import EnqueuedJob, assert_enqueued
 from supervisor.testing.run import run, run_async, run_job, run_job_async
 from supervisor.testing.survives import survives
+from supervisor.tools.preflight.strictness import why_not_strict
 
 __all__ = [
     "EnqueuedJob",

@@ -17,22 +17,22 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
-from supervisor.durable.journal.call import CANCELLED
-from supervisor.inline.due_jobs import Runs
-from supervisor.inline.job_services import ConnectionStore, services_on_connection
-from supervisor.model.outcome import Outcome
-from supervisor.model.steps import FOLLOW_UP_SOURCE_JOB_HEADER, current_step
-from supervisor.model.transitions import JobEvent
+from supervisor.core.model.outcome import Outcome
+from supervisor.core.model.steps import FOLLOW_UP_SOURCE_JOB_HEADER, current_step
+from supervisor.core.model.transitions import JobEvent
+from supervisor.service.inline.due_jobs import Runs
+from supervisor.service.inline.job_services import ConnectionStore, services_on_connection
+from supervisor.workflows.journal.call import CANCELLED
 
 if TYPE_CHECKING:
-    from supervisor.adapters import Adapter
-    from supervisor.db.queries.streams import StreamChange
-    from supervisor.durable.host import HostedRun
-    from supervisor.durable.queries.steps import StepNote, StoredStep, Wait, WaitAnswer
-    from supervisor.inline.perform import InlineRun
-    from supervisor.model.claims import ClaimedJob
-    from supervisor.model.new_job import NewJob
-    from supervisor.worker.services.shared_services import SharedServices
+    from supervisor.core.adapters import Adapter
+    from supervisor.core.db.queries.streams import StreamChange
+    from supervisor.core.model.claims import ClaimedJob
+    from supervisor.core.model.new_job import NewJob
+    from supervisor.service.inline.perform import InlineRun
+    from supervisor.service.worker.services.shared_services import SharedServices
+    from supervisor.workflows.host import HostedRun
+    from supervisor.workflows.queries.steps import StepNote, StoredStep, Wait, WaitAnswer
 
 AT_THE_END: Final = "after the end of the handler, before that is stored"
 

@@ -9,22 +9,22 @@ import json
 import time
 from typing import TYPE_CHECKING, Final, ParamSpec
 
-from supervisor.inline.job_services import InMemoryStore, services_without_database
-from supervisor.inline.perform import InlineRun
-from supervisor.inline.ran import Ran
-from supervisor.model.backoff import Backoff, jitter_range
-from supervisor.model.claims import ClaimedJob
-from supervisor.model.django_task import DjangoTask
-from supervisor.model.handler import BoundHandler
-from supervisor.model.job_options import check_int
-from supervisor.model.outcome import REJECTED, Outcome
-from supervisor.model.progress_timeout import PROGRESS_HEADER
-from supervisor.model.transitions import JobEvent, Status, apply
-from supervisor.runtime import encryption
-from supervisor.worker.results.result_writer import settlement_of
+from supervisor.core.model.backoff import Backoff, jitter_range
+from supervisor.core.model.claims import ClaimedJob
+from supervisor.core.model.django_task import DjangoTask
+from supervisor.core.model.handler import BoundHandler
+from supervisor.core.model.job_options import check_int
+from supervisor.core.model.outcome import REJECTED, Outcome
+from supervisor.core.model.progress_timeout import PROGRESS_HEADER
+from supervisor.core.model.transitions import JobEvent, Status, apply
+from supervisor.core.runtime import encryption
+from supervisor.service.inline.job_services import InMemoryStore, services_without_database
+from supervisor.service.inline.perform import InlineRun
+from supervisor.service.inline.ran import Ran
+from supervisor.service.worker.results.result_writer import settlement_of
 
 if TYPE_CHECKING:
-    from supervisor.model.new_job import NewJob
+    from supervisor.core.model.new_job import NewJob
 
 P = ParamSpec("P")
 

@@ -3,10 +3,10 @@
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from supervisor.model.annotations import inspect_signature
-from supervisor.model.finders import find_handler
-from supervisor.model.handler import BoundHandler, registry
-from supervisor.model.keys import Arguments, arguments_of_call
+from supervisor.core.model.annotations import inspect_signature
+from supervisor.core.model.finders import find_handler
+from supervisor.core.model.handler import BoundHandler, registry
+from supervisor.core.model.keys import Arguments, arguments_of_call
 
 
 class Target(NamedTuple):

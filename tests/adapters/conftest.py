@@ -3,7 +3,7 @@
 import pytest
 
 from supervisor import handler
-from supervisor.model.handler import Handler
+from supervisor.core.model.handler import Handler
 from tests.db.shared import db, shared_dbs
 from tests.support.library_fixtures import django_conn, engine, open_async, shop
 

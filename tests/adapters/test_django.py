@@ -14,10 +14,10 @@ from django.test import Client
 from django.test.utils import CaptureQueriesContext
 
 from supervisor import Enqueued, NewJob, enqueue, enqueue_many, publish, publish_many
-from supervisor.adapters import Adapter
+from supervisor.core.adapters import Adapter
+from supervisor.core.model.handler import Handler
+from supervisor.core.model.new_event import NewEvent
 from supervisor.errors import InvalidEvent, InvalidJob, SchemaMissing, UniqueConflict
-from supervisor.model.handler import Handler
-from supervisor.model.new_event import NewEvent
 from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.libraries import both

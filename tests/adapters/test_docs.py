@@ -13,7 +13,7 @@ from sqlalchemy import Engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 from supervisor import handler
-from supervisor.model.handler import _registry
+from supervisor.core.model.handler import _registry
 from tests.support.database import Database
 from tests.support.libraries import Async, address
 from tests.support.packages import psycopg2

@@ -34,6 +34,8 @@ from supervisor import (
     signal,
     stream_of,
 )  # fmt: skip
+from supervisor.core.model.new_event import NewEvent
+from supervisor.core.model.new_job import NewJob
 from supervisor.errors import (
     CannotWait,
     InvalidEvent,
@@ -47,8 +49,6 @@ from supervisor.errors import (
 )  # fmt: skip
 from supervisor.kinds import end_quarantine, pause_kind, paused_kinds, resume_kind
 from supervisor.limits import set_key_limit
-from supervisor.model.new_event import NewEvent
-from supervisor.model.new_job import NewJob
 from supervisor.needs import close_need, needs, open_need
 from supervisor.queues import pause_queue, queue_settings, resume_queue, set_queue, unset_queue
 from supervisor.schedules import (

@@ -7,11 +7,11 @@ from flask_sqlalchemy import SQLAlchemy
 from sqlalchemy import text
 
 from supervisor import AsyncJob, Job, SyncJob, middleware
+from supervisor.core.model.hooks import hooks
 from supervisor.flask import use_app
-from supervisor.model.hooks import hooks
 from supervisor.testing import provide
-from tests.durable.stage import db, shared_dbs, stage  # noqa: F401
 from tests.support.libraries import url
+from tests.workflows.stage import db, shared_dbs, stage  # noqa: F401
 
 # ruff: noqa: F811 - the fixtures
 

@@ -13,8 +13,8 @@ from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from supervisor import Batch, Job, handler
+from supervisor.core.patches.sql_text import ends_transaction, may_modify_data
 from supervisor.errors import InvalidStep
-from supervisor.patches.sql_text import ends_transaction, may_modify_data
 from supervisor.sqlalchemy import job_session
 from supervisor.testing import drain
 from tests.support import session_handlers as kinds

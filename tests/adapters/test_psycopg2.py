@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 
 from supervisor import Job, NewJob, cancel_jobs, enqueue, enqueue_many, handler, inbox, result_of
-from supervisor.adapters.base import Adapter
+from supervisor.core.adapters.base import Adapter
+from supervisor.core.model import handler as handler_module
 from supervisor.errors import CannotWait, InvalidJob, JobCancelled, SchemaMissing, UniqueConflict
-from supervisor.model import handler as handler_module
 from supervisor.testing import drain, survives
 from tests.db.shared import shares_db
 from tests.support.database import Database

@@ -10,8 +10,8 @@ from sqlalchemy.orm import Session
 from supervisor import AsyncJob, Job, SyncJob, handler, workflow
 from supervisor.errors import NotExactlyOnce
 from supervisor.sqlalchemy import job_session
-from tests.durable.stage import stage  # noqa: F401
 from tests.support.library_fixtures import django_conn, engine, shop  # noqa: F401
+from tests.workflows.stage import stage  # noqa: F401
 
 # ruff: noqa: F811 - the fixtures
 

@@ -7,10 +7,10 @@ from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession, async_scoped_s
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session, sessionmaker
 
 from supervisor import Enqueued, NewJob, enqueue, enqueue_many, publish, publish_many
-from supervisor.adapters import Adapter
+from supervisor.core.adapters import Adapter
+from supervisor.core.model.handler import Handler
+from supervisor.core.model.new_event import NewEvent
 from supervisor.errors import InvalidJob, SchemaMissing, UniqueConflict
-from supervisor.model.handler import Handler
-from supervisor.model.new_event import NewEvent
 from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.libraries import Async, both

@@ -1,6 +1,6 @@
 """The application of long_tasks.py, in workers that take its empty tasks for short however slow the machine is."""
 
-from supervisor.worker.state import claim_size
+from supervisor.service.worker.state import claim_size
 from tests.celery.long_tasks import app
 
 __all__ = ["app"]

@@ -5,7 +5,7 @@ import json
 import pytest
 from celery import chord, group
 
-from supervisor.adapters.psycopg import PsycopgAdapter
+from supervisor.core.adapters.psycopg import PsycopgAdapter
 from tests.celery import shop
 from tests.celery.helpers import APP, PATIENCE_S
 

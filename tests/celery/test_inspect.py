@@ -14,7 +14,7 @@ from kombu import Connection
 
 from supervisor import enqueue, retry_jobs
 from supervisor.celery import inspection, internals, queues
-from supervisor.runtime import encryption
+from supervisor.core.runtime import encryption
 from tests.celery import shop
 from tests.celery.helpers import APP, PATIENCE_S, job_of
 from tests.celery.test_sending import application

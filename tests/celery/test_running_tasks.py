@@ -10,8 +10,8 @@ import pytest
 from celery.exceptions import TaskRevokedError, TimeLimitExceeded
 
 from supervisor import cancel_jobs, enqueue
-from supervisor.runtime import exit_codes
-from supervisor.runtime.stop_budget import KILL_AFTER_DRAIN_S
+from supervisor.core.runtime import exit_codes
+from supervisor.core.runtime.stop_budget import KILL_AFTER_DRAIN_S
 from tests.celery import long_tasks as tasks
 from tests.celery import shop
 from tests.celery.helpers import PATIENCE_S, job_of, noted

@@ -8,7 +8,7 @@ from celery.exceptions import NotRegistered, TaskRevokedError, WorkerLostError
 from cryptography.fernet import Fernet
 
 from supervisor import enqueue
-from supervisor.runtime import encryption
+from supervisor.core.runtime import encryption
 from tests.celery import shop
 from tests.celery.helpers import APP, PATIENCE_S, command, job_of, noted
 from tests.support.waiting import wait_until

@@ -19,8 +19,8 @@ from kombu.exceptions import OperationalError
 from bench.tools.ports import free_port
 from supervisor import correct_job
 from supervisor.celery import idle_tasks, pool_size, transport
-from supervisor.runtime import encryption, exit_codes
-from supervisor.runtime.platform.cgroup import usable_cpus
+from supervisor.core.runtime import encryption, exit_codes
+from supervisor.core.runtime.platform.cgroup import usable_cpus
 from tests.celery import shop, stateful
 from tests.celery.helpers import APP, PATIENCE_S, command, job_of, noted
 from tests.support.service import ROOT, Service

@@ -10,8 +10,8 @@ from flask import current_app
 
 from supervisor import enqueue, on_worker_start
 from supervisor.celery.signature import signature_of
-from supervisor.model.hooks import hooks
-from supervisor.model.parameters import parameters_of
+from supervisor.core.model.hooks import hooks
+from supervisor.core.model.parameters import parameters_of
 from tests.celery.helpers import command
 
 SURPLUS = json.dumps({"args": [7], "kwargs": {"request_id": "r1"}})

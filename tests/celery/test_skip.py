@@ -11,9 +11,9 @@ from cryptography.fernet import Fernet
 from psycopg.conninfo import conninfo_to_dict
 
 from supervisor.celery import store
-from supervisor.runtime.encryption import Keyring
-from tests.cron.test_cli import cli  # noqa: F401
-from tests.cron.test_skip import skip
+from supervisor.core.runtime.encryption import Keyring
+from tests.features.cron.test_cli import cli  # noqa: F401
+from tests.features.cron.test_skip import skip
 from tests.support import logins
 
 # ruff: noqa: F811 - the fixture

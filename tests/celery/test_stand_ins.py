@@ -10,7 +10,7 @@ from kombu.exceptions import OperationalError
 
 from bench.tools.redis_server import redis_server
 from supervisor.celery.worker_stand_in import WorkerStandIn
-from supervisor.runtime import this_worker
+from supervisor.core.runtime import this_worker
 from tests.celery import shop
 from tests.celery.helpers import PATIENCE_S
 from tests.celery.test_sending import application

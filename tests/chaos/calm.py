@@ -16,7 +16,7 @@ from typing import Any, Final
 
 import psycopg
 
-from supervisor.db.queries.gates import of_job
+from supervisor.core.db.queries.gates import of_job
 from tests.support.database import Database
 
 STILL_S: Final = 45.0

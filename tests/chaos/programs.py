@@ -2,7 +2,7 @@
 
 A step may be called again only after a run whose session was closed: its worker died, or its lease passed.
 
-Elsewhere: the programs and their judge (tests/durable/programs).
+Elsewhere: the programs and their judge (tests/workflows/programs).
 """
 
 import threading
@@ -11,11 +11,11 @@ from itertools import count
 
 import psycopg
 
-from tests.durable.programs.figures import Figures
-from tests.durable.programs.generate import generate
-from tests.durable.programs.judge import judge
-from tests.durable.programs.served import Batch
-from tests.durable.programs.source import source
+from tests.workflows.programs.figures import Figures
+from tests.workflows.programs.generate import generate
+from tests.workflows.programs.judge import judge
+from tests.workflows.programs.served import Batch
+from tests.workflows.programs.source import source
 
 _AT_ONCE = 4
 _LOOK_S = 0.25

@@ -24,7 +24,7 @@ from tests.support.proxy import Proxy
 from tests.support.servers import Server
 from tests.support.service import Service
 
-_HANDLERS = "tests.chaos.handlers,tests.chaos.imported,tests.durable.programs.handlers"
+_HANDLERS = "tests.chaos.handlers,tests.chaos.imported,tests.workflows.programs.handlers"
 _READY_WITHIN_S = 60
 
 

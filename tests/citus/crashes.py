@@ -15,7 +15,7 @@ import pytest
 from bench.tools.citus import Member
 from bench.tools.service import BenchService
 from supervisor import enqueue, inbox, publish, send, signal
-from supervisor.db.schema.migrate import migrate
+from supervisor.core.db.schema.migrate import migrate
 from tests.citus.handlers import WRITES
 from tests.support.waiting import wait_until
 

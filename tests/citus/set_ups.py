@@ -16,12 +16,12 @@ from psycopg_pool import AsyncConnectionPool
 
 from bench.tools.citus import Member
 from supervisor import CitusNode, enqueue, node_connection, node_of
-from supervisor.db.schema import roles
-from supervisor.db.schema.citus import drop_queue_sql
-from supervisor.db.schema.migrate import migrate
-from supervisor.db.schema.script import script
+from supervisor.core.db.schema import roles
+from supervisor.core.db.schema.citus import drop_queue_sql
+from supervisor.core.db.schema.migrate import migrate
+from supervisor.core.db.schema.script import script
+from supervisor.core.runtime import exit_codes
 from supervisor.errors import CitusUnsupported, NodeUnknown, SchemaMissing
-from supervisor.runtime import exit_codes
 from tests.support.service import ROOT
 
 EAGER = "-c citus.enable_schema_based_sharding=on -c citus.use_citus_managed_tables=on"

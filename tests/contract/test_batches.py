@@ -2,7 +2,7 @@
 
 import pytest
 
-from supervisor.model.claims import SUSPECTS
+from supervisor.core.model.claims import SUSPECTS
 from supervisor.queues import set_queue
 from tests.contract.table import BATCH
 from tests.process.apart import wait_status

@@ -7,8 +7,8 @@ from datetime import timedelta
 import pytest
 
 from supervisor import cancel_jobs, forecast, result_of
+from supervisor.core.runtime import exit_codes
 from supervisor.errors import ResultNotStored
-from supervisor.runtime import exit_codes
 from tests.contract.conftest import HANDLERS
 from tests.process.apart import DEADLINE_S, wait_status
 from tests.support.jobs import keep_sweeps_out

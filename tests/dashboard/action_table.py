@@ -5,9 +5,9 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from supervisor import NewEvent
-from supervisor.durable.queries.steps import Wait
-from supervisor.features.needs.api import close_need
+from supervisor.core.features.needs.api import close_need
 from supervisor.schedules import add_schedule
+from supervisor.workflows.queries.steps import Wait
 from tests.dashboard.test_durable_waiting import awaiting
 from tests.dashboard.test_outbox import park
 from tests.support.database import Database

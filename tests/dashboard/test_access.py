@@ -10,8 +10,8 @@ from typing import Any
 import httpx
 import pytest
 
+from supervisor.core.runtime import exit_codes
 from supervisor.dashboard.headers import HEADERS
-from supervisor.runtime import exit_codes
 from tests.support import warm
 from tests.support.browser import Browser
 from tests.support.dashboard import Dashboard
@@ -61,7 +61,7 @@ def test_a_missing_package_is_reported_with_the_command_that_brings_it(db: Datab
     hidden = (
         "import sys; sys.modules.update(starlette=None, uvicorn=None)\n"
         "sys.argv = ['supervisor', *sys.argv[1:]]\n"
-        "from supervisor.cli.app import main; main()\n"
+        "from supervisor.tools.cli.app import main; main()\n"
     )
     for command in ("dashboard", "run"):
         env = Service(db, dashboard_port="auto").env

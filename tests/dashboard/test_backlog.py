@@ -6,14 +6,14 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from supervisor.core.db.queries import backlog as backlog_sql
+from supervisor.core.db.queries import depths as depths_sql
+from supervisor.core.db.queries import status as status_sql
+from supervisor.core.db.queries.backlog import BacklogSample, BacklogSize
+from supervisor.core.db.queries.depths import Depth, Depths
+from supervisor.core.db.queries.status import ParentRow, QueueDepth, kinds_that_cannot_start
 from supervisor.dashboard import backlog
-from supervisor.db.queries import backlog as backlog_sql
-from supervisor.db.queries import depths as depths_sql
-from supervisor.db.queries import status as status_sql
-from supervisor.db.queries.backlog import BacklogSample, BacklogSize
-from supervisor.db.queries.depths import Depth, Depths
-from supervisor.db.queries.status import ParentRow, QueueDepth, kinds_that_cannot_start
-from supervisor.parent.reporting.metrics_refresh import MetricsRefresh
+from supervisor.service.parent.reporting.metrics_refresh import MetricsRefresh
 from tests.support.backlog import add_due, record
 from tests.support.jobs import dead, enqueue
 from tests.support.waiting import wait_slowly

@@ -2,9 +2,9 @@
 
 import pytest
 
+from supervisor.core.db.queries.status import QueueDepth
+from supervisor.core.features.queue_limits import queries as queues_sql
 from supervisor.dashboard.bottlenecks import cause_of
-from supervisor.db.queries.status import QueueDepth
-from supervisor.features.queue_limits import queries as queues_sql
 from tests.dashboard.test_backlog import words
 from tests.support import pacing_handlers
 from tests.support.jobs import enqueue

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from selenium.webdriver.common.keys import Keys
 
-from tests.cron.test_sql import declare, entry
+from tests.features.cron.test_sql import declare, entry
 from tests.support.browser import PHONE, WIDE, Browser
 from tests.support.dashboard import Dashboard
 from tests.support.database import Database

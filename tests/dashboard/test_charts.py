@@ -5,9 +5,9 @@ from math import inf
 
 from selenium.webdriver.common.keys import Keys
 
+from supervisor.core.db.queries.run_stats import DurationHistogram, Stats
 from supervisor.dashboard import plots
 from supervisor.dashboard.ranges import RANGES
-from supervisor.db.queries.run_stats import DurationHistogram, Stats
 from tests.support.browser import Browser
 from tests.support.dashboard import Dashboard
 from tests.support.database import Database

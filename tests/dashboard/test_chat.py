@@ -10,10 +10,10 @@ import sys
 import pytest
 
 from bench.tools.ports import free_port
-from tests.durable.test_docs import ROOT, environment
 from tests.support.browser import CANARY, PHONE
 from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
+from tests.workflows.test_docs import ROOT, environment
 
 pytestmark = pytest.mark.slow
 

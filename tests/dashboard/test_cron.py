@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from datetime import datetime
 
-from tests.cron.test_sql import declare, entry
+from tests.features.cron.test_sql import declare, entry
 from tests.support.browser import Browser
 from tests.support.dashboard import Dashboard
 from tests.support.database import Database

@@ -8,7 +8,7 @@ import pytest
 from supervisor.dashboard.navigation import NAV
 from supervisor.dashboard.pages.schedules import MAX_SHOWN
 from supervisor.schedules import add_schedule, pause_schedule, set_schedule
-from tests.cron.test_sql import declare, entry
+from tests.features.cron.test_sql import declare, entry
 from tests.support.browser import PHONE
 from tests.support.jobs import enqueue
 

@@ -1,9 +1,9 @@
 """What people see of a job's journal, in the shell and on its page."""
 
-from tests.durable.test_repair import ORIGIN, dead_with
-from tests.durable.test_waiting_jobs import ends, waiting
 from tests.e2e.test_cli import Cli
 from tests.support.queue import Holder
+from tests.workflows.test_repair import ORIGIN, dead_with
+from tests.workflows.test_waiting_jobs import ends, waiting
 
 SHOWN = (
     {"name": "bookkeeping", "kind": "branch", "state": "done"},

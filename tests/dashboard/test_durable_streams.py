@@ -13,9 +13,9 @@ from fastapi.responses import HTMLResponse, StreamingResponse
 from bench.tools.ports import free_port
 from supervisor import Results, event_response
 from supervisor.errors import InvalidJob
-from tests.durable.test_streams import Writer, chunks
 from tests.support.pages import examples
 from tests.support.waiting import wait_until
+from tests.workflows.test_streams import Writer, chunks
 
 
 class Site:

@@ -6,13 +6,13 @@ import re
 import httpx
 import pytest
 
-from supervisor import adapters, cancel_jobs
-from supervisor.db.queries import status as status_sql
-from supervisor.durable.queries.steps import StepNote, StoredStep, Wait, await_steps, store_steps_sync
+from supervisor import cancel_jobs
+from supervisor.core import adapters
+from supervisor.core.db.queries import status as status_sql
+from supervisor.core.features.needs.api import close_need
+from supervisor.core.runtime import encryption
 from supervisor.errors import InvalidJob
-from supervisor.features.needs.api import close_need
-from supervisor.runtime import encryption
-from tests.durable.test_waiting_jobs import running, waiting
+from supervisor.workflows.queries.steps import StepNote, StoredStep, Wait, await_steps, store_steps_sync
 from tests.e2e.test_cli import Cli
 from tests.e2e.test_encryption import KEY, OTHER
 from tests.support.browser import CANARY, PHONE
@@ -20,6 +20,7 @@ from tests.support.gates import gated, look
 from tests.support.jobs import enqueue, job
 from tests.support.queue import Holder
 from tests.support.waiting import wait_until
+from tests.workflows.test_waiting_jobs import running, waiting
 
 HANDLERS = "tests.dashboard.waiting_handlers"
 ODD = f"a%41 +\"'><script>window.{CANARY}=1</script>\n\u202e/é"

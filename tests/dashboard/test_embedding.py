@@ -15,9 +15,9 @@ import httpx
 import pytest
 
 from bench.tools.ports import free_port
+from supervisor.core.runtime import exit_codes
 from supervisor.dashboard import dashboard_app
 from supervisor.errors import SettingsInvalid
-from supervisor.runtime import exit_codes
 from supervisor.settings import Settings
 from tests.support import proc, warm
 from tests.support.browser import Browser
@@ -56,7 +56,7 @@ def test_the_parent_does_not_load_the_dashboard(db: Database, service: Callable[
         loaded = _mapped(process.pid) + proc.command_line(process.pid)
         assert ("supervisor.dashboard" in loaded) == (process.pid == child)
     done = subprocess.run(
-        [sys.executable, "-c", "import sys, supervisor.parent.service; print([n for n in sys.modules if n in "
+        [sys.executable, "-c", "import sys, supervisor.service.parent.service; print([n for n in sys.modules if n in "
          "('starlette', 'jinja2', 'uvicorn') or n.startswith('supervisor.dashboard')])"],
         cwd=ROOT, capture_output=True, text=True, check=True,
     )  # fmt: skip

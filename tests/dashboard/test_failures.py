@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from supervisor.db.queries.failures import MAX_COUNTED
+from supervisor.core.db.queries.failures import MAX_COUNTED
 from tests.support.browser import PHONE, Browser
 from tests.support.dashboard import Dashboard
 from tests.support.database import Database

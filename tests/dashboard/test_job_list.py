@@ -5,10 +5,10 @@ import re
 
 import pytest
 
-from supervisor.adapters.psycopg import PsycopgAdapter
-from supervisor.control import filter_choices, paging
-from supervisor.control.selection import select, status_choices
-from supervisor.db.queries.depths import MAX_COUNTED, PLANS
+from supervisor.core.adapters.psycopg import PsycopgAdapter
+from supervisor.core.control import filter_choices, paging
+from supervisor.core.control.selection import select, status_choices
+from supervisor.core.db.queries.depths import MAX_COUNTED, PLANS
 from tests.dashboard.test_many_rows import OWN_SCANS, expected
 from tests.support.browser import PHONE, WIDE
 from tests.support.gates import look

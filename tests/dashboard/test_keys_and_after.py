@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from supervisor.durable.queries.steps import Wait
+from supervisor.workflows.queries.steps import Wait
 from tests.support.browser import Browser
 from tests.support.dashboard import Dashboard
 from tests.support.database import Database

@@ -14,14 +14,14 @@ from typing import Any, Final
 import psycopg
 import pytest
 
-from supervisor.adapters.psycopg import PsycopgAdapter
-from supervisor.control import paging
-from supervisor.control.selection import Selection, select
+from supervisor.core.adapters.psycopg import PsycopgAdapter
+from supervisor.core.control import paging
+from supervisor.core.control.selection import Selection, select
+from supervisor.core.db.queries.depths import PLANS
+from supervisor.core.db.statements import statement
+from supervisor.core.model.claims import Lane
 from supervisor.dashboard.pages.jobs import SIZE
 from supervisor.dashboard.shared_answers import SEARCH_BUDGET_S
-from supervisor.db.queries.depths import PLANS
-from supervisor.db.statements import statement
-from supervisor.model.claims import Lane
 from tests.support import proc
 from tests.support.dashboard import Dashboard
 from tests.support.database import Database

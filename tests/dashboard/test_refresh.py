@@ -5,7 +5,7 @@ import random
 import pytest
 from selenium.webdriver.common.keys import Keys
 
-from tests.cron.test_sql import declare, entry
+from tests.features.cron.test_sql import declare, entry
 from tests.support.jobs import enqueue
 
 SET_UP = """

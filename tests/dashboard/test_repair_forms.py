@@ -7,13 +7,13 @@ import re
 import pytest
 
 import supervisor
-from supervisor.control import retry_preview
-from supervisor.model.steps import FOLLOW_UP_HEADER
-from supervisor.runtime import encryption
+from supervisor.core.control import retry_preview
+from supervisor.core.model.steps import FOLLOW_UP_HEADER
+from supervisor.core.runtime import encryption
 from tests.dashboard.test_durable_waiting import KEY, awaiting
-from tests.durable.test_repair import dead_with
 from tests.support.jobs import dead, enqueue, job
 from tests.support.queue import Holder
+from tests.workflows.test_repair import dead_with
 
 STEPS = (
     {"name": "reserve", "state": "done"},

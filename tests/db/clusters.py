@@ -7,7 +7,7 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from supervisor.db.embedded.server import EmbeddedPostgres
+from supervisor.core.db.embedded.server import EmbeddedPostgres
 from tests.support import once
 from tests.support.servers import place
 from tests.support.sizes import FULL

@@ -3,10 +3,10 @@
 import asyncio
 
 from supervisor import Job, handler
-from supervisor.client.enqueueing import NewJob, enqueue_many
-from supervisor.worker.claiming.claim_order import LaneMarks
-from supervisor.worker.results import result_writer
-from supervisor.worker.state.claim_size import Capacity
+from supervisor.core.client.enqueueing import NewJob, enqueue_many
+from supervisor.service.worker.claiming.claim_order import LaneMarks
+from supervisor.service.worker.results import result_writer
+from supervisor.service.worker.state.claim_size import Capacity
 from tests.support.database import Database
 from tests.support.inside import worker
 from tests.support.waiting import wait_until_async

@@ -3,8 +3,8 @@
 import json
 import math
 
-from supervisor.db.arrays import numbers, raw_json_array
-from supervisor.db.sending import array
+from supervisor.core.db.arrays import numbers, raw_json_array
+from supervisor.core.db.sending import array
 
 
 def test_numbers_and_texts_arrive_unchanged(db):

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from supervisor.model.backoff import Backoff
+from supervisor.core.model.backoff import Backoff
 from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.queue import Holder, enqueue, stored

@@ -9,7 +9,7 @@ import psycopg
 import pytest
 
 from supervisor import NewJob
-from supervisor.client.enqueueing import enqueue
+from supervisor.core.client.enqueueing import enqueue
 from supervisor.errors import InvalidJob
 from tests.db.shared import shares_db
 from tests.support.database import Database

@@ -2,9 +2,9 @@
 
 import pytest
 
-from supervisor.adapters.psycopg import PsycopgAdapter
-from supervisor.control.canary import Canary
-from supervisor.durable.queries.steps import Wait
+from supervisor.core.adapters.psycopg import PsycopgAdapter
+from supervisor.core.control.canary import Canary
+from supervisor.workflows.queries.steps import Wait
 from tests.support.database import Database
 from tests.support.jobs import dead
 from tests.support.queue import Holder
@@ -60,7 +60,7 @@ def test_a_job_that_has_not_got_through_begins_no_round(db: Database, what: str,
 
 
 def test_a_round_that_does_not_move_says_where_to_look(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("supervisor.control.canary._STILL_S", 0.0)
+    monkeypatch.setattr("supervisor.core.control.canary._STILL_S", 0.0)
     canary = Canary([dead(db, "mail")[0]], 1.0)
     PsycopgAdapter(db.connect()).run(canary.advance(db.schema))
     assert "run `supervisor status` to see" in canary.text

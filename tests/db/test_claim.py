@@ -12,10 +12,10 @@ from typing import Any
 import psycopg
 import pytest
 
-from supervisor.db.queries import parent as parent_sql
-from supervisor.db.statements import statement
-from supervisor.model.claims import Lane, Mark
-from supervisor.worker.claiming.claim_order import LOOKBACK_S, LaneMarks
+from supervisor.core.db.queries import parent as parent_sql
+from supervisor.core.db.statements import statement
+from supervisor.core.model.claims import Lane, Mark
+from supervisor.service.worker.claiming.claim_order import LOOKBACK_S, LaneMarks
 from tests.db.shared import own_db, shares_db
 from tests.support.database import Database
 from tests.support.queue import (

@@ -8,9 +8,9 @@ import psycopg
 import pytest
 
 from supervisor import handler
-from supervisor.db.connections.service_connection import ServiceConnection
-from supervisor.db.queries import worker as worker_sql
-from supervisor.model.claims import ClaimedJob, Lane, Mark
+from supervisor.core.db.connections.service_connection import ServiceConnection
+from supervisor.core.db.queries import worker as worker_sql
+from supervisor.core.model.claims import ClaimedJob, Lane, Mark
 from supervisor.queues import set_queue
 from tests.db.shared import shares_db
 from tests.support.database import Database

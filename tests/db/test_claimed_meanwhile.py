@@ -9,8 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 import psycopg
 import pytest
 
-from supervisor import adapters
-from supervisor.db.queries import job_commands
+from supervisor.core import adapters
+from supervisor.core.db.queries import job_commands
 from tests.support.queue import Holder, enqueue
 
 # A policy is checked after a statement has read a row, and before it locks that row.

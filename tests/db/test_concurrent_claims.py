@@ -2,9 +2,9 @@
 
 import pytest
 
-from supervisor.model.claims import Lane, Mark
-from supervisor.worker.claiming import claim_order
-from supervisor.worker.claiming.claim_order import LaneMarks
+from supervisor.core.model.claims import Lane, Mark
+from supervisor.service.worker.claiming import claim_order
+from supervisor.service.worker.claiming.claim_order import LaneMarks
 from tests.support.database import Database
 from tests.support.queue import Holder
 

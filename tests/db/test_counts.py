@@ -6,11 +6,11 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from supervisor.db.queries import depths as depths_sql
-from supervisor.db.queries import figures
-from supervisor.db.queries import status as status_sql
-from supervisor.parent.reporting.database_metrics import queue_gauges
-from supervisor.parent.reporting.metrics_refresh import MetricsRefresh
+from supervisor.core.db.queries import depths as depths_sql
+from supervisor.core.db.queries import figures
+from supervisor.core.db.queries import status as status_sql
+from supervisor.service.parent.reporting.database_metrics import queue_gauges
+from supervisor.service.parent.reporting.metrics_refresh import MetricsRefresh
 from tests.support.jobs import dead, enqueue
 from tests.support.overdue import OVERDUE
 from tests.support.queue import Holder

@@ -9,15 +9,15 @@ from typing import Any
 import psycopg
 import pytest
 
-from supervisor.adapters.psycopg import PsycopgAdapter
-from supervisor.control import paging
-from supervisor.control.selection import select
-from supervisor.db.connections import dashboard_pool
-from supervisor.db.connections.dashboard_pool import Conn, DashboardPool
-from supervisor.db.queries import job_commands
-from supervisor.db.queries import operator as operator_sql
-from supervisor.db.queries import status as status_sql
-from supervisor.db.queries.operator import StatementRefused
+from supervisor.core.adapters.psycopg import PsycopgAdapter
+from supervisor.core.control import paging
+from supervisor.core.control.selection import select
+from supervisor.core.db.connections import dashboard_pool
+from supervisor.core.db.connections.dashboard_pool import Conn, DashboardPool
+from supervisor.core.db.queries import job_commands
+from supervisor.core.db.queries import operator as operator_sql
+from supervisor.core.db.queries import status as status_sql
+from supervisor.core.db.queries.operator import StatementRefused
 from supervisor.errors import DatabaseUnavailable
 from tests.support.database import Database
 from tests.support.jobs import enqueue

@@ -2,11 +2,11 @@
 
 from datetime import UTC, datetime, timedelta
 
-from supervisor.adapters.psycopg import PsycopgAdapter
-from supervisor.control import paging
-from supervisor.control.selection import select
-from supervisor.db.queries import dashboard as dashboard_sql
-from supervisor.db.queries.finding import JobRow
+from supervisor.core.adapters.psycopg import PsycopgAdapter
+from supervisor.core.control import paging
+from supervisor.core.control.selection import select
+from supervisor.core.db.queries import dashboard as dashboard_sql
+from supervisor.core.db.queries.finding import JobRow
 from tests.support.database import Database
 
 

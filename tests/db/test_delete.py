@@ -19,11 +19,11 @@ from supervisor import (
     result_of,
     signal,
 )
-from supervisor.control.paging import BATCH
-from supervisor.db.schema.rights import TABLES
-from supervisor.durable.queries.steps import Wait
+from supervisor.core.control.paging import BATCH
+from supervisor.core.db.schema.rights import TABLES
+from supervisor.core.runtime import encryption
 from supervisor.errors import InvalidJob, JobCancelled, JobUnknown
-from supervisor.runtime import encryption
+from supervisor.workflows.queries.steps import Wait
 from tests.db.test_reading import finished
 from tests.support import jobs, logins
 from tests.support.database import Database

@@ -3,9 +3,9 @@
 import asyncio
 
 from supervisor import cancel_jobs, handler
-from supervisor.db.queries import worker as worker_sql
-from supervisor.wire.hand_over_messages import HandlerCall, TakeOver
-from supervisor.worker.isolation.taken_calls import TakenCalls
+from supervisor.core.db.queries import worker as worker_sql
+from supervisor.service.wire.hand_over_messages import HandlerCall, TakeOver
+from supervisor.service.worker.isolation.taken_calls import TakenCalls
 from tests.support import inside
 from tests.support.jobs import enqueue
 from tests.support.queue import Holder

@@ -11,14 +11,14 @@ from cryptography.fernet import Fernet
 from pydantic import BaseModel
 
 from supervisor import Cancel, Job, cancel_jobs, correct_job, enqueue, handler, release_order
-from supervisor.control.story import tell
-from supervisor.db.queries.operator import show_job
+from supervisor.core.control.story import tell
+from supervisor.core.db.queries.operator import show_job
+from supervisor.core.runtime import encryption
 from supervisor.errors import CannotDecrypt, InvalidJob
-from supervisor.runtime import encryption
 from supervisor.testing import drain
 from tests.db.shared import shares_db
 from tests.db.test_kinds import declare
-from tests.keys.test_templates import stored_as  # noqa: F401
+from tests.features.keys.test_templates import stored_as  # noqa: F401
 from tests.support.queue import Holder
 
 pytestmark = shares_db

@@ -14,8 +14,8 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from supervisor.db.embedded import installation
-from supervisor.db.embedded.server import EmbeddedPostgres
+from supervisor.core.db.embedded import installation
+from supervisor.core.db.embedded.server import EmbeddedPostgres
 from supervisor.errors import SettingsInvalid
 from tests.db.clusters import used_before
 from tests.support import proc, warm
@@ -30,7 +30,7 @@ ROOT = Path(__file__).resolve().parents[2]
 OTHER = """
 import sys
 from pathlib import Path
-from supervisor.db.embedded.server import EmbeddedPostgres
+from supervisor.core.db.embedded.server import EmbeddedPostgres
 embedded = EmbeddedPostgres()
 embedded.start(Path(sys.argv[1]))
 print("up", flush=True)
@@ -194,10 +194,10 @@ def test_without_the_extra_the_remedy_is_named(monkeypatch: pytest.MonkeyPatch, 
 
 def test_a_home_that_cannot_be_written_moves_the_data(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     if os.geteuid() == 0:
-        monkeypatch.setattr("supervisor.db.embedded.installation.SYSTEM_STATE", Path("/proc/none"))
+        monkeypatch.setattr("supervisor.core.db.embedded.installation.SYSTEM_STATE", Path("/proc/none"))
     monkeypatch.setenv("XDG_DATA_HOME", "/proc/none")
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
-    from supervisor.db.embedded.installation import state_root
+    from supervisor.core.db.embedded.installation import state_root
 
     assert state_root() == tmp_path / f"pg-supervisor-{os.geteuid()}"
 

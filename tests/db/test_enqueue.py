@@ -20,8 +20,8 @@ from psycopg import pq
 from psycopg.rows import dict_row
 
 from supervisor import Enqueued, NewJob, enqueue, enqueue_many, handler
+from supervisor.core.model.handler import Handler
 from supervisor.errors import InvalidJob, SchemaMissing, UniqueConflict
-from supervisor.model.handler import Handler
 from tests.db.shared import own_db, shares_db
 from tests.support import warm
 from tests.support.database import SHOP, Database
@@ -376,7 +376,7 @@ def test_odd_names_work_or_are_refused_and_nothing_else_happens(db: Database) ->
 
 
 def test_another_schema_is_another_queue(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
-    from supervisor.db.schema.migrate import migrate
+    from supervisor.core.db.schema.migrate import migrate
 
     for schema in ("select", "s" * 48):
         migrate(db.conninfo, schema=schema)

@@ -8,7 +8,7 @@ import psycopg
 import pytest
 
 from supervisor import NewJob, enqueue, enqueue_batch, enqueue_many, handler
-from supervisor.db.queries import enqueue as enqueue_sql
+from supervisor.core.db.queries import enqueue as enqueue_sql
 from supervisor.errors import InvalidJob, UniqueConflict
 from tests.support.database import Database
 

@@ -5,10 +5,10 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from supervisor import cancel_jobs, retry_jobs
-from supervisor.db import statements
-from supervisor.db.queries.failures import Failure, failures, without_numbers
+from supervisor.core.db import statements
+from supervisor.core.db.queries.failures import Failure, failures, without_numbers
 from supervisor.errors import InvalidJob
-from supervisor.parent.reporting.database_metrics import failure_gauges
+from supervisor.service.parent.reporting.database_metrics import failure_gauges
 from tests.support.database import Database
 from tests.support.jobs import enqueue
 from tests.support.queue import Holder, pruning
@@ -150,7 +150,7 @@ def test_metrics_name_a_bounded_number_of_classes(db: Database) -> None:
 def test_the_latest_failures_lead_the_list_if_there_are_too_many_to_read(
     db: Database, monkeypatch: pytest.MonkeyPatch, dead: bool
 ) -> None:
-    monkeypatch.setattr("supervisor.db.queries.failures._MAX_DISTINCT_FAILURES", 3)
+    monkeypatch.setattr("supervisor.core.db.queries.failures._MAX_DISTINCT_FAILURES", 3)
     for letter in "abcdefghijkl":
         fail(db, f"ValueError: {letter}", dead=dead)
         db.execute("update supervisor.job set run_at = now() + interval '1 day'")

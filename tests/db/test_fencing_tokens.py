@@ -3,10 +3,10 @@
 import psycopg
 import pytest
 
-from supervisor.db.queries.last_statement import send_last_sync
-from supervisor.db.queries.run_ends import ack_statement
-from supervisor.db.statements import statement
-from supervisor.model.claims import Ack
+from supervisor.core.db.queries.last_statement import send_last_sync
+from supervisor.core.db.queries.run_ends import ack_statement
+from supervisor.core.db.statements import statement
+from supervisor.core.model.claims import Ack
 from tests.db.shared import shares_db
 from tests.support.queue import Holder, close_session, enqueue, expire, reap, settle, stored, sweep, work
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from supervisor.db.connections.link import Link
-from supervisor.db.queries import worker as worker_sql
+from supervisor.core.db.connections.link import Link
+from supervisor.core.db.queries import worker as worker_sql
+from supervisor.core.model.claims import CLAIM_BYTES, BatchRequest
 from supervisor.errors import SessionClosed
-from supervisor.model.claims import CLAIM_BYTES, BatchRequest
 from supervisor.queues import pause_queue, set_queue
 from tests.support.jobs import enqueue_all
 from tests.support.queue import DEFAULT, Holder, close_session

@@ -7,12 +7,12 @@ import pytest
 
 from bench.tools.ageing import Size, age
 from supervisor import cancel_jobs, enqueue, get_job
-from supervisor.adapters.psycopg import PsycopgAdapter
-from supervisor.control import paging
-from supervisor.control.selection import select
-from supervisor.db.connections.link import Link
-from supervisor.parent.maintenance.history_indexes import index_days
-from supervisor.parent.maintenance.history_indexes import run as keep_indexing
+from supervisor.core.adapters.psycopg import PsycopgAdapter
+from supervisor.core.control import paging
+from supervisor.core.control.selection import select
+from supervisor.core.db.connections.link import Link
+from supervisor.service.parent.maintenance.history_indexes import index_days
+from supervisor.service.parent.maintenance.history_indexes import run as keep_indexing
 from supervisor.settings import Settings
 from tests.support.upkeep import linked
 

@@ -6,13 +6,13 @@ from typing import Any, cast
 
 import pytest
 
-from supervisor.db.arrays import numbers, quoted
-from supervisor.db.connections.link import Link
-from supervisor.db.queries.parent import find_leased_runs, sweep_ended_sessions
-from supervisor.db.statements import statement
-from supervisor.model.claims import Lane, Mark, epoch_us
-from supervisor.parent.dispatch.own_marks import OwnMarks
-from supervisor.worker.claiming.claim_order import LaneMarks
+from supervisor.core.db.arrays import numbers, quoted
+from supervisor.core.db.connections.link import Link
+from supervisor.core.db.queries.parent import find_leased_runs, sweep_ended_sessions
+from supervisor.core.db.statements import statement
+from supervisor.core.model.claims import Lane, Mark, epoch_us
+from supervisor.service.parent.dispatch.own_marks import OwnMarks
+from supervisor.service.worker.claiming.claim_order import LaneMarks
 from tests.db.shared import own_db, shares_db
 from tests.support.database import Database
 from tests.support.queue import Holder, close_session, stored

@@ -6,10 +6,10 @@ from typing import Any
 import psycopg
 import pytest
 
-from supervisor.db.queries import database_health as health_sql
-from supervisor.db.queries import depths as depths_sql
-from supervisor.db.queries.database_health import HolderKind, TableHealth
-from supervisor.db.statements import statement
+from supervisor.core.db.queries import database_health as health_sql
+from supervisor.core.db.queries import depths as depths_sql
+from supervisor.core.db.queries.database_health import HolderKind, TableHealth
+from supervisor.core.db.statements import statement
 from tests.support.database import Database
 from tests.support.servers import Server
 from tests.support.sizes import FULL, within

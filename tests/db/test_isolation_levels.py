@@ -6,13 +6,13 @@ from functools import partial
 import psycopg
 import pytest
 
-from supervisor.db.connections.handler_pools import HandlerPools
-from supervisor.db.connections.link import Link, connect
-from supervisor.db.queries import run_ends as run_ends_sql
-from supervisor.db.queries import sessions as sessions_sql
-from supervisor.db.queries import worker as worker_sql
-from supervisor.model.claims import Ack, Lane, Mark, Settlement
-from supervisor.model.outcome import Outcome
+from supervisor.core.db.connections.handler_pools import HandlerPools
+from supervisor.core.db.connections.link import Link, connect
+from supervisor.core.db.queries import run_ends as run_ends_sql
+from supervisor.core.db.queries import sessions as sessions_sql
+from supervisor.core.db.queries import worker as worker_sql
+from supervisor.core.model.claims import Ack, Lane, Mark, Settlement
+from supervisor.core.model.outcome import Outcome
 from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.queue import Holder, enqueue, new_session_id, settle, work

@@ -4,12 +4,12 @@ from collections.abc import Iterator
 
 import pytest
 
-from supervisor.db import statements
-from supervisor.db.queries.run_ends import finish_with_results_parameters
-from supervisor.db.schema import job_columns
-from supervisor.db.schema.migrate import migrate
-from supervisor.db.statements import statement
-from supervisor.model.claims import Ack
+from supervisor.core.db import statements
+from supervisor.core.db.queries.run_ends import finish_with_results_parameters
+from supervisor.core.db.schema import job_columns
+from supervisor.core.db.schema.migrate import migrate
+from supervisor.core.db.statements import statement
+from supervisor.core.model.claims import Ack
 from tests.support.database import Database
 from tests.support.queue import Holder
 

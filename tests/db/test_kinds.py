@@ -8,7 +8,7 @@ import pytest
 from psycopg.rows import dict_row
 
 from supervisor import NewJob, enqueue, enqueue_batch, enqueue_many, handler
-from supervisor.client.enqueueing import COPY_ABOVE
+from supervisor.core.client.enqueueing import COPY_ABOVE
 from tests.db.shared import shares_db
 from tests.support.database import Database
 

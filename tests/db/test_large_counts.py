@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from supervisor.db.queries import depths as depths_sql
-from supervisor.db.queries import figures
-from supervisor.db.queries import status as status_sql
+from supervisor.core.db.queries import depths as depths_sql
+from supervisor.core.db.queries import figures
+from supervisor.core.db.queries import status as status_sql
 from tests.db.test_sweep_passes import pause
 from tests.support.jobs import enqueue
 from tests.support.queue import Holder

@@ -4,10 +4,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from supervisor.db import statements
-from supervisor.db.schema import late_indexes
-from supervisor.db.schema.migrate import known_version, migrate
-from supervisor.db.schema.script import script
+from supervisor.core.db import statements
+from supervisor.core.db.schema import late_indexes
+from supervisor.core.db.schema.migrate import known_version, migrate
+from supervisor.core.db.schema.script import script
 from supervisor.errors import DatabaseUnavailable
 from tests.support.database import Database
 from tests.support.queue import Holder

@@ -9,11 +9,11 @@ import psycopg
 import pytest
 
 from supervisor import enqueue, signal
+from supervisor.core.features.cron.api import MAX_PAYLOAD_BYTES as MAX_SCHEDULE_BYTES
+from supervisor.core.model.payload import MAX_DEPTH, MAX_HEADERS_BYTES, MAX_PAYLOAD_BYTES, check_name
+from supervisor.core.model.steps import MAX_STEP_BYTES
+from supervisor.core.runtime import encryption
 from supervisor.errors import InvalidJob
-from supervisor.features.cron.api import MAX_PAYLOAD_BYTES as MAX_SCHEDULE_BYTES
-from supervisor.model.payload import MAX_DEPTH, MAX_HEADERS_BYTES, MAX_PAYLOAD_BYTES, check_name
-from supervisor.model.steps import MAX_STEP_BYTES
-from supervisor.runtime import encryption
 from tests.db.shared import shares_db
 from tests.support.database import Database
 

@@ -7,9 +7,9 @@ from functools import partial
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from supervisor.db.connections import link, shared_links
-from supervisor.db.queries import sessions as sessions_sql
-from supervisor.db.queries import worker as worker_sql
+from supervisor.core.db.connections import link, shared_links
+from supervisor.core.db.queries import sessions as sessions_sql
+from supervisor.core.db.queries import worker as worker_sql
 from supervisor.errors import DatabaseUnavailable
 from tests.support.database import Database
 from tests.support.queue import reap

@@ -5,7 +5,7 @@ import asyncio
 import psycopg
 import pytest
 
-from supervisor.db.connections.link import Link
+from supervisor.core.db.connections.link import Link
 
 
 def test_a_refusal_is_not_its_own_cause(db):

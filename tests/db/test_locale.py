@@ -2,7 +2,7 @@
 
 import pytest
 
-from supervisor.db.schema.migrate import migrate
+from supervisor.core.db.schema.migrate import migrate
 from tests.support.database import Database
 from tests.support.servers import Server
 

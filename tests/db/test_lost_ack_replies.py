@@ -1,6 +1,6 @@
 """After a lost answer a worker asks which of its results were surely not stored."""
 
-from supervisor.db.queries.sessions import find_unstored_runs
+from supervisor.core.db.queries.sessions import find_unstored_runs
 from tests.support.database import Database
 from tests.support.gates import gated
 

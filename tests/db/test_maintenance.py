@@ -5,10 +5,10 @@ import random
 import psycopg
 import pytest
 
-from supervisor.db.chores import Chore
-from supervisor.db.queries import retention as retention_sql
+from supervisor.core.db.chores import Chore
+from supervisor.core.db.queries import retention as retention_sql
+from supervisor.core.metrics import metrics
 from supervisor.errors import SettingsInvalid
-from supervisor.metrics import metrics
 from supervisor.settings import Settings
 from tests.support.gates import at_gate, bring_notes, gated, look
 from tests.support.jobs import dead, enqueue
@@ -154,7 +154,7 @@ async def test_a_task_is_late_until_it_has_caught_up_and_does_not_shrink_needles
 
 
 async def test_one_round_removes_all_that_is_overdue_of_each_kind(db, monkeypatch):
-    monkeypatch.setattr("supervisor.parent.maintenance.retention._MAX_PIECE_ROWS", 40)
+    monkeypatch.setattr("supervisor.service.parent.maintenance.retention._MAX_PIECE_ROWS", 40)
     for statement in OVERDUE.values():
         db.execute(statement, {"rows": 400})
     await retain(db, **KEEP)

@@ -11,11 +11,11 @@ import pytest
 from psycopg import sql
 
 from supervisor import enqueue, supervisor_service
-from supervisor.cli.error_report import format_error_line
-from supervisor.db import statements
-from supervisor.db.schema import migrate as migrate_module
-from supervisor.db.schema.migrate import InstalledSchema, MigrationReport, check_version, known_version, migrate
+from supervisor.core.db import statements
+from supervisor.core.db.schema import migrate as migrate_module
+from supervisor.core.db.schema.migrate import InstalledSchema, MigrationReport, check_version, known_version, migrate
 from supervisor.errors import DatabaseUnavailable, InvalidJob, SchemaMissing, SchemaTooNew
+from supervisor.tools.cli.error_report import format_error_line
 from tests.db.shared import shares_db
 from tests.e2e.test_cli import Cli, cli  # noqa: F401
 from tests.support.database import Database
@@ -155,7 +155,7 @@ def test_an_unsafe_schema_name_is_refused_before_anything_is_sent(canary: Databa
 @shares_db
 def test_any_name_of_queue_and_kind_goes_through_every_statement(db: Database, name: str) -> None:
     """Names are values, in arrays, notifications and registries alike."""
-    from supervisor.model.claims import Lane
+    from supervisor.core.model.claims import Lane
 
     lane = Lane(name, 0)
     conn = db.connect()

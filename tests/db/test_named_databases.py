@@ -6,11 +6,11 @@ import psycopg
 import pytest
 
 import supervisor
-from supervisor.db.schema import naming
-from supervisor.db.schema.migrate import known_version, migrate
-from supervisor.db.schema.script import script
+from supervisor.core.db.schema import naming
+from supervisor.core.db.schema.migrate import known_version, migrate
+from supervisor.core.db.schema.script import script
+from supervisor.core.runtime.id_ranges import id_range_of
 from supervisor.errors import DatabaseUnavailable, InvalidJob, JobUnknown, MessageRefused, SettingsInvalid
-from supervisor.runtime.id_ranges import id_range_of
 from tests.support.database import Database
 from tests.support.servers import Server
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from supervisor.model.claims import Lane, Mark
+from supervisor.core.model.claims import Lane, Mark
 from tests.db.test_plans import buffers, scans
 from tests.support.database import Database
 from tests.support.queue import new_session_id, open_session, work

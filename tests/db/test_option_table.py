@@ -9,8 +9,7 @@ import psycopg
 import pytest
 
 from supervisor import NewJob, handler
-from supervisor.errors import InvalidJob
-from supervisor.model.options import (
+from supervisor.core.model.options import (
     DECLARABLE_OPTIONS,
     OPTIONS,
     DeclaredOptions,
@@ -18,6 +17,7 @@ from supervisor.model.options import (
     OptionScope,
     ScheduledOptions,
 )
+from supervisor.errors import InvalidJob
 from tests.db.shared import shares_db
 from tests.support.database import Database
 

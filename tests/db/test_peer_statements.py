@@ -2,9 +2,9 @@
 
 import json
 
-from supervisor.db.connections.link import connect
-from supervisor.db.queries import parent as parent_sql
-from supervisor.model.claims import ServedQueues
+from supervisor.core.db.connections.link import connect
+from supervisor.core.db.queries import parent as parent_sql
+from supervisor.core.model.claims import ServedQueues
 from tests.support.jobs import enqueue
 
 

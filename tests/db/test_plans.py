@@ -20,10 +20,10 @@ import psycopg
 import pytest
 
 from supervisor import Job, Unavailable, cancel_jobs, delete_jobs, handler, reschedule_jobs, retry_jobs, signal
-from supervisor.db.arrays import numbers, quoted
-from supervisor.db.statements import statement
-from supervisor.features.queue_limits.queries import Counting
-from supervisor.model.claims import Lane, Mark
+from supervisor.core.db.arrays import numbers, quoted
+from supervisor.core.db.statements import statement
+from supervisor.core.features.queue_limits.queries import Counting
+from supervisor.core.model.claims import Lane, Mark
 from supervisor.testing import drain
 from tests.support import proc
 from tests.support.database import Database

@@ -9,12 +9,12 @@ from functools import partial
 import pytest
 from psycopg_pool import PoolTimeout
 
-from supervisor.db.connections import pool_limits, pool_sizer
-from supervisor.db.connections.handler_pools import HandlerPools
-from supervisor.db.connections.link import Link
-from supervisor.db.connections.pool_sizer import ConnectionLimit, share_of
-from supervisor.db.queries import worker as worker_sql
-from supervisor.db.queries.last_statement import send_last
+from supervisor.core.db.connections import pool_limits, pool_sizer
+from supervisor.core.db.connections.handler_pools import HandlerPools
+from supervisor.core.db.connections.link import Link
+from supervisor.core.db.connections.pool_sizer import ConnectionLimit, share_of
+from supervisor.core.db.queries import worker as worker_sql
+from supervisor.core.db.queries.last_statement import send_last
 from tests.db.test_pooled_connections import claimed, ending
 from tests.support.database import Database
 from tests.support.waiting import wait_until_async

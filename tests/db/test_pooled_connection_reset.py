@@ -11,11 +11,11 @@ from psycopg.rows import dict_row
 from psycopg.types.string import TextLoader
 from structlog.testing import capture_logs
 
-from supervisor.db.connections import lent_connection
-from supervisor.db.connections.handler_pools import HandlerPools
-from supervisor.db.queries.last_statement import send_last, send_last_sync
-from supervisor.runtime.log import LogThrottle
-from supervisor.worker.state.run import Run
+from supervisor.core.db.connections import lent_connection
+from supervisor.core.db.connections.handler_pools import HandlerPools
+from supervisor.core.db.queries.last_statement import send_last, send_last_sync
+from supervisor.core.runtime.log import LogThrottle
+from supervisor.service.worker.state.run import Run
 from tests.db.test_pooled_connections import claimed, ending, of_one
 from tests.faults.test_pooled_sessions import POOL, left_behind
 from tests.support.pgbouncer import PgBouncer

@@ -12,12 +12,12 @@ from psycopg.rows import dict_row
 from psycopg.types.string import TextLoader
 from psycopg_pool import PoolTimeout
 
-from supervisor.db.connections import lent_connection, pool_limits
-from supervisor.db.connections.handler_pools import HandlerPools
-from supervisor.db.queries.last_statement import LastStatement, send_last, send_last_sync
-from supervisor.db.queries.run_ends import ack_statement
+from supervisor.core.db.connections import lent_connection, pool_limits
+from supervisor.core.db.connections.handler_pools import HandlerPools
+from supervisor.core.db.queries.last_statement import LastStatement, send_last, send_last_sync
+from supervisor.core.db.queries.run_ends import ack_statement
+from supervisor.core.model.claims import Ack
 from supervisor.errors import LeaseLost
-from supervisor.model.claims import Ack
 from tests.support.database import Database
 from tests.support.queue import Held, Holder, close_session, enqueue
 from tests.support.waiting import wait_until, wait_until_async

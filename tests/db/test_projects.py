@@ -5,11 +5,11 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from supervisor.client.enqueueing import enqueue
-from supervisor.db.embedded.project_databases import name_of, root_of
-from supervisor.db.embedded.psql import variables
-from supervisor.db.embedded.server import EmbeddedPostgres
-from supervisor.db.schema.migrate import migrate
+from supervisor.core.client.enqueueing import enqueue
+from supervisor.core.db.embedded.project_databases import name_of, root_of
+from supervisor.core.db.embedded.psql import variables
+from supervisor.core.db.embedded.server import EmbeddedPostgres
+from supervisor.core.db.schema.migrate import migrate
 from tests.db.clusters import used_before
 from tests.e2e.test_cli import Cli
 

@@ -7,15 +7,15 @@ from types import SimpleNamespace
 
 import pytest
 
-from supervisor.db.connections.link import Link
-from supervisor.model.claims import Lane, Mark, mark_at
-from supervisor.wire.hand_over_messages import Offer
-from supervisor.worker.claiming import read_ahead
-from supervisor.worker.claiming.claim_order import LaneMarks
-from supervisor.worker.claiming.claim_route import Route
-from supervisor.worker.claiming.read_ahead import ReadAhead
-from supervisor.worker.state.claim_plan import ClaimPlan, HeldKinds
-from supervisor.worker.state.offered_room import OfferedRoom
+from supervisor.core.db.connections.link import Link
+from supervisor.core.model.claims import Lane, Mark, mark_at
+from supervisor.service.wire.hand_over_messages import Offer
+from supervisor.service.worker.claiming import read_ahead
+from supervisor.service.worker.claiming.claim_order import LaneMarks
+from supervisor.service.worker.claiming.claim_route import Route
+from supervisor.service.worker.claiming.read_ahead import ReadAhead
+from supervisor.service.worker.state.claim_plan import ClaimPlan, HeldKinds
+from supervisor.service.worker.state.offered_room import OfferedRoom
 from tests.support.database import Database
 from tests.support.jobs import enqueue
 

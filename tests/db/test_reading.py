@@ -8,8 +8,8 @@ import pytest
 from cryptography.fernet import Fernet
 
 from supervisor import enqueue, get_job, list_jobs, reschedule_jobs
+from supervisor.core.runtime import encryption
 from supervisor.errors import CannotDecrypt, InvalidJob
-from supervisor.runtime import encryption
 from tests.support import jobs, logins
 from tests.support.database import Database
 from tests.support.queue import Holder, settle

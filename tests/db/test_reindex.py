@@ -10,12 +10,12 @@ import pytest
 from psycopg.conninfo import make_conninfo
 from structlog.testing import capture_logs
 
-from supervisor.db.connections.link import Link
-from supervisor.parent.health import HealthState
-from supervisor.parent.idle_backoff import IdleBackoff
-from supervisor.parent.maintenance.reindex import Reindexer
-from supervisor.parent.maintenance.reindex_round import RebuildLimits
-from supervisor.parent.periodic import Periodic
+from supervisor.core.db.connections.link import Link
+from supervisor.service.parent.health import HealthState
+from supervisor.service.parent.idle_backoff import IdleBackoff
+from supervisor.service.parent.maintenance.reindex import Reindexer
+from supervisor.service.parent.maintenance.reindex_round import RebuildLimits
+from supervisor.service.parent.periodic import Periodic
 from supervisor.settings import Settings
 from tests.support.bloat import SESSION, bloat, left, remembered, sizes, under_way, vacuum
 from tests.support.database import Database

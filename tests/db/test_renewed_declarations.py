@@ -7,11 +7,11 @@ from unittest.mock import Mock
 import psycopg
 import pytest
 
-from supervisor.db.connections.link import Link
-from supervisor.features.cron.parent import CronRunner
-from supervisor.parent.kinds import Kinds
+from supervisor.core.db.connections.link import Link
+from supervisor.core.features.cron.parent import CronRunner
+from supervisor.service.parent.kinds import Kinds
 from supervisor.settings import Settings
-from tests.cron.test_sql import entry
+from tests.features.cron.test_sql import entry
 
 TABLES = ("handler", "handler_parameters", "follow_up", "schedule")
 

@@ -7,7 +7,7 @@ import psycopg
 import pytest
 from psycopg.types.json import Jsonb
 
-from supervisor.model.claims import Lane
+from supervisor.core.model.claims import Lane
 from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.queue import DEFAULT, Holder, enqueue, stored

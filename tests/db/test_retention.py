@@ -8,7 +8,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from supervisor.db.statements import statement
+from supervisor.core.db.statements import statement
 from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.queue import Conn, Holder, close_session, enqueue, expire, pruning, reap, stored

@@ -11,17 +11,17 @@ import pytest
 from psycopg import errors
 
 from supervisor import get_job
-from supervisor.adapters.psycopg import PsycopgAdapter
-from supervisor.client.enqueueing import enqueue, enqueue_many
-from supervisor.db.queries import gates, tasks
-from supervisor.db.queries.last_statement import send_last_sync
-from supervisor.db.schema import roles as rights
-from supervisor.db.schema.migrate import migrate
-from supervisor.db.schema.rights import FUNCTIONS, LOOKUPS, PURPOSES, SEQUENCES, TABLES
-from supervisor.db.schema.roles import RolesRefused, names
+from supervisor.core.adapters.psycopg import PsycopgAdapter
+from supervisor.core.client.enqueueing import enqueue, enqueue_many
+from supervisor.core.db.queries import gates, tasks
+from supervisor.core.db.queries.last_statement import send_last_sync
+from supervisor.core.db.schema import roles as rights
+from supervisor.core.db.schema.migrate import migrate
+from supervisor.core.db.schema.rights import FUNCTIONS, LOOKUPS, PURPOSES, SEQUENCES, TABLES
+from supervisor.core.db.schema.roles import RolesRefused, names
+from supervisor.core.features.forecast import queries as forecast
+from supervisor.core.model.new_job import NewJob
 from supervisor.errors import InvalidJob, UniqueConflict
-from supervisor.features.forecast import queries as forecast
-from supervisor.model.new_job import NewJob
 from tests.db.shared import shares_db
 from tests.db.test_pooled_connections import claimed, ending
 from tests.e2e.test_cli import Cli
@@ -97,7 +97,7 @@ def acls(db: Database) -> list[tuple[Any, ...]]:
 
 
 def test_every_table_view_and_function_has_its_rights_stated(db: Database) -> None:
-    """Each new object needs its rights in supervisor/db/schema/rights.py. This test names a forgotten one."""
+    """Each new object needs its rights in supervisor/core/db/schema/rights.py. This test names a forgotten one."""
     assert relations(db, "rpvm") == set(TABLES)
     assert relations(db, "S") == set(SEQUENCES)
     assert {name for name, *_ in functions(db)} == set(FUNCTIONS)
@@ -385,7 +385,7 @@ def test_a_producer_adds_jobs_in_its_own_transaction_by_every_way_the_client_has
 async def test_a_producer_can_use_the_async_client_and_its_bulk_enqueue_is_atomic(
     db: Database, roles: Roles, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("supervisor.adapters.psycopg.PsycopgAdapter.max_part_bytes", 20_000)
+    monkeypatch.setattr("supervisor.core.adapters.psycopg.PsycopgAdapter.max_part_bytes", 20_000)
     address = roles.login("producer")
     jobs = [NewJob("k", {"n": n}) for n in range(2500)]
     async with await psycopg.AsyncConnection.connect(address, autocommit=True) as conn:

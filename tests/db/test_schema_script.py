@@ -16,12 +16,12 @@ from alembic.migration import MigrationContext
 from alembic.operations import Operations
 from sqlalchemy.ext.asyncio import create_async_engine
 
-from supervisor.db import statements
-from supervisor.db.embedded.installation import find_programs, server_account
-from supervisor.db.schema import late_indexes
-from supervisor.db.schema.migrate import COLUMN, TABLE, known_version, migrate, version_of
-from supervisor.db.schema.script import script
-from supervisor.runtime.version import VERSION, older, older_in_sql
+from supervisor.core.db import statements
+from supervisor.core.db.embedded.installation import find_programs, server_account
+from supervisor.core.db.schema import late_indexes
+from supervisor.core.db.schema.migrate import COLUMN, TABLE, known_version, migrate, version_of
+from supervisor.core.db.schema.script import script
+from supervisor.core.runtime.version import VERSION, older, older_in_sql
 from tests.support.database import EFFECTS, Database
 from tests.support.libraries import url
 from tests.support.pages import examples

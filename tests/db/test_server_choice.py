@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from supervisor.db.connections import link
-from supervisor.db.queries import operator as operator_sql
-from supervisor.db.schema.migrate import known_version, migrate
+from supervisor.core.db.connections import link
+from supervisor.core.db.queries import operator as operator_sql
+from supervisor.core.db.schema.migrate import known_version, migrate
+from supervisor.core.runtime import secrets
 from supervisor.errors import DatabaseUnavailable
-from supervisor.runtime import secrets
 from supervisor.settings import Settings
 from tests.support.database import Database
 from tests.support.servers import PASSWORD, ROLE

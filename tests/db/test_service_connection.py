@@ -9,12 +9,12 @@ from typing import Any
 import psycopg
 import pytest
 
-from supervisor.adapters.psycopg import async_transaction
-from supervisor.db.arrays import quoted
-from supervisor.db.connections.refusals import is_transient_sqlstate
-from supervisor.db.connections.server_choice import AsyncServerConnection
-from supervisor.db.connections.service_connection import PreparedStatement, ServiceConnection, prepared_statement
-from supervisor.db.queries import worker as worker_sql
+from supervisor.core.adapters.psycopg import async_transaction
+from supervisor.core.db.arrays import quoted
+from supervisor.core.db.connections.refusals import is_transient_sqlstate
+from supervisor.core.db.connections.server_choice import AsyncServerConnection
+from supervisor.core.db.connections.service_connection import PreparedStatement, ServiceConnection, prepared_statement
+from supervisor.core.db.queries import worker as worker_sql
 from tests.support.database import Database
 
 ECHO = PreparedStatement("echo", b"select $1::bigint, $2::text, $3::timestamptz", ("number", "text", "at"))

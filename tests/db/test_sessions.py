@@ -8,12 +8,12 @@ from typing import Any
 import psycopg
 import pytest
 
-from supervisor.db.connections.service_connection import ServiceConnection
-from supervisor.db.queries import run_ends as run_ends_sql
-from supervisor.db.queries import sessions as sessions_sql
-from supervisor.db.queries import worker as worker_sql
-from supervisor.model.claims import SUSPECTS, Ack, Lane, Mark, Settlement
-from supervisor.model.outcome import Outcome
+from supervisor.core.db.connections.service_connection import ServiceConnection
+from supervisor.core.db.queries import run_ends as run_ends_sql
+from supervisor.core.db.queries import sessions as sessions_sql
+from supervisor.core.db.queries import worker as worker_sql
+from supervisor.core.model.claims import SUSPECTS, Ack, Lane, Mark, Settlement
+from supervisor.core.model.outcome import Outcome
 from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.queue import (

@@ -7,15 +7,15 @@ from typing import Any
 
 import pytest
 
-from supervisor.db.arrays import numbers, quoted
-from supervisor.db.queries.last_statement import send_last_sync
-from supervisor.db.queries.run_ends import ack_statement
-from supervisor.db.schema.constants import GATES
-from supervisor.db.sending import array
-from supervisor.db.statements import statement
-from supervisor.durable.queries.steps import StepNote, StoredStep, store_steps_sync
-from supervisor.model.claims import Ack
-from supervisor.model.transitions import RUN_ENDS
+from supervisor.core.db.arrays import numbers, quoted
+from supervisor.core.db.queries.last_statement import send_last_sync
+from supervisor.core.db.queries.run_ends import ack_statement
+from supervisor.core.db.schema.constants import GATES
+from supervisor.core.db.sending import array
+from supervisor.core.db.statements import statement
+from supervisor.core.model.claims import Ack
+from supervisor.core.model.transitions import RUN_ENDS
+from supervisor.workflows.queries.steps import StepNote, StoredStep, store_steps_sync
 from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.gates import look

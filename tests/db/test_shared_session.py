@@ -6,8 +6,8 @@ from contextlib import asynccontextmanager, contextmanager
 import psycopg
 import pytest
 
-from supervisor.db.connections.handler_pools import HandlerPools
-from supervisor.db.queries.last_statement import send_last_sync
+from supervisor.core.db.connections.handler_pools import HandlerPools
+from supervisor.core.db.queries.last_statement import send_last_sync
 from tests.db.test_pooled_connections import claimed, ending
 from tests.faults.test_pooled_sessions import POOL, left_behind
 from tests.support.pgbouncer import PgBouncer

@@ -3,8 +3,8 @@
 import subprocess
 import sys
 
-from supervisor.db import signatures
-from supervisor.db.statements import raw_signatures_by_function, render, statement
+from supervisor.core.db import signatures
+from supervisor.core.db.statements import raw_signatures_by_function, render, statement
 
 _INSTALLED = """
 select proname::text, coalesce(proargnames, '{}'), proargtypes::regtype[]::text[]
@@ -31,7 +31,7 @@ def test_a_call_uses_the_current_form_and_takes_intervals_in_seconds():
 def test_the_first_statement_reads_the_files_for_all_later_ones():
     """Later, a deploy may have replaced the files, or the process may have no file descriptor left."""
     code = (
-        "import resource; from supervisor.db.statements import statement; statement('version', 'supervisor');"
+        "import resource; from supervisor.core.db.statements import statement; statement('version', 'supervisor');"
         "resource.setrlimit(resource.RLIMIT_NOFILE, (0, 0)); print(statement('signal', 'supervisor').decode())"
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60)

@@ -1,8 +1,8 @@
 """A stopping supervisor releases the jobs of its ended sessions. A backlog does not raise the cost."""
 
-from supervisor.db.connections.link import Link
-from supervisor.db.queries.parent import SweptSessions, sweep_ended_sessions
-from supervisor.model.claims import Lane, Mark
+from supervisor.core.db.connections.link import Link
+from supervisor.core.db.queries.parent import SweptSessions, sweep_ended_sessions
+from supervisor.core.model.claims import Lane, Mark
 from tests.support.database import Database
 from tests.support.queue import Holder, close_session, stored
 from tests.support.sizes import FULL

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from supervisor.parent.maintenance import sweep_passes
+from supervisor.service.parent.maintenance import sweep_passes
 from tests.db.test_sweeper import insert_at, tending
 from tests.support.queue import Holder, close_session, expire, reap
 
@@ -115,7 +115,7 @@ async def test_a_running_job_in_the_future_is_read_until_it_can_be_recovered(db)
 
 @pytest.mark.parametrize("sweeps_meanwhile", [0, 2])
 async def test_a_lost_job_above_the_mark_of_a_paused_queue_is_recovered(db, sweeps_meanwhile, monkeypatch):
-    monkeypatch.setattr("supervisor.parent.maintenance.sweeper._PUBLISH_MS", float("inf"))
+    monkeypatch.setattr("supervisor.service.parent.maintenance.sweeper._PUBLISH_MS", float("inf"))
     insert_at(db, "1 min", 5)
     pause(db)
     async with tending(db) as sweeper:

@@ -9,11 +9,11 @@ from typing import Any
 import psycopg
 import pytest
 
-import supervisor.parent.maintenance.sweeper as tender_module
-from supervisor.db.connections.link import DatabaseError, Link
-from supervisor.db.queries import parent as parent_sql
-from supervisor.model.claims import Lane, Mark
-from supervisor.parent.maintenance.sweeper import MAX_IDLE_S, Sweeper, TickReport
+import supervisor.service.parent.maintenance.sweeper as tender_module
+from supervisor.core.db.connections.link import DatabaseError, Link
+from supervisor.core.db.queries import parent as parent_sql
+from supervisor.core.model.claims import Lane, Mark
+from supervisor.service.parent.maintenance.sweeper import MAX_IDLE_S, Sweeper, TickReport
 from supervisor.settings import Settings
 from tests.db.shared import shares_db
 from tests.support.database import Database

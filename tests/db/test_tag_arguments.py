@@ -7,11 +7,11 @@ import warnings
 import pytest
 
 from supervisor import NewJob, enqueue, enqueue_many, handler
-from supervisor.model.keys import fill_keys
+from supervisor.core.model.keys import fill_keys
 from supervisor.schedules import add_schedule, run_schedule
 from tests.db.shared import shares_db
 from tests.db.test_kinds import declare
-from tests.keys.test_templates import IN_PYTHON, IN_SQL, PAYLOADS, stored_as  # noqa: F401
+from tests.features.keys.test_templates import IN_PYTHON, IN_SQL, PAYLOADS, stored_as  # noqa: F401
 
 pytestmark = shares_db
 EXPECTED = [["a_1", "eu", "{other}"], ["a_{region}", "us", "{other}"], ["a_1", "eu", "{other}"]]

@@ -8,10 +8,10 @@ import psycopg
 import pytest
 
 from supervisor import NewJob, cancel_jobs, enqueue, enqueue_batch, enqueue_many, handler, retry_jobs
-from supervisor.adapters.psycopg import PsycopgAdapter
-from supervisor.client.enqueueing import COPY_ABOVE
-from supervisor.control import paging
-from supervisor.control.selection import select
+from supervisor.core.adapters.psycopg import PsycopgAdapter
+from supervisor.core.client.enqueueing import COPY_ABOVE
+from supervisor.core.control import paging
+from supervisor.core.control.selection import select
 from supervisor.errors import InvalidHandler, InvalidJob
 from supervisor.schedules import add_schedule, run_schedule
 from tests.db.shared import own_db, shares_db

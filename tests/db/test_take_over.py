@@ -6,10 +6,10 @@ import psycopg
 import pytest
 
 from supervisor import cancel_jobs
-from supervisor.db.connections.service_connection import ServiceConnection
-from supervisor.db.queries import worker as worker_sql
-from supervisor.model.claims import Lane, Mark
-from supervisor.model.outcome import NOT_BEGUN_PREFIX, RECYCLED
+from supervisor.core.db.connections.service_connection import ServiceConnection
+from supervisor.core.db.queries import worker as worker_sql
+from supervisor.core.model.claims import Lane, Mark
+from supervisor.core.model.outcome import NOT_BEGUN_PREFIX, RECYCLED
 from tests.db.shared import shares_db
 from tests.support.jobs import job
 from tests.support.queue import Holder, close_session, enqueue

@@ -6,13 +6,13 @@ from math import inf
 
 import pytest
 
-from supervisor.db.connections.link import Link
-from supervisor.db.queries import retention as retention_sql
-from supervisor.db.queries import run_stats
+from supervisor.core.db.connections.link import Link
+from supervisor.core.db.queries import retention as retention_sql
+from supervisor.core.db.queries import run_stats
+from supervisor.core.metrics.counters import RUN_SECONDS, WAIT_SECONDS
+from supervisor.core.runtime.clock import DbClock
 from supervisor.errors import DatabaseUnavailable
-from supervisor.metrics.counters import RUN_SECONDS, WAIT_SECONDS
-from supervisor.parent.reporting.throughput import MAX_BUFFERED_ROWS, Figure, Throughput
-from supervisor.runtime.clock import DbClock
+from supervisor.service.parent.reporting.throughput import MAX_BUFFERED_ROWS, Figure, Throughput
 from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.proxy import Proxy

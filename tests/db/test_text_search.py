@@ -7,7 +7,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from supervisor import enqueue, list_jobs
-from supervisor.db.schema.migrate import migrate
+from supervisor.core.db.schema.migrate import migrate
 from tests.support.database import ROLE, Database
 from tests.support.servers import Server
 

@@ -2,8 +2,8 @@
 
 import time
 
-from supervisor.db.connections.lent_connection import LentConnection
-from supervisor.db.connections.thread_pool import ThreadPool
+from supervisor.core.db.connections.lent_connection import LentConnection
+from supervisor.core.db.connections.thread_pool import ThreadPool
 
 
 async def test_a_connection_whose_rollback_cannot_be_sent_is_replaced(db):

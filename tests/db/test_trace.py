@@ -14,9 +14,9 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 from supervisor import NewJob, enqueue, enqueue_many, handler
-from supervisor.client import tracing
+from supervisor.core.client import tracing
+from supervisor.core.model.job_options import Enqueued
 from supervisor.errors import UniqueConflict
-from supervisor.model.job_options import Enqueued
 from tests.db.shared import shares_db
 from tests.support.database import Database
 
@@ -190,7 +190,7 @@ def test_without_a_provider_nothing_is_carried(db: Database) -> None:
 
 
 def test_a_producer_that_does_not_trace_does_not_import_opentelemetry() -> None:
-    code = "import supervisor, supervisor.client, sys; print([m for m in sys.modules if m.startswith('opentelemetry')])"
+    code = "import supervisor, supervisor.core.client, sys; print([m for m in sys.modules if m.startswith('opentelemetry')])"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert done.stdout.strip() == "[]"
 

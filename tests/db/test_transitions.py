@@ -1,4 +1,4 @@
-"""A job's moves: the table in supervisor/model/transitions.py, held against the database that makes them.
+"""A job's moves: the table in supervisor/core/model/transitions.py, held against the database that makes them.
 
 each move once      driven by the functions that workers, sweeps and operators call
 many moves          random sequences on a few jobs, compared with a model made from the table
@@ -19,7 +19,7 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 
-from supervisor.model.transitions import RUN_ENDS, TRANSITIONS, JobEvent, Status, apply
+from supervisor.core.model.transitions import RUN_ENDS, TRANSITIONS, JobEvent, Status, apply
 from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.queue import (

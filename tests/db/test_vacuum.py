@@ -12,13 +12,13 @@ import psycopg
 import pytest
 import structlog
 
-from supervisor.db.connections.link import Link
-from supervisor.db.queries import parent as parent_sql
-from supervisor.parent.health import HealthState
-from supervisor.parent.idle_backoff import IdleBackoff
-from supervisor.parent.maintenance.vacuum import LOOK_S, Vacuum
-from supervisor.parent.periodic import Periodic
-from supervisor.runtime import exit_codes
+from supervisor.core.db.connections.link import Link
+from supervisor.core.db.queries import parent as parent_sql
+from supervisor.core.runtime import exit_codes
+from supervisor.service.parent.health import HealthState
+from supervisor.service.parent.idle_backoff import IdleBackoff
+from supervisor.service.parent.maintenance.vacuum import LOOK_S, Vacuum
+from supervisor.service.parent.periodic import Periodic
 from supervisor.settings import Settings
 from tests.support.database import Database
 from tests.support.jobs import enqueue, wait_done
@@ -28,7 +28,7 @@ from tests.support.sizes import FULL
 from tests.support.warm import PATIENCE
 
 DEAD = 2_000
-SOON = {PATIENCE: json.dumps({"supervisor.parent.maintenance.vacuum.LOOK_S": LOOK_S if FULL else 1.0})}
+SOON = {PATIENCE: json.dumps({"supervisor.service.parent.maintenance.vacuum.LOOK_S": LOOK_S if FULL else 1.0})}
 SEEN_S = 15.0  # a session reports its statistics when it is idle for a while, or ends
 
 

@@ -3,7 +3,7 @@
 A worker's own plan (supervisor/claiming/claim_order.py) and the real work(), with the published marks of a tender each
 second.
 
-Elsewhere: the plan alone (tests/unit/test_lane_marks.py); services (tests/queue_limits/test_rate_service.py).
+Elsewhere: the plan alone (tests/unit/test_lane_marks.py); services (tests/features/queue_limits/test_rate_service.py).
 """
 
 import random
@@ -12,9 +12,9 @@ from itertools import pairwise
 
 import pytest
 
-from supervisor.model.claims import Lane, Mark, WorkAnswer
+from supervisor.core.model.claims import Lane, Mark, WorkAnswer
+from supervisor.service.worker.claiming.claim_order import AGEING_EVERY, LaneMarks
 from supervisor.settings import parse_queues
-from supervisor.worker.claiming.claim_order import AGEING_EVERY, LaneMarks
 from tests.db.test_plans import buffers
 from tests.support.database import Database
 from tests.support.queue import Claim, Held, Holder, work

@@ -3,7 +3,7 @@
 import pytest
 
 from supervisor import node_connection, node_of
-from supervisor.db.schema.script import script
+from supervisor.core.db.schema.script import script
 from supervisor.errors import NodeUnknown
 from tests.support.database import Database
 

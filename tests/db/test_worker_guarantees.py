@@ -10,9 +10,9 @@ from collections import defaultdict
 import pytest
 
 from supervisor import Job, cancel_jobs, handler
-from supervisor.metrics import metrics
-from supervisor.runtime.clock import to_ns
-from supervisor.wire.scoreboard import Phase
+from supervisor.core.metrics import metrics
+from supervisor.core.runtime.clock import to_ns
+from supervisor.service.wire.scoreboard import Phase
 from tests.support.inside import worker
 from tests.support.jobs import enqueue
 from tests.support.proxy import Proxy

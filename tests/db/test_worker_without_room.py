@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from supervisor import handler
-from supervisor.wire.hand_over_messages import Offer
-from supervisor.worker.claiming.claim_loop import ClaimLoop
+from supervisor.service.wire.hand_over_messages import Offer
+from supervisor.service.worker.claiming.claim_loop import ClaimLoop
 from tests.support import inside
 from tests.support.jobs import enqueue
 from tests.support.waiting import wait_until_async

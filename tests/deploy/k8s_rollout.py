@@ -30,7 +30,7 @@ from typing import Any, Final
 
 import psycopg
 
-from supervisor.runtime.version import VERSION
+from supervisor.core.runtime.version import VERSION
 from tests.deploy.cluster import PATIENCE, Cluster
 from tests.deploy.shipped import tool
 from tests.support.waiting import wait_until

@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 
 import yaml
 
-from supervisor.runtime import stop_budget
+from supervisor.core.runtime import stop_budget
 from supervisor.settings import Settings, variable
 from tests.support.tools import missing
 

@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 from deploy.kubernetes import generate
-from supervisor.runtime.stop_budget import needed_s
+from supervisor.core.runtime.stop_budget import needed_s
 from tests.deploy import shipped
 from tests.deploy.shipped import CHART, ROOT, VARIANTS, Manifest, chart, full_chart, kustomized, of_kind, tool
 from tests.support.pages import examples

@@ -17,7 +17,7 @@ import pytest
 import yaml
 from psycopg.conninfo import conninfo_to_dict
 
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
 from tests.deploy.shipped import ROOT, documented_connections
 from tests.deploy.stack import IMAGE, Stack, timed
 from tests.support.pages import examples

@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from manual.pages import address, all_pages, anchors, prose
-from supervisor.parent.common import MAX_SHARED_LINKS
+from supervisor.service.parent.common import MAX_SHARED_LINKS
 from supervisor.settings import unknown_variables
 from tests.deploy import shipped
 from tests.deploy.shipped import ROOT
@@ -139,7 +139,7 @@ def test_metrics_that_scalers_and_the_operations_page_ask_for_exist() -> None:
 
 
 def test_the_documented_grace_period_matches_the_service() -> None:
-    from supervisor.runtime import stop_budget
+    from supervisor.core.runtime import stop_budget
 
     numbers = [stop_budget.HOOK_START_S, stop_budget.KILL_AFTER_DRAIN_S, stop_budget.SETTLE_S, stop_budget.END_S]
     assert f"{sum(numbers):g} s longer" in EXAMPLE

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 import yaml
 
-from supervisor.runtime import stop_budget
-from supervisor.runtime.stop_budget import needed_s
+from supervisor.core.runtime import stop_budget
+from supervisor.core.runtime.stop_budget import needed_s
 from supervisor.settings import unknown_variables, variable
 from tests.deploy import shipped
 from tests.deploy.shipped import KUBERNETES, OVERLAYS, ROOT, VARIANTS, Manifest, kustomized, of_kind, render

@@ -110,7 +110,7 @@ if FULL:
         for name, value in docker.environment().items():
             monkeypatch.setenv(name, value)
         words = (VERSION, f"--helm={tool('helm')}", "--unverified")
-        run("git", "rm", "supervisor/demo/stages.py", cwd=clone)
+        run("git", "rm", "supervisor/tools/demo/stages.py", cwd=clone)
         run("git", "commit", "-m", "Break the demo", cwd=clone)
         assert "smoke.py` ended with code" in refusal(clone, *words)
         run("git", "revert", "--no-edit", "HEAD", cwd=clone)

@@ -11,13 +11,13 @@ from django.test import Client, override_settings
 from django.test.utils import setup_test_environment, teardown_test_environment
 
 from supervisor import enqueue
-from supervisor.model.result_ids import job_id_of
-from tests.durable.test_waiting_jobs import waiting
-from tests.follow_ups.sagas import sagas  # noqa: F401
-from tests.follow_ups.test_dependent_work import Subscription
+from supervisor.core.model.result_ids import job_id_of
+from tests.features.follow_ups.sagas import sagas  # noqa: F401
+from tests.features.follow_ups.test_dependent_work import Subscription
 from tests.support.database import Database
 from tests.support.project.tasks import add
 from tests.support.queue import Holder
+from tests.workflows.test_waiting_jobs import waiting
 
 EVIL = "<script>alert(1)</script>"
 

@@ -3,7 +3,7 @@
 import pytest
 
 from supervisor import enqueue
-from supervisor.runtime.exit_codes import CONFIG
+from supervisor.core.runtime.exit_codes import CONFIG
 from tests.django.test_projects import Project
 
 TASK = "from supervisor.django import task\n\n@task\ndef receipt(): ...\n"

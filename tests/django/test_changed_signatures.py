@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from supervisor.db.queries.preflight import Share, declared_parameters
-from supervisor.preflight.former_names import step_name_conflict_of
-from supervisor.preflight.signatures import check_signatures
+from supervisor.core.db.queries.preflight import Share, declared_parameters
+from supervisor.tools.preflight.former_names import step_name_conflict_of
+from supervisor.tools.preflight.signatures import check_signatures
 from tests.django.promises.conftest import KIND, in_processes, only_tasks, subject, ways  # noqa: F401
 
 # ruff: noqa: F811 - the fixture

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from supervisor import enqueue
-from supervisor.runtime.suggestions import PROGRAM_VARIABLE, as_typed
+from supervisor.core.runtime.suggestions import PROGRAM_VARIABLE, as_typed
 from tests.django.test_command import MANAGE, ROOT
 from tests.django.test_projects import Project
 from tests.support.waiting import wait_until

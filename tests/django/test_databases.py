@@ -19,14 +19,14 @@ from django.test import TestCase, override_settings
 
 import supervisor.django.handlers  # noqa: F401 - it declares the tasks
 from supervisor import Ended, Job, enqueue, handler, on_enqueue
-from supervisor.adapters.django import connection_to_same_database
+from supervisor.core.adapters.django import connection_to_same_database
+from supervisor.core.model.hooks import hooks
+from supervisor.core.runtime.address_setting import url_setting_name
+from supervisor.core.runtime.id_ranges import id_range_of
 from supervisor.django import checks, database, job_atomic, task, worker_database
 from supervisor.django.declaration import declare
 from supervisor.django.interface import InvalidTask, TaskResultDoesNotExist
 from supervisor.django.schema import install
-from supervisor.model.hooks import hooks
-from supervisor.runtime.address_setting import url_setting_name
-from supervisor.runtime.id_ranges import id_range_of
 from supervisor.testing import drain
 from tests.support.database import Database
 from tests.support.project.tasks import add

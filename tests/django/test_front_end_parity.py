@@ -12,17 +12,17 @@ from django.test import Client
 from typer.main import get_command
 
 import supervisor
-from supervisor.cli.app import app, run
-from supervisor.cli.mcp_tools import READ_COMMANDS, WRITE_COMMANDS, build_tools
-from supervisor.cli.selection import option_of
-from supervisor.control.job_commands import COMMANDS
-from supervisor.control.paging import BATCH
-from supervisor.control.selection import CONDITIONS, parse_filter_values
+from supervisor.core.control.job_commands import COMMANDS
+from supervisor.core.control.paging import BATCH
+from supervisor.core.control.selection import CONDITIONS, parse_filter_values
+from supervisor.core.db.queries import job_commands
+from supervisor.core.model.steps import FOLLOW_UP_HEADER
+from supervisor.core.runtime import exit_codes
 from supervisor.dashboard.pages.jobs import FILTERS
-from supervisor.db.queries import job_commands
-from supervisor.durable.queries.steps import Wait
-from supervisor.model.steps import FOLLOW_UP_HEADER
-from supervisor.runtime import exit_codes
+from supervisor.tools.cli.app import app, run
+from supervisor.tools.cli.mcp_tools import READ_COMMANDS, WRITE_COMMANDS, build_tools
+from supervisor.tools.cli.selection import option_of
+from supervisor.workflows.queries.steps import Wait
 from tests.django.test_admin import browser, told  # noqa: F401
 from tests.e2e.test_cli import Cli, cli  # noqa: F401
 from tests.support.dashboard import Dashboard
@@ -290,7 +290,7 @@ def test_no_batch_starts_a_job_that_a_later_one_would_end(
         return send(*arguments, **options)
 
     monkeypatch.setattr(job_commands, name, after_a_check_of_the_gates)
-    monkeypatch.setattr("supervisor.control.paging.BATCH", 1)
+    monkeypatch.setattr("supervisor.core.control.paging.BATCH", 1)
     if door == "admin":
         admin = browser("view_job", "change_job", "delete_job")
         said = told(admin, "job/", action=order, _selected_action=every, _sure=every[-1])

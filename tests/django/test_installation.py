@@ -13,7 +13,7 @@ from django.db.migrations.exceptions import IrreversibleError
 from django.test import override_settings
 
 from supervisor import enqueue
-from supervisor.db.schema.migrate import known_version
+from supervisor.core.db.schema.migrate import known_version
 from supervisor.django.models import Job, ReadOnly
 from supervisor.queues import pause_queue
 from tests.support.database import Database

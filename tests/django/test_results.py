@@ -14,12 +14,12 @@ from psycopg.conninfo import conninfo_to_dict
 
 import supervisor.django.handlers  # noqa: F401  # as a worker does
 from supervisor import result_of
+from supervisor.core.model.result_ids import job_id_of
+from supervisor.core.runtime import encryption
 from supervisor.django import interface, job_atomic
 from supervisor.django import task as declare_task
 from supervisor.django.results import as_error
 from supervisor.errors import ResultGone, ResultNotStored
-from supervisor.model.result_ids import job_id_of
-from supervisor.runtime import encryption
 from supervisor.testing import drain
 from tests.django.test_projects import Project
 from tests.django.test_tasks import KEY

@@ -1,6 +1,6 @@
 """A web process of a project imports only what it uses."""
 
-from supervisor.control.job_commands import COMMANDS
+from supervisor.core.control.job_commands import COMMANDS
 from tests.django.test_projects import Project
 
 TASK = """
@@ -15,7 +15,14 @@ from django.urls import include, path
 
 urlpatterns = [path("jobs/", include("supervisor.django.urls")), path("admin/", admin.site.urls)]
 """
-UNUSED = ("structlog", "rich", "prometheus_client", "starlette", "supervisor.control", "supervisor.db.queries.status")
+UNUSED = (
+    "structlog",
+    "rich",
+    "prometheus_client",
+    "starlette",
+    "supervisor.core.control",
+    "supervisor.core.db.queries.status",
+)
 WEB_PROCESS = f"""
 import sys, shop.tasks, urls
 shop.tasks.receipt.enqueue(7)

@@ -16,10 +16,10 @@ from django.utils import timezone
 from psycopg.conninfo import conninfo_to_dict
 
 import supervisor.django.handlers  # noqa: F401  # as a worker does
+from supervisor.core.runtime import encryption
 from supervisor.django import interface
 from supervisor.django.backend import Backend
 from supervisor.django.declaration import declare
-from supervisor.runtime import encryption
 from supervisor.testing import drain
 from tests.support.database import Database
 from tests.support.libraries import DJANGO_NAMES

@@ -10,10 +10,10 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict
 
 from bench.tools.ports import free_port
-from supervisor.adapters.django import conninfo_of, may_sign_tokens, with_password_of
-from supervisor.db.connections import server_choice
+from supervisor.core.adapters.django import conninfo_of, may_sign_tokens, with_password_of
+from supervisor.core.db.connections import server_choice
+from supervisor.core.runtime import secrets, tokens
 from supervisor.django import tokens as django_tokens
-from supervisor.runtime import secrets, tokens
 from tests.django.test_projects import ROOT, Project
 from tests.support.jobs import enqueue, wait_done
 from tests.support.service import Service

@@ -1,6 +1,6 @@
 """The two ways to develop without a PostgreSQL of one's own."""
 
-from supervisor.db.embedded.installation import find_programs
+from supervisor.core.db.embedded.installation import find_programs
 from tests.django.test_projects import TASKS, Project
 
 TASK = """
@@ -29,8 +29,8 @@ def test_a_project_runs_on_the_embedded_server(db, tmp_path, open_dir):
     project = Project(tmp_path, db)
     project.write("shop/tasks.py", TASK)
     project.settings(f"""
-import pathlib, supervisor.db.embedded.server
-supervisor.db.embedded.server.state_root = lambda: pathlib.Path({str(open_dir)!r})
+import pathlib, supervisor.core.db.embedded.server
+supervisor.core.db.embedded.server.state_root = lambda: pathlib.Path({str(open_dir)!r})
 from supervisor.django import embedded_database
 DATABASES = {{"default": embedded_database({str(tmp_path)!r})}}
 """)
@@ -77,8 +77,8 @@ def test_the_log_of_a_new_project_has_each_line_once_and_explains_a_breakpoint(d
     project = Project(tmp_path, db)
     project.write("shop/tasks.py", DEBUGGED)
     project.settings(f"""
-import pathlib, supervisor.db.embedded.server
-supervisor.db.embedded.server.state_root = lambda: pathlib.Path({str(open_dir)!r})
+import pathlib, supervisor.core.db.embedded.server
+supervisor.core.db.embedded.server.state_root = lambda: pathlib.Path({str(open_dir)!r})
 from supervisor.django import embedded_database
 DEBUG, LOGGING, DATABASES = True, {{}}, {{"default": embedded_database({str(tmp_path)!r})}}
 """)

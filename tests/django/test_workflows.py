@@ -13,10 +13,10 @@ from typing_extensions import TypedDict
 
 import supervisor.django.handlers  # noqa: F401  # as a worker does
 from supervisor import AsyncJob, NewJob, SyncJob, workflow
+from supervisor.core.model.handler import _registry
 from supervisor.django import job_atomic, task
 from supervisor.django.discovery import _declare_late
 from supervisor.errors import InvalidHandler, WorkflowWarning
-from supervisor.model.handler import _registry
 from supervisor.testing import assert_enqueued, drain, run_job, survives
 
 pytestmark = pytest.mark.filterwarnings("error::supervisor.errors.WorkflowWarning")

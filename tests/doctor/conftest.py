@@ -19,10 +19,10 @@ from typing import Any
 import psycopg
 import pytest
 
-from supervisor.db.queries.doctor import asking
-from supervisor.doctor import CHECKS, Finding, Level, Report, Thresholds, examine, runner
-from supervisor.doctor.report import commands
+from supervisor.core.db.queries.doctor import asking
 from supervisor.settings import Settings
+from supervisor.tools.doctor import CHECKS, Finding, Level, Report, Thresholds, examine, runner
+from supervisor.tools.doctor.report import commands
 from tests.support import warm
 from tests.support.database import Database
 from tests.support.servers import Server

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from supervisor.doctor import CHECKS, Level, examine
-from supervisor.doctor.report import Report
-from supervisor.runtime import exit_codes, stop_budget
+from supervisor.core.runtime import exit_codes, stop_budget
 from supervisor.settings import Settings
+from supervisor.tools.doctor import CHECKS, Level, examine
+from supervisor.tools.doctor.report import Report
 from tests.doctor.conftest import run_command
 from tests.support.database import Database
 from tests.support.faketime import FAKETIME, environment

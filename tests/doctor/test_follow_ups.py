@@ -2,9 +2,9 @@
 
 import pytest
 
-from supervisor.doctor import Level, Thresholds
+from supervisor.tools.doctor import Level, Thresholds
 from tests.doctor.conftest import Patient
-from tests.follow_ups.sagas import sagas  # noqa: F401
+from tests.features.follow_ups.sagas import sagas  # noqa: F401
 from tests.support.gates import look
 from tests.support.jobs import enqueue
 from tests.support.queue import Holder

@@ -5,9 +5,9 @@ from collections.abc import Callable
 import pytest
 
 import supervisor
-from supervisor.doctor import Level, Thresholds
-from supervisor.doctor.report import commands
-from supervisor.runtime import encryption
+from supervisor.core.runtime import encryption
+from supervisor.tools.doctor import Level, Thresholds
+from supervisor.tools.doctor.report import commands
 from tests.doctor.conftest import Patient, matching
 from tests.e2e.test_encryption import KEY, OTHER
 from tests.support.queue import Holder, enqueue

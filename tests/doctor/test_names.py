@@ -6,7 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from supervisor.doctor import Level
+from supervisor.tools.doctor import Level
 from tests.doctor.conftest import Patient
 
 

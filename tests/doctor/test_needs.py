@@ -1,6 +1,6 @@
 """The doctor names a job that has long failed for lack of a dependency, although it has used no attempt."""
 
-from supervisor.doctor import Level, Thresholds
+from supervisor.tools.doctor import Level, Thresholds
 from tests.doctor.conftest import Patient
 from tests.support.gates import look
 from tests.support.jobs import enqueue

@@ -2,7 +2,7 @@
 
 from psycopg.types.json import Jsonb
 
-from supervisor.doctor import Level
+from supervisor.tools.doctor import Level
 
 
 def test_ending_a_quarantine_is_advised_only_for_a_kind_that_is_isolated(db, patient):

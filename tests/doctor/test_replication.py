@@ -2,8 +2,8 @@
 
 import pytest
 
-from supervisor.doctor import Level
 from supervisor.outbox.queries.debezium import publication_statement
+from supervisor.tools.doctor import Level
 from tests.db.test_publication import refusing
 from tests.doctor.conftest import Patient
 from tests.support.database import Database

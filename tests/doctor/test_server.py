@@ -7,7 +7,7 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from supervisor.doctor import Level, Thresholds
+from supervisor.tools.doctor import Level, Thresholds
 from tests.doctor.conftest import Patient, matching
 from tests.support.database import Database
 from tests.support.pgbouncer import PgBouncer

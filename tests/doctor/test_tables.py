@@ -6,11 +6,11 @@ from datetime import UTC, datetime, timedelta
 import psycopg
 import pytest
 
-from supervisor.db.schema.migrate import known_version
-from supervisor.doctor import CHECKS, Level, Thresholds
-from supervisor.doctor.expected_schema import load_expected_schema
-from supervisor.doctor.report import commands
-from supervisor.runtime.id_ranges import id_range_of
+from supervisor.core.db.schema.migrate import known_version
+from supervisor.core.runtime.id_ranges import id_range_of
+from supervisor.tools.doctor import CHECKS, Level, Thresholds
+from supervisor.tools.doctor.expected_schema import load_expected_schema
+from supervisor.tools.doctor.report import commands
 from tests.doctor.conftest import Patient, matching
 from tests.support.database import Database
 from tests.support.proxy import Proxy

@@ -2,8 +2,8 @@
 
 import pytest
 
-from supervisor.doctor import Level
-from supervisor.doctor.context import Context
+from supervisor.tools.doctor import Level
+from supervisor.tools.doctor.context import Context
 from tests.doctor.conftest import Patient
 
 

@@ -12,7 +12,7 @@ from cryptography.fernet import Fernet
 from psycopg.conninfo import conninfo_to_dict
 
 from supervisor import cancel_jobs, enqueue, signal
-from supervisor.runtime import encryption, exit_codes
+from supervisor.core.runtime import encryption, exit_codes
 from supervisor.schedules import add_schedule
 from tests.e2e.releases import EDITS, EFFECTS, source
 from tests.e2e.test_cli import cli  # noqa: F401

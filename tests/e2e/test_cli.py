@@ -14,7 +14,7 @@ from urllib.parse import quote
 
 import pytest
 
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
 from tests.support import logins, proc, warm
 from tests.support.database import Database
 from tests.support.servers import PASSWORD, ROLE
@@ -487,7 +487,7 @@ BAD_ADDRESSES: Final = {
 # With an address as a flag, the command starts itself again. Here that second start is a fork, as the first one is.
 FORKING: Final = """
 import os, sys
-from supervisor.cli.app import main
+from supervisor.tools.cli.app import main
 from tests.support import warm
 from tests.support.warm import forks
 
@@ -601,8 +601,8 @@ def test_a_closed_output_pipe_is_no_error(cli: Cli, db: Database) -> None:
 
 
 def test_light_commands_load_nothing_of_the_service(bare: Cli) -> None:
-    heavy = {"uvloop", "psycopg_pool", "supervisor.parent.service", "supervisor.settings", "rich.live"}
-    asked = f"import sys, supervisor.cli.app; print(sorted({heavy!r} & set(sys.modules)))"
+    heavy = {"uvloop", "psycopg_pool", "supervisor.service.parent.service", "supervisor.settings", "rich.live"}
+    asked = f"import sys, supervisor.tools.cli.app; print(sorted({heavy!r} & set(sys.modules)))"
     done = subprocess.run([sys.executable, "-c", asked], cwd=ROOT, env=bare.env, capture_output=True, text=True)
     assert done.stdout.strip() == "[]", done.stderr
 
@@ -624,8 +624,8 @@ def test_without_a_url_commands_work_on_the_embedded_server(bare: Cli, tmp_path:
         assert bare("migrate", "--json", **env).document["applied"] == []
     finally:
         drop = (
-            "import pathlib, psycopg; from supervisor.db.embedded.server import EmbeddedPostgres as E\n"
-            "from supervisor.db.embedded.project_databases import root_of\n"
+            "import pathlib, psycopg; from supervisor.core.db.embedded.server import EmbeddedPostgres as E\n"
+            "from supervisor.core.db.embedded.project_databases import root_of\n"
             "url = (server := E()).start(project=root_of(pathlib.Path.cwd()))\n"
             "with server, psycopg.connect(url, autocommit=True) as conn:\n"
             f"    conn.execute('drop schema {schema} cascade')"

@@ -1,6 +1,6 @@
 """`supervisor jobs correct`, with the role of an operator."""
 
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
 from tests.e2e.test_cli import Cli
 
 HANDLERS = "tests.support.progress_handlers"

@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
-from supervisor.runtime import exit_codes
-from supervisor.runtime.id_ranges import id_range_of
+from supervisor.core.runtime import exit_codes
+from supervisor.core.runtime.id_ranges import id_range_of
 from tests.e2e.test_cli import Cli, bury, cli  # noqa: F401
 from tests.support.database import Database
 from tests.support.terminal import Terminal

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from supervisor.db.queries import figures
+from supervisor.core.db.queries import figures
 from tests.e2e.test_cli import Cli
 from tests.support.database import Database
 from tests.support.jobs import enqueue

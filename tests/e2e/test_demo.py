@@ -14,10 +14,10 @@ from unittest.mock import Mock
 import psycopg
 import pytest
 
-from supervisor.demo import setup
-from supervisor.demo.figures import DemoReport
-from supervisor.demo.service_process import DemoFailed
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
+from supervisor.tools.demo import setup
+from supervisor.tools.demo.figures import DemoReport
+from supervisor.tools.demo.service_process import DemoFailed
 from tests.support import proc, warm, without_linux
 from tests.support.database import Database
 from tests.support.packages import installed
@@ -133,7 +133,7 @@ def test_slow_workers_do_not_fail_the_demo_and_it_ends_with_advice(demo: Start, 
 @pytest.mark.slow
 def test_a_wrong_count_fails_the_demo(demo: Start, tmp_path: Path) -> None:
     (tmp_path / "sitecustomize.py").write_text(
-        "import sys\nif 'demo' in sys.argv:\n    from supervisor.demo import setup\n    setup.CALLS += 1"
+        "import sys\nif 'demo' in sys.argv:\n    from supervisor.tools.demo import setup\n    setup.CALLS += 1"
     )
     process = demo("--json", hooks=tmp_path)
     out, err = process.communicate(timeout=DEADLINE_S)

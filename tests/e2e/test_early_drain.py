@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from supervisor.parent.reporting.runfile import RunFile
+from supervisor.service.parent.reporting.runfile import RunFile
 
 
 @pytest.mark.parametrize(

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from supervisor import enqueue, enqueue_many, result_of, signal
+from supervisor.core.model.new_job import NewJob
+from supervisor.core.runtime import encryption
 from supervisor.errors import CannotDecrypt
-from supervisor.model.new_job import NewJob
-from supervisor.runtime import encryption
 from tests.e2e.test_cli import Cli
 from tests.support.database import Database
 from tests.support.service import Service

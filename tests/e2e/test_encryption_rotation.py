@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from supervisor import enqueue, enqueue_many, result_of, send, signal
-from supervisor.db.schema.constants import ENCRYPTED
-from supervisor.model.new_job import NewJob
-from supervisor.runtime import encryption, exit_codes
+from supervisor.core.db.schema.constants import ENCRYPTED
+from supervisor.core.model.new_job import NewJob
+from supervisor.core.runtime import encryption, exit_codes
 from supervisor.schedules import add_schedule
 from tests.e2e.test_cli import Cli
 from tests.e2e.test_encryption import HANDLERS

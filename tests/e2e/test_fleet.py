@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from supervisor.cli.each_database import MultiDatabaseCommand
-from supervisor.db.schema.migrate import migrate
+from supervisor.core.db.schema.migrate import migrate
+from supervisor.core.runtime import exit_codes
+from supervisor.core.runtime.id_ranges import id_range_of
 from supervisor.errors import DatabaseUnavailable
-from supervisor.runtime import exit_codes
-from supervisor.runtime.id_ranges import id_range_of
 from supervisor.settings import Settings
+from supervisor.tools.cli.each_database import MultiDatabaseCommand
 from tests.e2e.test_cli import COMMAND, Cli
 from tests.support import logins, warm
 from tests.support.browser import started

@@ -10,8 +10,8 @@ import psycopg
 import pytest
 
 from supervisor import enqueue
-from supervisor.db.embedded.server import EmbeddedPostgres
-from supervisor.db.schema.migrate import migrate
+from supervisor.core.db.embedded.server import EmbeddedPostgres
+from supervisor.core.db.schema.migrate import migrate
 from tests.support.tools import missing, require
 
 pytestmark = [pytest.mark.deployment, pytest.mark.timeout(450)]  # system calls are slow in the sandbox

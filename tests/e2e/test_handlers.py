@@ -17,7 +17,7 @@ from handlers.agent import TOOLS, ask
 from handlers.report import build
 from supervisor import NewJob, enqueue_many, result_of
 from supervisor import signal as send_signal
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
 from supervisor.testing import survives
 from tests.support.database import Database
 from tests.support.model import Model, says, wants

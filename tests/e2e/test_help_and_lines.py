@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from manual.reference.commands import commands
-from supervisor.cli import output, payload_file, status
-from supervisor.cli.app import run
-from supervisor.cli.help_page import EXAMPLES
-from supervisor.db.queries.status import EndedCounts, QueueDepth
+from supervisor.core.db.queries.status import EndedCounts, QueueDepth
+from supervisor.tools.cli import output, payload_file, status
+from supervisor.tools.cli.app import run
+from supervisor.tools.cli.help_page import EXAMPLES
 from tests.support.database import Database
 
 Enqueue = Callable[..., tuple[int, str]]

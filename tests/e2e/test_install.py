@@ -13,8 +13,8 @@ from urllib.request import urlopen
 import pytest
 
 from bench.tools.ports import free_port
-from supervisor.runtime import exit_codes
-from supervisor.runtime.package import install_extra_command
+from supervisor.core.runtime import exit_codes
+from supervisor.core.runtime.package import install_extra_command
 from tests.support.database import Database
 from tests.support.packages import ROOT, NewUser, lend_bytecode, repository, run, wheel
 from tests.support.sizes import FULL

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from supervisor import retry_jobs
+from supervisor.core.runtime import exit_codes
 from supervisor.rehearsal import GOOD, RehearsalFailed, Rehearsed, grouped, rehearse, traces
-from supervisor.runtime import exit_codes
 from tests.e2e.test_cli import Cli, cli  # noqa: F401
 from tests.support import warm
 from tests.support.database import Database

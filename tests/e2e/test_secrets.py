@@ -10,7 +10,7 @@ from typing import Final
 
 import pytest
 
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
 from tests.e2e.test_cli import CODED, Cli
 from tests.support import proc
 from tests.support.dashboard import Dashboard

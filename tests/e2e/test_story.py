@@ -4,7 +4,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
 from tests.e2e.test_cli import Cli
 from tests.support.database import Database
 from tests.support.jobs import enqueue, job

@@ -11,8 +11,8 @@ from typing import Final
 import pytest
 
 from supervisor import publish
-from supervisor.cli.app import run
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
+from supervisor.tools.cli.app import run
 from tests.e2e.test_cli import CLEAN, Cli
 from tests.support.database import Database
 from tests.support.service import ROOT

@@ -7,7 +7,7 @@ from typing import Final
 import pytest
 from cryptography.fernet import Fernet
 
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
 from tests.e2e.test_cli import Cli
 from tests.support.database import Database
 from tests.support.service import ROOT, Service

@@ -13,7 +13,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
 from tests.e2e.test_install import EXTRAS
 from tests.support.database import Database
 from tests.support.packages import ROOT, TOOLS, run
@@ -131,7 +131,7 @@ def test_an_application_enqueues_waits_and_tests(python: Python, windows: dict[s
 
 COMMANDS: Final = """
 import shlex, sys
-from supervisor.cli.app import main
+from supervisor.tools.cli.app import main
 for line in sys.argv[1:]:
     try:
         main(shlex.split(line))

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from supervisor.client.enqueueing import enqueue
+from supervisor.core.client.enqueueing import enqueue
 from tests.support import proc
 from tests.support.database import Database
 from tests.support.fault_handlers import MODULES

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from supervisor.client.enqueueing import enqueue
+from supervisor.core.client.enqueueing import enqueue
 from tests.support.database import Database
 from tests.support.fault_handlers import MODULES
 from tests.support.service import ROOT, Service

@@ -7,8 +7,8 @@ import time
 import pytest
 
 from supervisor import Job, handler
-from supervisor.client.enqueueing import enqueue
-from supervisor.db.connections.handler_pools import HandlerPools
+from supervisor.core.client.enqueueing import enqueue
+from supervisor.core.db.connections.handler_pools import HandlerPools
 from tests.support.database import Database
 from tests.support.inside import Inside, worker
 from tests.support.waiting import wait_until_async

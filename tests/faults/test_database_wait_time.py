@@ -2,7 +2,7 @@
 
 import time
 
-from supervisor.client.enqueueing import enqueue
+from supervisor.core.client.enqueueing import enqueue
 from tests.support.database import Database
 from tests.support.inside import worker
 from tests.support.proxy import Proxy

@@ -21,7 +21,7 @@ import pytest
 
 from supervisor import enqueue_many
 from supervisor import signal as send_signal
-from supervisor.model.new_job import NewJob
+from supervisor.core.model.new_job import NewJob
 from tests.faults.survivor_handlers import TABLES
 from tests.support import proc
 from tests.support.database import Database

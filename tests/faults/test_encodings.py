@@ -10,7 +10,7 @@ import psycopg
 import pytest
 
 from supervisor import NewJob, enqueue, enqueue_many
-from supervisor.db.schema.migrate import migrate
+from supervisor.core.db.schema.migrate import migrate
 from supervisor.errors import InvalidJob
 from tests.support.database import EFFECTS, Database
 from tests.support.packages import psycopg2

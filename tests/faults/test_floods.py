@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from supervisor.client.enqueueing import enqueue, enqueue_many
-from supervisor.model.new_job import NewJob
-from supervisor.runtime import exit_codes
+from supervisor.core.client.enqueueing import enqueue, enqueue_many
+from supervisor.core.model.new_job import NewJob
+from supervisor.core.runtime import exit_codes
 from tests.support import proc, warm
 from tests.support.database import Database
 from tests.support.fault_handlers import MODULES

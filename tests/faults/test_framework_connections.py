@@ -5,8 +5,8 @@ from typing import Any, Final
 
 import pytest
 
-from supervisor.client.enqueueing import enqueue_many
-from supervisor.model.new_job import NewJob
+from supervisor.core.client.enqueueing import enqueue_many
+from supervisor.core.model.new_job import NewJob
 from tests.support.database import Database
 from tests.support.service import Service
 from tests.support.sizes import FULL

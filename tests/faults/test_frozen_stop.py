@@ -3,8 +3,8 @@
 import time
 from collections.abc import Callable
 
-from supervisor.runtime import exit_codes
-from supervisor.runtime.stop_budget import CLOSE_CONNECTIONS_S, HOOK_START_S, SETTLE_S, needed_s
+from supervisor.core.runtime import exit_codes
+from supervisor.core.runtime.stop_budget import CLOSE_CONNECTIONS_S, HOOK_START_S, SETTLE_S, needed_s
 from tests.support.database import Database
 from tests.support.jobs import enqueue
 from tests.support.proxy import Proxy

@@ -8,12 +8,12 @@ from functools import partial
 import psycopg
 import pytest
 
-from supervisor.db.connections import pool_sizer
-from supervisor.db.connections.handler_pools import HandlerPools
-from supervisor.db.connections.link import Link
-from supervisor.db.connections.pooler_probe import free_connections
-from supervisor.db.queries import worker as worker_sql
-from supervisor.runtime import direct_hosts
+from supervisor.core.db.connections import pool_sizer
+from supervisor.core.db.connections.handler_pools import HandlerPools
+from supervisor.core.db.connections.link import Link
+from supervisor.core.db.connections.pooler_probe import free_connections
+from supervisor.core.db.queries import worker as worker_sql
+from supervisor.core.runtime import direct_hosts
 from tests.faults.test_pooled_sessions import left_behind
 from tests.support.jobs import enqueue, wait_done
 from tests.support.pgbouncer import PgBouncer

@@ -7,8 +7,8 @@ import threading
 import pytest
 
 from supervisor import Job, handler
-from supervisor.client.enqueueing import enqueue
-from supervisor.db.connections.handler_pools import HandlerPools
+from supervisor.core.client.enqueueing import enqueue
+from supervisor.core.db.connections.handler_pools import HandlerPools
 from tests.support.database import Database
 from tests.support.inside import worker
 from tests.support.proxy import Proxy

@@ -11,8 +11,8 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from supervisor.client.enqueueing import enqueue
-from supervisor.db.connections.listener import Listener
+from supervisor.core.client.enqueueing import enqueue
+from supervisor.core.db.connections.listener import Listener
 from tests.support import proc
 from tests.support.database import Database
 from tests.support.fault_handlers import MODULES

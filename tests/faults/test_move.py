@@ -6,7 +6,7 @@ import subprocess
 import pytest
 from psycopg import sql
 
-from supervisor.doctor import Level
+from supervisor.tools.doctor import Level
 from tests.doctor.conftest import Patient
 from tests.support import logins
 from tests.support.arrivals import ground

@@ -16,8 +16,8 @@ from typing import Any
 import psycopg
 import pytest
 
-from supervisor.client.enqueueing import enqueue, enqueue_many
-from supervisor.model.new_job import NewJob
+from supervisor.core.client.enqueueing import enqueue, enqueue_many
+from supervisor.core.model.new_job import NewJob
 from tests.faults.test_lost_lease import freeze, thaw
 from tests.support import proc
 from tests.support.database import Database

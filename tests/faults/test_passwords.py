@@ -8,9 +8,9 @@ import pytest
 from psycopg.conninfo import make_conninfo
 from psycopg_pool import PoolTimeout
 
-from supervisor.client.enqueueing import enqueue
-from supervisor.db.connections.handler_pools import HandlerPools
-from supervisor.db.connections.pool_limits import PoolExhausted
+from supervisor.core.client.enqueueing import enqueue
+from supervisor.core.db.connections.handler_pools import HandlerPools
+from supervisor.core.db.connections.pool_limits import PoolExhausted
 from tests.support.database import Database
 from tests.support.fault_handlers import MODULES
 from tests.support.servers import PASSWORD, ROLE

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from supervisor.client.enqueueing import enqueue, enqueue_many
-from supervisor.model.new_job import NewJob
+from supervisor.core.client.enqueueing import enqueue, enqueue_many
+from supervisor.core.model.new_job import NewJob
 from tests.support.database import Database
 from tests.support.fault_handlers import MODULES
 from tests.support.service import Service

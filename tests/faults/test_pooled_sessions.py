@@ -13,13 +13,14 @@ import psycopg
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
-from supervisor import Results, adapters, cancel_jobs, enqueue, result_of, stream_of
-from supervisor.adapters.operation import Listen, Statement
-from supervisor.db.queries.demo import lab_database
-from supervisor.db.schema import late_indexes
-from supervisor.db.schema.migrate import migrate
+from supervisor import Results, cancel_jobs, enqueue, result_of, stream_of
+from supervisor.core import adapters
+from supervisor.core.adapters.operation import Listen, Statement
+from supervisor.core.db.queries.demo import lab_database
+from supervisor.core.db.schema import late_indexes
+from supervisor.core.db.schema.migrate import migrate
+from supervisor.core.runtime import direct_hosts
 from supervisor.errors import DatabaseUnavailable, JobCancelled, SettingsInvalid
-from supervisor.runtime import direct_hosts
 from tests.e2e.test_cli import Cli
 from tests.support.logins import as_login
 from tests.support.packages import psycopg2
@@ -150,7 +151,7 @@ def test_a_wait_in_a_busy_pool_leaves_no_listen(db, pooled, library, waits_for):
 
 def test_an_application_knows_the_direct_hosts_without_reading_settings():
     asks = (
-        "from supervisor.runtime.direct_hosts import is_listed;"
+        "from supervisor.core.runtime.direct_hosts import is_listed;"
         "print(is_listed('db', 1), is_listed('proxy', 6432), is_listed('proxy', 1))"
     )
     env = {**os.environ, "SUPERVISOR_DIRECT_HOSTS": "DB, proxy:6432"}

@@ -8,9 +8,9 @@ import psycopg
 import pytest
 
 from supervisor import enqueue
-from supervisor.db.connections import lent_connection
-from supervisor.db.connections.handler_pools import HandlerPools
-from supervisor.db.queries.last_statement import send_last, send_last_sync
+from supervisor.core.db.connections import lent_connection
+from supervisor.core.db.connections.handler_pools import HandlerPools
+from supervisor.core.db.queries.last_statement import send_last, send_last_sync
 from tests.db.test_pooled_connections import claimed, ending
 from tests.e2e.test_cli import Cli
 from tests.faults.test_pooled_sessions import POOL, left_behind

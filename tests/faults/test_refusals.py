@@ -3,7 +3,7 @@
 import pytest
 
 from supervisor import handler
-from supervisor.client.enqueueing import enqueue
+from supervisor.core.client.enqueueing import enqueue
 from tests.support.database import Database
 from tests.support.inside import worker
 from tests.support.waiting import wait_until_async

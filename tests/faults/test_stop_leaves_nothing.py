@@ -5,10 +5,10 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from supervisor.client.enqueueing import enqueue_many
-from supervisor.db.statements import statement
-from supervisor.model.new_job import NewJob
-from supervisor.runtime import exit_codes
+from supervisor.core.client.enqueueing import enqueue_many
+from supervisor.core.db.statements import statement
+from supervisor.core.model.new_job import NewJob
+from supervisor.core.runtime import exit_codes
 from tests.support import proc
 from tests.support.database import Database
 from tests.support.proxy import Proxy

@@ -16,7 +16,7 @@ from collections import defaultdict
 from pathlib import Path
 from typing import Final
 
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
 from tests.support.database import Database
 
 CELLS_PER_SUPERVISOR: Final = 1000

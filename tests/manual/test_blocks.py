@@ -13,7 +13,7 @@ import psycopg
 import pytest
 
 from manual.pages import DOCS, ROOT, Block, address, blocks, prose, written
-from supervisor.db.schema.rights import PURPOSES
+from supervisor.core.db.schema.rights import PURPOSES
 from tests.support import block_checks, jobs, warm
 from tests.support.database import Database
 from tests.support.waiting import wait_until

@@ -10,8 +10,8 @@ import pytest
 
 from manual.pages import DOCS
 from supervisor import Backoff, enqueue
-from supervisor.features.cron.timetable import Timetable
-from supervisor.model.cron import check_missed
+from supervisor.core.features.cron.timetable import Timetable
+from supervisor.core.model.cron import check_missed
 from supervisor.testing import drain, run
 from tests.support.database import Database
 from tests.support.pages import examples

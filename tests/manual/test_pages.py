@@ -6,7 +6,7 @@ import pytest
 
 from manual.pages import DOCS, GENERATED, INDEX, ROOT, address, all_pages, anchor, written
 from manual.words import report
-from supervisor.worker.lifecycle.gevent_check import ADVICE
+from supervisor.service.worker.lifecycle.gevent_check import ADVICE
 
 
 def test_the_word_count_covers_the_written_pages_only() -> None:

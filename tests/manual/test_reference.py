@@ -8,8 +8,8 @@ import pytest
 
 from manual.pages import DOCS, README, all_pages, anchor, anchors
 from manual.reference import PAGES, commands, markdown, python, schema, sql
-from supervisor.cli.app import run
-from supervisor.db.schema.migrate import migrate
+from supervisor.core.db.schema.migrate import migrate
+from supervisor.tools.cli.app import run
 from tests.support.database import Database
 
 

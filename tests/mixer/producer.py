@@ -15,8 +15,8 @@ from typing import Any, Final
 from psycopg.errors import UniqueViolation
 
 from supervisor import NewJob, enqueue, enqueue_batch, enqueue_many
+from supervisor.core.runtime import encryption
 from supervisor.errors import InvalidJob, UniqueConflict
-from supervisor.runtime import encryption
 from supervisor.schedules import add_schedule
 from tests.mixer.handlers import DECLARED, HANDLERS, NEEDS, TIMEOUT_S
 from tests.support.queue import Conn

@@ -11,7 +11,7 @@ from typing import Final
 
 from cryptography.fernet import Fernet
 
-from supervisor.runtime.exit_codes import CUT
+from supervisor.core.runtime.exit_codes import CUT
 from tests.mixer import ledger
 from tests.mixer.checker import Checker
 from tests.mixer.commands import Operator

@@ -7,8 +7,8 @@ import random
 import pytest
 
 from supervisor import handler
-from supervisor.db.schema.rights import TABLES
-from supervisor.model.options import EnqueueOptions
+from supervisor.core.db.schema.rights import TABLES
+from supervisor.core.model.options import EnqueueOptions
 from tests.mixer import leftovers
 from tests.mixer.checker import Checker
 from tests.mixer.commands import COMMANDS

@@ -9,7 +9,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
 from tests.support.jobs import enqueue
 from tests.support.packages import ROOT, run
 from tests.support.service import Service

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from supervisor.client.enqueueing import enqueue, enqueue_many
-from supervisor.model.new_job import NewJob
+from supervisor.core.client.enqueueing import enqueue, enqueue_many
+from supervisor.core.model.new_job import NewJob
 from tests.support.database import Database
 from tests.support.health import HealthWatch
 from tests.support.observe_handlers import MODULES

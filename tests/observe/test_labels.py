@@ -5,8 +5,8 @@ from collections.abc import Callable
 
 import pytest
 
-from supervisor.client.enqueueing import enqueue_many
-from supervisor.model.new_job import NewJob
+from supervisor.core.client.enqueueing import enqueue_many
+from supervisor.core.model.new_job import NewJob
 from tests.support import proc
 from tests.support.database import Database
 from tests.support.observe_handlers import MODULES

@@ -18,9 +18,9 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from supervisor.client.enqueueing import enqueue, enqueue_many
-from supervisor.client.publish import publish
-from supervisor.model.new_job import NewJob
+from supervisor.core.client.enqueueing import enqueue, enqueue_many
+from supervisor.core.client.publish import publish
+from supervisor.core.model.new_job import NewJob
 from tests.observe.test_rules import OF_THE_CLIENT, RULES, alerts, described, panels
 from tests.support import proc
 from tests.support.arrivals import ground

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import psycopg
 
-from supervisor.db.queries import run_stats
-from supervisor.parent.reporting.database_metrics import recent_event_gauges
+from supervisor.core.db.queries import run_stats
+from supervisor.service.parent.reporting.database_metrics import recent_event_gauges
 from tests.observe.test_rules import RULES
 from tests.support.database import Database
 from tests.support.jobs import enqueue, wait_done

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from supervisor.client.enqueueing import enqueue_many
-from supervisor.model.new_job import NewJob
+from supervisor.core.client.enqueueing import enqueue_many
+from supervisor.core.model.new_job import NewJob
 from tests.support import proc
 from tests.support.database import Database
 from tests.support.observe_handlers import MODULES

@@ -9,9 +9,9 @@ from typing import Any
 
 import yaml
 
-from supervisor.metrics.__main__ import document
-from supervisor.metrics.counters import Metrics
-from supervisor.metrics.gauges import GAUGE_DESCRIPTIONS
+from supervisor.core.metrics.__main__ import document
+from supervisor.core.metrics.counters import Metrics
+from supervisor.core.metrics.gauges import GAUGE_DESCRIPTIONS
 from tests.support.prometheus import tool
 from tests.support.sizes import FULL
 
@@ -62,7 +62,7 @@ def run(*command: str) -> str:
 
 
 def test_the_metrics_page_matches_the_metrics() -> None:
-    assert (ROOT / "docs" / "metrics.md").read_text() == document(), "run `python -m supervisor.metrics`"
+    assert (ROOT / "docs" / "metrics.md").read_text() == document(), "run `python -m supervisor.core.metrics`"
 
 
 def test_rules_and_configuration_are_valid() -> None:

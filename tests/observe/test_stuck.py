@@ -5,8 +5,8 @@ import json
 import pytest
 
 from supervisor import handler
-from supervisor.db.queries.stuck import stuck_jobs
-from supervisor.metrics.counters import RUN_SECONDS
+from supervisor.core.db.queries.stuck import stuck_jobs
+from supervisor.core.metrics.counters import RUN_SECONDS
 from tests.e2e.test_cli import Cli
 from tests.support.dashboard import Dashboard
 from tests.support.jobs import enqueue

@@ -9,13 +9,13 @@ import pytest
 from psycopg.types.json import Jsonb
 
 from supervisor import NewEvent, publish, publish_many
-from supervisor.doctor import Level, Thresholds
 from supervisor.outbox.debezium import HEADERS, NAME_PATTERN, PACKED_HEADER, default_name, unpack_headers
 from supervisor.outbox.driver import split_headers
 from supervisor.outbox.event import Event
 from supervisor.outbox.queries import debezium as debezium_sql
 from supervisor.outbox.queries import operator as outbox_sql
 from supervisor.outbox.queries.debezium import SwitchRefused
+from supervisor.tools.doctor import Level, Thresholds
 from tests.doctor.conftest import Patient
 from tests.outbox.test_commands import answer, command, park
 from tests.support.dashboard import Dashboard

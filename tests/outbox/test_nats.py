@@ -14,8 +14,8 @@ import pytest
 from nats.aio.client import Client
 
 from supervisor import NewEvent, publish
+from supervisor.core.model.new_event import RESERVED_RULE
 from supervisor.errors import InvalidEvent
-from supervisor.model.new_event import RESERVED_RULE
 from supervisor.outbox.brokers import nats_subscriber
 from supervisor.outbox.brokers.nats import NatsPublisher
 from supervisor.outbox.brokers.nats_connection import NatsConnection

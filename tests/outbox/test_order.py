@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from supervisor import publish
-from supervisor.db.connections.link import Link
+from supervisor.core.db.connections.link import Link
 from supervisor.errors import DatabaseUnavailable
 from supervisor.outbox import reader
 from supervisor.outbox.event import EventRefused

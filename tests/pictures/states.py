@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from supervisor.model.transitions import TRANSITIONS, JobEvent, Status
+from supervisor.core.model.transitions import TRANSITIONS, JobEvent, Status
 from tests.pictures import svg
 
 _BOXES: Final = {

@@ -10,7 +10,7 @@ DEADLINE_S = 60.0
 ROOM_FOR_TWO = {"pool_size": 4}
 """Leaves connections for two extra workers with one purpose, even if the parent uses all of its own."""
 CONTAINER = """
-from supervisor.runtime.platform import cgroup
+from supervisor.core.runtime.platform import cgroup
 cgroup.memory = lambda places=None: cgroup.Memory(1024 * 2**20, 260 * 2**20)
 """
 """As sitecustomize.py, this gives a supervisor a memory limit."""

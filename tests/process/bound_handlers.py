@@ -8,7 +8,7 @@ from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
 from supervisor import Job, handler
-from supervisor.runtime.platform.this_process import resident_bytes
+from supervisor.core.runtime.platform.this_process import resident_bytes
 
 
 @handler("b.sized", result_for=600)

@@ -4,7 +4,7 @@ import os
 import time
 
 from supervisor import Job, handler
-from supervisor.worker.pacing.rule import RECENT_S
+from supervisor.service.worker.pacing.rule import RECENT_S
 from tests.support.handlers import record
 
 

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from supervisor import Job, handler, outlive
-from supervisor.runtime.platform import marks
+from supervisor.core.runtime.platform import marks
 from tests.support.handlers import record
 
 MODULES: Final = "tests.support.handlers,tests.support.fault_handlers,tests.process.poison_handlers"

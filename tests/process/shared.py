@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
 from tests.conftest import SERVICES
 from tests.support.database import Database
 from tests.support.servers import Server

@@ -5,7 +5,7 @@ import signal
 
 import pytest
 
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
 from tests.process.test_subprocesses import cancel, runs, started, until
 from tests.process.test_thread_and_process_state import application, run
 from tests.support import proc

@@ -21,7 +21,7 @@ from tests.support.jobs import enqueue
 from tests.support.waiting import wait_until, wait_until_async
 
 ROOT = Path(__file__).parents[2]
-PROGRAM = "pg_supervisor.cli.attached"
+PROGRAM = "pg_supervisor.tools.cli.attached"
 SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGCHLD)
 
 

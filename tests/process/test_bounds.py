@@ -4,8 +4,8 @@ import signal
 
 import pytest
 
-from supervisor.model.claims import CLAIM_BYTES
-from supervisor.model.outcome import RECYCLED
+from supervisor.core.model.claims import CLAIM_BYTES
+from supervisor.core.model.outcome import RECYCLED
 from tests.support import proc
 from tests.support.jobs import enqueue, job, wait_done
 from tests.support.queue import Holder

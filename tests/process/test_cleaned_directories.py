@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
 from tests.process.apart import start, wait_started
 from tests.support import proc
 from tests.support.jobs import enqueue, job

@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from supervisor import enqueue
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
 from tests.support.service import ROOT, Service
 
 PRINTING = """
@@ -18,7 +18,7 @@ def printing() -> list[str]:
     print("x" * 10_000, flush=True)
     return [os.readlink(f"/proc/self/fd/{fd}") for fd in (0, 1)]
 """
-ENTRIES = {"command": ["-m", "supervisor"], "manage.py": ["-c", "from supervisor.cli.app import main; main()"]}
+ENTRIES = {"command": ["-m", "supervisor"], "manage.py": ["-c", "from supervisor.tools.cli.app import main; main()"]}
 
 
 def run_closed(db, folder, entry, *words):

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
 from tests.support import proc
 from tests.support.database import Database
 from tests.support.fault_handlers import MODULES

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
 from tests.support import proc
 from tests.support.database import Database
 from tests.support.jobs import enqueue, wait_done
@@ -19,7 +19,7 @@ Start = Callable[..., Service]
 # How long a start may take before it is logged, and before the worker is given up.
 SLOW_S, OVERDUE_S = (15, 60) if FULL else (3, 10)
 DEATHS = 12 if FULL else 8  # each is followed by a longer pause
-_LIMITS = "supervisor.parent.workers.watchdogs.stuck_workers"
+_LIMITS = "supervisor.service.parent.workers.watchdogs.stuck_workers"
 LIMITS = {PATIENCE: json.dumps({f"{_LIMITS}.LOG_S": SLOW_S, f"{_LIMITS}.START_S": OVERDUE_S})}
 
 

@@ -17,8 +17,8 @@ from pathlib import Path
 
 import pytest
 
-from supervisor.parent.common import MAX_SHARED_LINKS
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
+from supervisor.service.parent.common import MAX_SHARED_LINKS
 from tests.support import proc, warm
 from tests.support.database import Database
 from tests.support.health import HealthWatch
@@ -225,7 +225,7 @@ def test_workers_started_during_a_flood_work_normally(
     assert one.noise == []
 
     # Idle workers sleep. After a flood of notifications the parent still wakes them now and then
-    # (supervisor/runtime/notify_throttle.py).
+    # (supervisor/core/runtime/notify_throttle.py).
     pids = one.worker_pids()
     wait_until(lambda: all((found := proc.look(pid)) and found.state == "S" for pid in pids), 10)
     window_s = 5.0

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from pathlib import Path
 
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
 from tests.support import proc
 from tests.support.database import Database
 from tests.support.jobs import enqueue, wait_done

@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 
 from bench.tools.ports import free_port
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
 from tests.support import proc, warm
 from tests.support.database import Database
 from tests.support.jobs import enqueue, wait_done

@@ -6,10 +6,10 @@ import signal
 import pytest
 
 from supervisor import cancel_jobs, handler, result_of
+from supervisor.core.model.isolation import check_isolation
+from supervisor.core.runtime import exit_codes
+from supervisor.core.runtime.platform.processes import start_time_of
 from supervisor.errors import InvalidHandler
-from supervisor.model.isolation import check_isolation
-from supervisor.runtime import exit_codes
-from supervisor.runtime.platform.processes import start_time_of
 from tests.process.apart import DEADLINE_S, most_at_once, pids, start, wait_started, wait_status
 from tests.support.jobs import enqueue, job
 from tests.support.waiting import wait_until

@@ -4,7 +4,7 @@ import signal
 
 import pytest
 
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
 from tests.process.apart import DEADLINE_S, pids, start, wait_started, wait_status
 from tests.support.jobs import enqueue, job
 from tests.support.waiting import wait_until

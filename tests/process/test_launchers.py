@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from supervisor.runtime import exit_codes, stop_signals
+from supervisor.core.runtime import exit_codes, stop_signals
 from tests.process.apart import DEADLINE_S, wait_started
 from tests.support.jobs import enqueue, job
 from tests.support.tools import require

@@ -8,7 +8,7 @@ from collections import Counter
 import pytest
 
 from supervisor import cancel_jobs
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
 from tests.process.apart import DEADLINE_S, wait_status
 from tests.support.jobs import enqueue, job
 from tests.support.pages import examples

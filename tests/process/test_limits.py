@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
-from supervisor.parent.workers.watchdogs.recycling_warnings import limit_warnings
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
+from supervisor.service.parent.workers.watchdogs.recycling_warnings import limit_warnings
 from supervisor.settings import Settings
 from tests.support import proc
 from tests.support.database import Database

@@ -3,7 +3,7 @@
 import json
 from collections.abc import Callable
 
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
 from tests.support.database import Database
 from tests.support.jobs import enqueue, wait_done
 from tests.support.service import Event, Service

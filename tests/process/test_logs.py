@@ -10,7 +10,7 @@ from urllib.parse import quote
 
 import pytest
 
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
 from tests.process.shared import shares_service
 from tests.support import proc
 from tests.support.database import Database

@@ -8,8 +8,8 @@ from contextlib import ExitStack
 import pytest
 
 from supervisor import handler
+from supervisor.core.runtime import exit_codes
 from supervisor.errors import InvalidHandler
-from supervisor.runtime import exit_codes
 from tests.doctor.conftest import run_command
 from tests.process.apart import CONTAINER, DEADLINE_S, wait_status
 from tests.support.dashboard import Dashboard
@@ -18,7 +18,7 @@ from tests.support.service import ROOT, Service
 from tests.support.waiting import wait_until
 
 SHORT_WAITS = """
-from supervisor.parent.workers.isolation import extra_failures, extra_processes, warm_minimums
+from supervisor.service.parent.workers.isolation import extra_failures, extra_processes, warm_minimums
 extra_failures._PAUSE_S = 0.05, {pause_s}
 extra_processes._REUSED_IDLE_S = warm_minimums._YIELDS_FOR_S = warm_minimums._LACKS_MEMORY_S = 0.5
 """

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from supervisor.durable.worker.step_store import StepStore
-from supervisor.model.claims import Lane, mark_at
+from supervisor.core.model.claims import Lane, mark_at
 from supervisor.queues import set_queue
-from supervisor.worker.pacing import rule
+from supervisor.service.worker.pacing import rule
+from supervisor.workflows.worker.step_store import StepStore
 from tests.support import inside, pacing_handlers
 from tests.support.jobs import enqueue, enqueue_all
 from tests.support.waiting import wait_until, wait_until_async
@@ -139,7 +139,7 @@ async def test_a_busy_worker_leaves_computing_jobs_but_takes_waiting_and_urgent_
 
 async def test_held_jobs_that_are_claimed_for_their_deadline_start(db, tmp_path, monkeypatch):
     monkeypatch.setattr(rule, "RECENT_S", math.inf)
-    monkeypatch.setattr("supervisor.worker.claiming.read_ahead._EXPIRES_SOON_S", 3600)
+    monkeypatch.setattr("supervisor.service.worker.claiming.read_ahead._EXPIRES_SOON_S", 3600)
     enqueue(db, "p.spin", {"until": str(tmp_path / "go")}, count=4, start_within=600)
     async with inside.worker(db.conninfo, concurrency=10, prefetch=None) as worker:
         try:

@@ -22,7 +22,7 @@ SETTINGS = {
     "lease_s": 3600,
 }
 PATIENT = """
-from supervisor.parent.dispatch import deferred_jobs, peer_order
+from supervisor.service.parent.dispatch import deferred_jobs, peer_order
 peer_order.SECOND_WAIT_S, peer_order.LONGEST_WAIT_S, deferred_jobs.ANSWER_TIMEOUT_S = 1.0, 2.0, 10.0
 """
 PEERS = """

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import pytest
 
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
 from tests.process.poison_handlers import MODULES
 from tests.support import proc, warm, without_linux
 from tests.support.database import Database

@@ -14,7 +14,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from supervisor import cancel_jobs
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
 from tests.support import proc
 from tests.support.database import Database
 from tests.support.jobs import enqueue, job
@@ -159,7 +159,7 @@ def test_a_worker_that_starts_after_an_extra_worker_can_fill_its_slots(db, servi
 
 @pytest.mark.slow
 def test_a_dry_run_warns_if_it_cannot_block_connections() -> None:
-    code = "from supervisor.rehearsal.outside_calls import refuse_outside_calls; refuse_outside_calls()"
+    code = "from supervisor.tools.rehearsal.outside_calls import refuse_outside_calls; refuse_outside_calls()"
     said = subprocess.run([*launcher(), sys.executable, "-c", code], capture_output=True, text=True)
     assert said.returncode == 1
     assert "network calls cannot be blocked on this machine" in said.stderr

@@ -45,7 +45,7 @@ def test_through_a_pooler_a_result_is_at_most_a_second_late(db, server, service)
 
 
 def test_through_a_pooler_a_chunk_after_a_pause_is_at_most_a_second_late(db, server, service):
-    service(handlers="tests.durable.talking_handlers")
+    service(handlers="tests.workflows.talking_handlers")
     with PgBouncer(server) as pooler, psycopg.connect(pooler.conninfo(db.name), autocommit=True) as conn:
         [job] = enqueue(db, "talk.clock")
         send(db.connect(), job, "pauses", [3])

@@ -4,8 +4,8 @@ import pytest
 
 from bench.tools.ports import free_port
 from supervisor import cancel_jobs
+from supervisor.core.runtime import exit_codes
 from supervisor.queues import set_queue
-from supervisor.runtime import exit_codes
 from tests.e2e.test_cli import Cli
 from tests.process.apart import DEADLINE_S, ROOM_FOR_TWO, most_at_once, pids, start, wait_started, wait_status
 from tests.support.jobs import enqueue, job

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from supervisor import cancel_jobs, enqueue
-from supervisor.worker.state.claim_size import Capacity
+from supervisor.service.worker.state.claim_size import Capacity
 from tests.db.test_sessions import lose
 from tests.process.recorded_handlers import may_end, starts
 from tests.support import inside

@@ -4,7 +4,7 @@ import pytest
 
 from bench.tools.ports import free_port
 from supervisor import cancel_jobs
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
 from tests.process.apart import DEADLINE_S, most_at_once, pids, start, wait_started, wait_status
 from tests.support.jobs import enqueue, job
 from tests.support.waiting import wait_until

@@ -2,7 +2,7 @@
 
 import pytest
 
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
 from tests.process.apart import DEADLINE_S, most_at_once, pids, start, wait_started, wait_status
 from tests.support.jobs import enqueue, job
 from tests.support.service import ROOT
@@ -123,7 +123,7 @@ def test_a_warning_says_that_idle_processes_keep_other_kinds_waiting(db, service
 
 _ROOM_FOR_ONE = """
 import os
-from supervisor.runtime.platform import cgroup
+from supervisor.core.runtime.platform import cgroup
 def memory(places=None):
     with open(os.environ["WARM_PID_FILE"]) as file:
         is_alive = os.path.exists(f"/proc/{file.read() or 0}")

@@ -14,9 +14,9 @@ from typing import Any, Final
 import psycopg
 import pytest
 
-from supervisor.client.enqueueing import enqueue, enqueue_many
-from supervisor.model.new_job import NewJob
-from supervisor.runtime import exit_codes
+from supervisor.core.client.enqueueing import enqueue, enqueue_many
+from supervisor.core.model.new_job import NewJob
+from supervisor.core.runtime import exit_codes
 from tests.support import warm
 from tests.support.dashboard import Dashboard
 from tests.support.database import Database
@@ -116,7 +116,7 @@ def test_a_service_does_all_its_work_with_the_worker_role(db: Database, roles: R
 
 
 def _lane(queue: str) -> Any:
-    from supervisor.model.claims import Lane
+    from supervisor.core.model.claims import Lane
 
     return Lane(queue, 0)
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from supervisor.runtime.encryption import Keyring
+from supervisor.core.runtime.encryption import Keyring
 from tests.support.database import Database
 from tests.support.jobs import enqueue, enqueue_all
 from tests.support.service import Service

@@ -12,9 +12,9 @@ from typing import Any, Final
 import annotated_types
 import pytest
 
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
+from supervisor.core.settings.environment import variable
 from supervisor.settings import Settings
-from supervisor.settings.environment import variable
 from tests.support.database import Database
 from tests.support.jobs import enqueue
 from tests.support.service import ROOT, Service

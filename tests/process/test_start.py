@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from supervisor.runtime import exit_codes
-from supervisor.runtime.this_command import starts_workers
+from supervisor.core.runtime import exit_codes
+from supervisor.core.runtime.this_command import starts_workers
 from tests.support import packages, proc
 from tests.support.database import Database
 from tests.support.service import ROOT, Service
@@ -136,7 +136,7 @@ def test_a_refused_start_leaves_no_fork_server_and_no_socket(db, tmp_path, wrong
     with recording(db, tmp_path, wrong) as one:
         assert one.wait_exit(60) in (exit_codes.CONFIG, exit_codes.USAGE)
 
-    words = [sys.executable, "-c", "from supervisor.cli.app import main; main()", "run", wrong]
+    words = [sys.executable, "-c", "from supervisor.tools.cli.app import main; main()", "run", wrong]
     with_all_commands = subprocess.run(words, cwd=ROOT, env=one.env, capture_output=True, text=True, check=False)
     assert [line.strip() for line in one.noise] == [with_all_commands.stderr.strip()]
     assert not (tmp_path / "imported.json").exists()
@@ -174,9 +174,9 @@ def imported_by(code: str) -> set[str]:
 
 LIBRARIES = {"asyncio", "psycopg", "pydantic", "pydantic_core", "structlog", "typer", "prometheus_client"}
 NEVER = {
-    "supervisor.durable.host",
+    "supervisor.workflows.host",
     "supervisor.dashboard",
-    "supervisor.doctor",
+    "supervisor.tools.doctor",
     "django",
     "sqlalchemy",
     "opentelemetry.sdk",
@@ -186,13 +186,17 @@ NEVER = {
 @pytest.mark.parametrize(
     ("code", "budget", "unwanted"),
     [
-        ("import supervisor.cli.entry", 26, LIBRARIES),
+        ("import supervisor.tools.cli.entry", 26, LIBRARIES),
         (
-            "import supervisor.cli.root, supervisor.cli.service, supervisor.parent.service",
+            "import supervisor.tools.cli.root, supervisor.tools.cli.service, supervisor.service.parent.service",
             323,
-            {"supervisor.worker.lifecycle.main"},
+            {"supervisor.service.worker.lifecycle.main"},
         ),
-        ("import supervisor.worker.starting.preload", 331, {"typer", "supervisor.parent", "supervisor.cli"}),
+        (
+            "import supervisor.service.worker.starting.preload",
+            331,
+            {"typer", "supervisor.parent", "supervisor.tools.cli"},
+        ),
     ],
     ids=["entry point", "parent", "plain worker"],
 )

@@ -1,6 +1,6 @@
 """The suspects of an isolated handler run before its other jobs of the same priority."""
 
-from supervisor.model.claims import SUSPECTS
+from supervisor.core.model.claims import SUSPECTS
 from tests.process.apart import DEADLINE_S, pids, start, wait_started, wait_status
 from tests.support.jobs import enqueue
 

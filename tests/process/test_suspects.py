@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
 from tests.process.apart import DEADLINE_S, ROOM_FOR_TWO, most_at_once, pids, start, wait_started, wait_status
 from tests.support.database import Database
 from tests.support.jobs import enqueue, job, wait_done

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from supervisor.runtime import exit_codes
-from supervisor.worker.lifecycle.gevent_check import ADVICE
-from supervisor.worker.starting.fork_hazards import application_locations
+from supervisor.core.runtime import exit_codes
+from supervisor.service.worker.lifecycle.gevent_check import ADVICE
+from supervisor.service.worker.starting.fork_hazards import application_locations
 from tests.process.test_subprocesses import notes, until
 from tests.support import proc, warm
 from tests.support.database import Database

@@ -11,7 +11,7 @@ import pytest
 from opentelemetry.sdk.trace import TracerProvider
 
 from supervisor import enqueue as enqueue_job
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
 from tests.support import proc
 from tests.support.database import Database
 from tests.support.jobs import enqueue, wait_done

@@ -6,7 +6,7 @@ import threading
 import pytest
 
 from supervisor import supervisor_service
-from supervisor.runtime import exit_codes, stop_budget
+from supervisor.core.runtime import exit_codes, stop_budget
 from tests.process.apart import DEADLINE_S, pids, start, wait_started, wait_status
 from tests.support.jobs import enqueue, job
 

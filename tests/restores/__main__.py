@@ -12,7 +12,7 @@ from random import Random, SystemRandom
 import psycopg
 import structlog
 
-from supervisor.worker.starting.handler_import import import_handlers
+from supervisor.service.worker.starting.handler_import import import_handlers
 from tests.restores.backups import Backups
 from tests.restores.books import Restore
 from tests.restores.procedures import PROCEDURES

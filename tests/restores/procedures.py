@@ -13,7 +13,7 @@ from typing import Any
 
 from typer.main import get_command
 
-from supervisor.cli.app import app
+from supervisor.tools.cli.app import app
 from tests.restores import shop
 from tests.restores.test_ledger import EXAMPLE_IDS, commands_of_manual, fill
 from tests.restores.world import SAGAS

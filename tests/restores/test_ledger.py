@@ -4,9 +4,9 @@ from datetime import datetime
 
 import pytest
 
-from tests.durable.test_random_programs import run
 from tests.support.pages import examples
 from tests.support.sizes import FULL
+from tests.workflows.test_random_programs import run
 
 LEDGER = "tests.restores"
 _CREATED_BY_THE_QUEUE = ("scheduled_run", "child_job", "compensation", "failure_handler")

@@ -9,19 +9,19 @@ from typing import NamedTuple
 from supervisor import cancel_jobs, enqueue, signal
 from supervisor.celery.beat import StoredScheduler
 from supervisor.celery.beat_sending import BeatSendDeduplicator
-from supervisor.features.cron.parent import CronRunner
-from supervisor.features.cron.queries import ActiveSchedule
-from supervisor.model.claims import Lane
-from supervisor.model.handler import registry
+from supervisor.core.features.cron.parent import CronRunner
+from supervisor.core.features.cron.queries import ActiveSchedule
+from supervisor.core.model.claims import Lane
+from supervisor.core.model.handler import registry
 from supervisor.schedules import add_schedule, pause_schedule
 from supervisor.settings import Settings
 from supervisor.testing import drain
-from tests.durable.ledger.incident import expire
 from tests.restores import shop
 from tests.restores.backups import Backup, Backups
 from tests.restores.shop import provider
 from tests.support import queue
 from tests.support.database import Database
+from tests.workflows.ledger.incident import expire
 
 ROUND = timedelta(minutes=30)
 SAGAS = ("restores.order", "restores.trip")

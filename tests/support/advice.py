@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from supervisor.runtime.advice import redirected
+from supervisor.core.runtime.advice import redirected
 
 
 @contextmanager

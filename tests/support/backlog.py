@@ -7,8 +7,8 @@ from unittest.mock import AsyncMock
 
 import psycopg
 
-from supervisor.db.queries import backlog as backlog_sql
-from supervisor.db.queries.depths import Depth
+from supervisor.core.db.queries import backlog as backlog_sql
+from supervisor.core.db.queries.depths import Depth
 from tests.support.database import Database
 
 

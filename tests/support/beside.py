@@ -2,7 +2,7 @@
 
 import asyncio
 
-from supervisor.wire.handover import parent_gone, receive
+from supervisor.service.wire.handover import parent_gone, receive
 
 
 async def main() -> None:

@@ -21,10 +21,10 @@ import yaml
 
 import supervisor
 from manual.pages import Block
-from supervisor.cli.app import app
-from supervisor.control.selection import JobFilter
-from supervisor.model.handler import HandlerOptions
-from supervisor.model.options import EnqueueOptions
+from supervisor.core.control.selection import JobFilter
+from supervisor.core.model.handler import HandlerOptions
+from supervisor.core.model.options import EnqueueOptions
+from supervisor.tools.cli.app import app
 
 _BEFORE: Final = r"(?:^|\$ |\$\(|&& |manage\.py |bin/|exec supervisor )(?:\w+=\S+ +)*"
 _COMMAND: Final = re.compile(_BEFORE + r"""supervisor ((?:'[^']*'|"[^"]*"|[^|&>)#\n])+)""", re.MULTILINE)

@@ -18,7 +18,7 @@ from typing import Any, get_args, get_origin, get_type_hints
 import psycopg
 
 from supervisor import Batch, Handler
-from supervisor.model.handler import registry
+from supervisor.core.model.handler import registry
 from supervisor.testing import drain
 
 

@@ -14,8 +14,8 @@ from typing import Any, ClassVar, Final
 import psycopg
 import pytest
 
-from supervisor.db.schema.migrate import functions_digest, migrate
-from supervisor.db.schema.roles import grants
+from supervisor.core.db.schema.migrate import functions_digest, migrate
+from supervisor.core.db.schema.roles import grants
 from tests.support.servers import GROUPS, PREFIX, ROLE, Server
 from tests.support.waiting import DEADLINE_S
 

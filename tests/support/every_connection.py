@@ -17,7 +17,7 @@ from sqlalchemy import create_engine, text
 from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import Session
 
-from supervisor.adapters.operation import drive, drive_async
+from supervisor.core.adapters.operation import drive, drive_async
 from tests.support.database import Database
 from tests.support.libraries import DJANGO_NAMES, Async, address, url
 from tests.support.packages import psycopg2

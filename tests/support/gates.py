@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from datetime import timedelta
 from typing import Any, NamedTuple
 
-from supervisor.db.statements import statement
+from supervisor.core.db.statements import statement
 from tests.support.database import Database
 from tests.support.queue import Conn
 

@@ -12,25 +12,25 @@ from dataclasses import dataclass
 from types import SimpleNamespace
 from typing import Any
 
-from supervisor.db.connections.handler_pools import HandlerPools
-from supervisor.db.connections.link import Link
-from supervisor.durable.worker.step_store import StepStore
-from supervisor.features.needs.worker import KnownNeeds
-from supervisor.metrics import metrics
-from supervisor.model.claims import Lane, Mark, mark_at
-from supervisor.model.handler import registry
+from supervisor.core.db.connections.handler_pools import HandlerPools
+from supervisor.core.db.connections.link import Link
+from supervisor.core.features.needs.worker import KnownNeeds
+from supervisor.core.metrics import metrics
+from supervisor.core.model.claims import Lane, Mark, mark_at
+from supervisor.core.model.handler import registry
+from supervisor.service.wire.scoreboard import Scoreboard
+from supervisor.service.worker.claiming.claim_loop import ClaimLoop
+from supervisor.service.worker.claiming.claim_order import LaneMarks
+from supervisor.service.worker.common import WorkerCommon
+from supervisor.service.worker.results.run_metrics import RunMetrics
+from supervisor.service.worker.running.executor import Executor, Sink
+from supervisor.service.worker.running.start_recorder import StartRecorder
+from supervisor.service.worker.services.shared_services import SharedServices
+from supervisor.service.worker.services.transactions import Transactions
+from supervisor.service.worker.state.recycling import WorkerLimits
+from supervisor.service.worker.state.session import Session
 from supervisor.settings import Settings
-from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.claiming.claim_loop import ClaimLoop
-from supervisor.worker.claiming.claim_order import LaneMarks
-from supervisor.worker.common import WorkerCommon
-from supervisor.worker.results.run_metrics import RunMetrics
-from supervisor.worker.running.executor import Executor, Sink
-from supervisor.worker.running.start_recorder import StartRecorder
-from supervisor.worker.services.shared_services import SharedServices
-from supervisor.worker.services.transactions import Transactions
-from supervisor.worker.state.recycling import WorkerLimits
-from supervisor.worker.state.session import Session
+from supervisor.workflows.worker.step_store import StepStore
 
 
 @dataclass(frozen=True, slots=True)

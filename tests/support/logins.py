@@ -76,7 +76,7 @@ def commands() -> list[tuple[str, ...]]:
     """The words of every command that there is."""
     from typer.main import get_command
 
-    from supervisor.cli.app import app
+    from supervisor.tools.cli.app import app
 
     found, groups = [], [((), get_command(app))]
     for words, command in groups:

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from supervisor.features.job_logs.model import Excerpt
+from supervisor.core.features.job_logs.model import Excerpt
 from tests.support.database import Database
 
 

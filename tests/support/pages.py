@@ -1,6 +1,6 @@
 """Gives a test the code blocks of the manual that it runs.
 
-A block names its test behind its language, as in "```python orders.py test=durable/test_docs".
+A block names its test behind its language, as in "```python orders.py test=workflows/test_docs".
 tests/manual/test_blocks.py checks that this test asks for the blocks of that page, and takes care of all others.
 """
 

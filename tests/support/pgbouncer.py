@@ -12,7 +12,7 @@ import pytest
 from psycopg.conninfo import make_conninfo
 
 from bench.tools.ports import free_port
-from supervisor.db.embedded.installation import server_account
+from supervisor.core.db.embedded.installation import server_account
 from tests.support.servers import LOGINS, PASSWORD, ROLE, Server, _as_user
 from tests.support.tools import missing
 from tests.support.waiting import wait_until

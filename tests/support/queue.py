@@ -2,7 +2,7 @@
 
     Holder   one worker incarnation: a session, and what it claims, acknowledges and settles
 
-The texts are the service's own (supervisor/db/queries); only the sending is written again here, on sync
+The texts are the service's own (supervisor/core/db/queries); only the sending is written again here, on sync
 connections, so that several can be driven step by step or from threads.
 """
 
@@ -15,13 +15,13 @@ from typing import Any, NamedTuple
 
 import psycopg
 
-from supervisor import adapters
-from supervisor.db.arrays import numbers, quoted, row_places, texts
-from supervisor.db.schema.constants import PRUNED
-from supervisor.db.statements import statement
-from supervisor.durable.queries import gathering
-from supervisor.durable.queries.steps import StepNote, StoredStep, Wait, await_steps, store_steps_sync
-from supervisor.model.claims import EPOCH, SUSPECTS, ClaimedJob, Lane, Mark, UnfinishedLane, WorkAnswer
+from supervisor.core import adapters
+from supervisor.core.db.arrays import numbers, quoted, row_places, texts
+from supervisor.core.db.schema.constants import PRUNED
+from supervisor.core.db.statements import statement
+from supervisor.core.model.claims import EPOCH, SUSPECTS, ClaimedJob, Lane, Mark, UnfinishedLane, WorkAnswer
+from supervisor.workflows.queries import gathering
+from supervisor.workflows.queries.steps import StepNote, StoredStep, Wait, await_steps, store_steps_sync
 from tests.support.database import Database
 
 FUTURE = "infinity"

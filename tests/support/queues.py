@@ -1,7 +1,7 @@
 """Settings of queues, set and counted as a supervisor does it, for tests that talk to the database alone."""
 
-from supervisor.features.queue_limits import queries as queues_sql
-from supervisor.features.queue_limits.queries import QueueSettings
+from supervisor.core.features.queue_limits import queries as queues_sql
+from supervisor.core.features.queue_limits.queries import QueueSettings
 from tests.support.database import Database
 
 

@@ -13,8 +13,8 @@ from urllib.parse import quote, urlencode
 import psycopg
 from psycopg import sql
 
-from supervisor.db.schema.migrate import MigrationReport, migrate
-from supervisor.db.schema.roles import names
+from supervisor.core.db.schema.migrate import MigrationReport, migrate
+from supervisor.core.db.schema.roles import names
 from tests.support.database import Database
 from tests.support.servers import ROLE, verifier
 

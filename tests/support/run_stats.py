@@ -2,8 +2,8 @@
 
 from collections.abc import Sequence
 
-from supervisor.db.queries.run_stats import PERIODS_S
-from supervisor.metrics.counters import RUN_SECONDS, WAIT_SECONDS
+from supervisor.core.db.queries.run_stats import PERIODS_S
+from supervisor.core.metrics.counters import RUN_SECONDS, WAIT_SECONDS
 from tests.support.database import Database
 
 _FILL = """

@@ -39,8 +39,8 @@ import pytest
 from psycopg import sql
 
 from bench.tools.ports import free_port
-from supervisor.db.embedded.installation import Account, AsUser, closed_to, find_programs, server_account
-from supervisor.db.schema.roles import creations, names
+from supervisor.core.db.embedded.installation import Account, AsUser, closed_to, find_programs, server_account
+from supervisor.core.db.schema.roles import creations, names
 from tests.support import once, proc
 from tests.support.sizes import FULL
 from tests.support.tools import missing

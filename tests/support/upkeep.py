@@ -5,13 +5,13 @@ import json
 import math
 from contextlib import asynccontextmanager
 
-from supervisor.db.connections.link import Link
-from supervisor.parent.health import HealthState
-from supervisor.parent.idle_backoff import IdleBackoff
-from supervisor.parent.maintenance.retention import Retention
-from supervisor.parent.maintenance.timers import TimerRunner
-from supervisor.parent.periodic import Periodic
-from supervisor.runtime.clock import DbClock
+from supervisor.core.db.connections.link import Link
+from supervisor.core.runtime.clock import DbClock
+from supervisor.service.parent.health import HealthState
+from supervisor.service.parent.idle_backoff import IdleBackoff
+from supervisor.service.parent.maintenance.retention import Retention
+from supervisor.service.parent.maintenance.timers import TimerRunner
+from supervisor.service.parent.periodic import Periodic
 from supervisor.settings import Settings
 
 

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from supervisor.model.handler import _registry
+from supervisor.core.model.handler import _registry
 from tests.db.shared import db, shared_dbs
 from tests.support.library_fixtures import django_conn, engine, open_async, shop
 

@@ -11,7 +11,7 @@ from sqlalchemy import Engine
 from sqlalchemy.orm import Session
 
 from supervisor import Job, enqueue, handler, result_of, signal
-from supervisor.db.queries import testing as testing_sql
+from supervisor.core.db.queries import testing as testing_sql
 from supervisor.errors import JobsFailed, SignalTimeout
 from supervisor.testing import Ran, assert_enqueued, drain, run, run_async
 from tests.db.shared import shares_db

@@ -9,7 +9,7 @@ import psycopg
 import pytest
 
 from supervisor import Job, Unavailable, enqueue, handler, workflow
-from supervisor.db.schema.constants import PAUSED_PREFIX
+from supervisor.core.db.schema.constants import PAUSED_PREFIX
 from supervisor.needs import close_need, open_need
 from supervisor.testing import drain, survives
 from tests.db.shared import shares_db

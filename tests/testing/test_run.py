@@ -10,7 +10,7 @@ import pytest
 
 from supervisor import Backoff, Cancel, Job, NewJob, Retry, Snooze, handler
 from supervisor.errors import InvalidJob
-from supervisor.inline import own_loop
+from supervisor.service.inline import own_loop
 from supervisor.testing import drain, run, run_async, run_job, run_job_async
 
 

@@ -5,13 +5,13 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from supervisor import Cron, Job, SyncJob, handler, workflow
-from supervisor.db.schema.test_databases import delete_all_jobs
+from supervisor.core.db.schema.test_databases import delete_all_jobs
+from supervisor.core.model.handler import _registry
 from supervisor.errors import InvalidJob
-from supervisor.model.handler import _registry
 from supervisor.schedules import add_schedule, next_ticks, pause_schedule, remove_schedule, set_schedule
 from supervisor.testing import drain
-from tests.cron.test_sql import declare
 from tests.db.shared import shares_db
+from tests.features.cron.test_sql import declare
 
 pytestmark = shares_db
 

@@ -4,7 +4,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 
-from supervisor.db.schema.test_databases import Scratch
+from supervisor.core.db.schema.test_databases import Scratch
 from tests.support.waiting import wait_until
 
 

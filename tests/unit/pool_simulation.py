@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterator
 from statistics import fmean
 from typing import NamedTuple
 
-from supervisor.worker.pacing.connections import ConnectionRule
-from supervisor.worker.pacing.rule import LONGEST_PERIOD_S, PERIOD_S
+from supervisor.service.worker.pacing.connections import ConnectionRule
+from supervisor.service.worker.pacing.rule import LONGEST_PERIOD_S, PERIOD_S
 
 KIND = "write"
 CLAIM_S = 0.002

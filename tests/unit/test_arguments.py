@@ -20,10 +20,10 @@ from pydantic import BaseModel, ConfigDict, Field, PrivateAttr, SecretStr, field
 from typing_extensions import TypedDict  # pydantic asks for this one before Python 3.12
 
 from supervisor import handler
+from supervisor.core.model.return_values import ReturnCodec, Unstorable
 from supervisor.errors import InvalidJob
-from supervisor.model.return_values import ReturnCodec, Unstorable
 
-handler_module = importlib.import_module("supervisor.model.handler")
+handler_module = importlib.import_module("supervisor.core.model.handler")
 T = TypeVar("T")
 
 

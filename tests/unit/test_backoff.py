@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from supervisor import Backoff
-from supervisor.model.backoff import MAX_DELAY_S, evaluate_backoff
+from supervisor.core.model.backoff import MAX_DELAY_S, evaluate_backoff
 
 
 @settings(deadline=None)

@@ -10,8 +10,8 @@ from pydantic import BaseModel, Field
 from typing_extensions import TypedDict
 
 from supervisor import Batch, Job, Retry, handler, on_worker_start
+from supervisor.core.model.hooks import hooks
 from supervisor.errors import InvalidHandler, InvalidJob, PayloadInvalid, UnknownArguments
-from supervisor.model.hooks import hooks
 from supervisor.testing import run, run_job
 from tests.support.pages import examples
 

@@ -1,7 +1,7 @@
 """The grants of SQL functions follow from their entry points and their calls."""
 
-from supervisor.db.schema import call_graph, function_files
-from supervisor.db.schema.rights import FUNCTIONS
+from supervisor.core.db.schema import call_graph, function_files
+from supervisor.core.db.schema.rights import FUNCTIONS
 
 TRIGGERS = {"job_enqueued", "outbox_added", "set_part", "store_bounds"}
 NOT_FOR_THE_FOUR_ROLES = {"debezium_beat", "use_debezium", "use_relay"}

@@ -7,12 +7,12 @@ import psycopg
 import pytest
 
 from supervisor import Backoff, Cancel, InDoubt, Retry, Snooze, Unavailable, handler
-from supervisor.adapters.operation import sqlstate
+from supervisor.core.adapters.operation import sqlstate
+from supervisor.core.features.needs.model import indicates_outage
+from supervisor.core.model.outcome import Outcome, is_failure
+from supervisor.core.model.retry_on import apply_retry_rules
+from supervisor.core.runtime.causes import cause_in_attribute, leaf_errors, with_causes
 from supervisor.errors import InvalidStep, JobsFailed, SignalTimeout
-from supervisor.features.needs.model import indicates_outage
-from supervisor.model.outcome import Outcome, is_failure
-from supervisor.model.retry_on import apply_retry_rules
-from supervisor.runtime.causes import cause_in_attribute, leaf_errors, with_causes
 from supervisor.testing import run
 
 IN_ORDER = [

@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 import uvloop
 
-from supervisor.runtime.platform.packets import open_pair
-from supervisor.wire.channel import Channel, send_blocking
-from supervisor.wire.messages import (
+from supervisor.core.runtime.platform.packets import open_pair
+from supervisor.service.wire.channel import Channel, send_blocking
+from supervisor.service.wire.messages import (
     BootFailed,
     CancelJob,
     Drain,
@@ -34,7 +34,7 @@ from supervisor.wire.messages import (
     decode,
     encode,
 )
-from supervisor.wire.outgoing import MAX_CONTROL, MAX_SET_BACK
+from supervisor.service.wire.outgoing import MAX_CONTROL, MAX_SET_BACK
 from tests.support.sizes import FULL
 from tests.support.waiting import wait_until, wait_until_async
 

@@ -9,4 +9,4 @@ def test_the_imports_have_no_cycle():
     graph = grimp.build_graph("supervisor", exclude_type_checking_imports=True, cache_dir=None)
     imports = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
     order = list(TopologicalSorter(imports).static_order())  # its error names a circle
-    assert order.index("supervisor.errors") < order.index("supervisor.cli.app")
+    assert order.index("supervisor.errors") < order.index("supervisor.tools.cli.app")

@@ -6,11 +6,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from supervisor.worker.pacing import rule
-from supervisor.worker.pacing.pacer import Pacer
-from supervisor.worker.state.hand_overs import HandOvers
-from supervisor.worker.state.run import Run
-from supervisor.worker.state.worker_jobs import WorkerJobs
+from supervisor.service.worker.pacing import rule
+from supervisor.service.worker.pacing.pacer import Pacer
+from supervisor.service.worker.state.hand_overs import HandOvers
+from supervisor.service.worker.state.run import Run
+from supervisor.service.worker.state.worker_jobs import WorkerJobs
 
 SLOTS = 20
 

@@ -6,10 +6,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from supervisor.model.claims import Lane, Mark, WorkAnswer
-from supervisor.worker.claiming.claim_order import LaneMarks
-from supervisor.worker.claiming.queue_turns import QueueTurns
-from supervisor.worker.state.claim_plan import HeldKinds, PacingAllowance, WorkerRoom, plan_claim
+from supervisor.core.model.claims import Lane, Mark, WorkAnswer
+from supervisor.service.worker.claiming.claim_order import LaneMarks
+from supervisor.service.worker.claiming.queue_turns import QueueTurns
+from supervisor.service.worker.state.claim_plan import HeldKinds, PacingAllowance, WorkerRoom, plan_claim
 
 
 def test_no_claim_exceeds_what_the_worker_may_take():

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from supervisor.worker.state import claim_size
+from supervisor.service.worker.state import claim_size
 
 
 @pytest.mark.parametrize(

@@ -10,10 +10,10 @@ import psycopg
 import pytest
 
 from supervisor import NewJob, enqueue, enqueue_many, handler
-from supervisor.db.queries.enqueue import single
+from supervisor.core.db.queries.enqueue import single
+from supervisor.core.model.new_job import SimilarJobs, json_elements
+from supervisor.core.model.payload import EMPTY_JSON_OBJECT
 from supervisor.errors import InvalidJob, SettingsInvalid
-from supervisor.model.new_job import SimilarJobs, json_elements
-from supervisor.model.payload import EMPTY_JSON_OBJECT
 from tests.unit.test_payload import jsonb
 
 LIGHT = (
@@ -200,9 +200,9 @@ def test_importing_the_package_loads_nothing_of_the_service() -> None:
 
 
 def test_the_parent_loads_no_code_that_runs_jobs():
-    code = "import sys, supervisor.cli.app, supervisor.parent.service; print(*sys.modules)"
+    code = "import sys, supervisor.tools.cli.app, supervisor.service.parent.service; print(*sys.modules)"
     loaded = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
-    assert not {"supervisor.durable", "supervisor.worker.state.run"} & set(loaded)
+    assert not {"supervisor.workflows", "supervisor.service.worker.state.run"} & set(loaded)
 
 
 def test_a_producer_loads_only_what_it_uses_and_keeps_its_mocks():
@@ -211,9 +211,9 @@ def test_a_producer_loads_only_what_it_uses_and_keeps_its_mocks():
         from unittest import mock
 
         real = supervisor.enqueue
-        assert not {"pydantic", "supervisor.control"} & set(sys.modules)
+        assert not {"pydantic", "supervisor.core.control"} & set(sys.modules)
         with mock.patch("supervisor.enqueue") as mocked, mock.patch("supervisor.handler") as other:
-            assert "supervisor.control" not in sys.modules
+            assert "supervisor.core.control" not in sys.modules
             from supervisor import *
             assert (enqueue, handler) == (mocked, other)
         assert supervisor.enqueue is real and callable(supervisor.handler)

@@ -2,7 +2,7 @@
 
 import math
 
-from supervisor.runtime.clock import DRIFT, DbClock, remaining, to_ns
+from supervisor.core.runtime.clock import DRIFT, DbClock, remaining, to_ns
 
 
 class Time:

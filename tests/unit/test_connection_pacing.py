@@ -4,7 +4,7 @@ from statistics import fmean
 
 import pytest
 
-from supervisor.worker.pacing.connections import ConnectionRule
+from supervisor.service.worker.pacing.connections import ConnectionRule
 from tests.support.sizes import FULL
 from tests.unit.pool_simulation import Simulation, Workload, draw
 

@@ -14,8 +14,8 @@ from tests.support.service import ROOT
 GUIDES = (
     "CONTRIBUTING.md",
     "supervisor/README.md",
-    "supervisor/db/README.md",
-    "supervisor/durable/README.md",
+    "supervisor/core/db/README.md",
+    "supervisor/workflows/README.md",
     "tests/README.md",
     "tests/behaviours.md",
 )
@@ -94,13 +94,16 @@ def test_each_test_file_is_in_a_listed_directory_and_says_what_it_covers() -> No
 
 
 def test_the_tests_of_each_feature_are_found_by_its_name() -> None:
-    features = {file.parent.name for file in (ROOT / "supervisor/features").glob("*/__init__.py")}
+    features = {file.parent.name for file in (ROOT / "supervisor/core/features").glob("*/__init__.py")}
     without_a_directory = {name for name in features if not any(TESTS.glob(f"{name}/test_*.py"))}
     assert without_a_directory == {"after"}  # shares its files with keys
     assert any(TESTS.glob("keys/test_*_after_*.py"))
 
 
 def test_the_design_notes_list_each_package_and_feature() -> None:
-    packages = [*(ROOT / "supervisor").glob("*/__init__.py"), *(ROOT / "supervisor/features").glob("*/__init__.py")]
+    packages = [
+        *(ROOT / "supervisor").glob("*/__init__.py"),
+        *(ROOT / "supervisor/core/features").glob("*/__init__.py"),
+    ]
     layout = read(ROOT / "supervisor/README.md").split("## Layout")[1].split("\n## ")[0]
     assert [file.parent.name for file in packages if f"{file.parent.name}/`" not in layout] == []

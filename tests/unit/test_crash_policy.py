@@ -2,15 +2,15 @@
 
 import pytest
 
-from supervisor.model.claims import Settlement
-from supervisor.parent.workers.processes.exit_reasons import describe_exit
-from supervisor.parent.workers.recovery.crash_policy import (
+from supervisor.core.model.claims import Settlement
+from supervisor.service.parent.workers.processes.exit_reasons import describe_exit
+from supervisor.service.parent.workers.recovery.crash_policy import (
     Death,
     culprit,
     runs_missing_from_metrics,
     settlements_after_crash,
 )
-from supervisor.wire.scoreboard import Phase, Scoreboard, ScoreboardEntry, ScoreboardSnapshot, WorkerState
+from supervisor.service.wire.scoreboard import Phase, Scoreboard, ScoreboardEntry, ScoreboardSnapshot, WorkerState
 
 BY_ITSELF = Death("worker 1 (pid 7): killed by SIGKILL (9)")
 

@@ -10,7 +10,9 @@ import pytest
 from markupsafe import Markup
 from starlette.datastructures import QueryParams
 
-from supervisor.control.selection import select
+from supervisor.core.control.selection import select
+from supervisor.core.db.queries.dashboard import MinuteCount
+from supervisor.core.db.queries.operator import StatementRefused
 from supervisor.dashboard import actions
 from supervisor.dashboard.error_pages import RequestRefused, page_for_error
 from supervisor.dashboard.job_results import JobsResult
@@ -19,8 +21,6 @@ from supervisor.dashboard.pages.queues import MINUTES, as_minute_series, hour_su
 from supervisor.dashboard.render import as_json, environment, pretty_json, visible
 from supervisor.dashboard.sparkline import spark
 from supervisor.dashboard.submissions import Answer, AppliedChange
-from supervisor.db.queries.dashboard import MinuteCount
-from supervisor.db.queries.operator import StatementRefused
 from supervisor.errors import DatabaseUnavailable
 from supervisor.settings import is_loopback
 

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
+from supervisor.core.runtime import secrets
+from supervisor.core.runtime.id_ranges import check_ranges, id_range_of
+from supervisor.core.settings.databases import parse_databases
 from supervisor.errors import SettingsInvalid
-from supervisor.runtime import secrets
-from supervisor.runtime.id_ranges import check_ranges, id_range_of
 from supervisor.settings import Settings
-from supervisor.settings.databases import parse_databases
 
 EU, US = "postgresql://app:first-secret@db1,db2/shop", "postgresql://app:second-secret@db3/shop?sslmode=require"
 

@@ -6,10 +6,10 @@ from typing import Any
 import pytest
 
 from supervisor import Batch
+from supervisor.core.model import batch, signature
+from supervisor.core.model.hooks import start_hooks_by_parameter
+from supervisor.core.model.return_values import returns_nothing
 from supervisor.errors import InvalidHandler
-from supervisor.model import batch, signature
-from supervisor.model.hooks import start_hooks_by_parameter
-from supervisor.model.return_values import returns_nothing
 
 
 def function(head: str) -> Any:

@@ -2,11 +2,11 @@
 
 import pytest
 
+from supervisor.core.features.queue_limits.api import read_rate
+from supervisor.core.runtime.durations import parse_seconds
+from supervisor.core.runtime.formatting import format_duration
+from supervisor.core.settings.quoting import parse_in_field_unit
 from supervisor.errors import InvalidQueue
-from supervisor.features.queue_limits.api import read_rate
-from supervisor.runtime.durations import parse_seconds
-from supervisor.runtime.formatting import format_duration
-from supervisor.settings.quoting import parse_in_field_unit
 
 LENGTHS = {"10s": 10, "5m": 300, "5 min": 300, "1h30m": 5400, "1.5H": 5400, "2d": 172_800, "1 week": 604_800}
 

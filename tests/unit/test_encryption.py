@@ -7,8 +7,8 @@ import pytest
 from cryptography.fernet import Fernet
 
 from supervisor import NewJob, handler
+from supervisor.core.runtime import encryption
 from supervisor.errors import CannotDecrypt, SettingsInvalid
-from supervisor.runtime import encryption
 from supervisor.settings import Settings
 from supervisor.testing import run_job
 

@@ -5,9 +5,9 @@ from typing import Final
 
 import pytest
 
-from supervisor.cli import env_files
+from supervisor.core.settings.env_file import read_env_file
 from supervisor.errors import SettingsInvalid
-from supervisor.settings.env_file import read_env_file
+from supervisor.tools.cli import env_files
 
 ENVIRON: Final = {"HOME": "/home/ann", "EMPTY": ""}
 TEXT: Final = "A=1\n\n# Größe\nB='zwölf\nDinge'\nC=3"

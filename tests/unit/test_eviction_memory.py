@@ -1,6 +1,12 @@
 """An isolated job that waits for the eviction of a process has already reserved its memory."""
 
-from supervisor.parent.workers.isolation.extra_policy import Activity, Budget, CallRequirements, Decision, PoolProcess
+from supervisor.service.parent.workers.isolation.extra_policy import (
+    Activity,
+    Budget,
+    CallRequirements,
+    Decision,
+    PoolProcess,
+)
 
 
 def test_a_later_job_does_not_take_the_memory_for_which_a_process_is_evicted():

@@ -15,26 +15,26 @@ from typing import Any, cast
 import pytest
 
 from supervisor import Batch, Job, Snooze, handler, on_enqueue
-from supervisor.client.inheriting import with_inherited_headers
+from supervisor.core.client.inheriting import with_inherited_headers
+from supervisor.core.features.needs.worker import KnownNeeds
+from supervisor.core.metrics import metrics
+from supervisor.core.model.claims import ClaimedJob
+from supervisor.core.model.handler import registry
+from supervisor.core.model.hooks import Hook, hooks
+from supervisor.core.model.new_job import NewJob
 from supervisor.errors import InvalidHandler, LeaseLost
-from supervisor.features.needs.worker import KnownNeeds
-from supervisor.metrics import metrics
-from supervisor.model.claims import ClaimedJob
-from supervisor.model.handler import registry
-from supervisor.model.hooks import Hook, hooks
-from supervisor.model.new_job import NewJob
+from supervisor.service.wire.hand_over_messages import HandlerCall, HandOver, Offer, ProcessNeeds
+from supervisor.service.wire.scoreboard import Phase, Scoreboard
+from supervisor.service.wire.worker_config import Role
+from supervisor.service.worker.claiming.crash_suspects import reserve, resume
+from supervisor.service.worker.claiming.session_recovery import SessionRecovery
+from supervisor.service.worker.common import WorkerCommon
+from supervisor.service.worker.results.run_metrics import RunMetrics
+from supervisor.service.worker.running.executor import Executor
+from supervisor.service.worker.services.shared_services import SharedServices
+from supervisor.service.worker.state.hand_overs import HandOvers
+from supervisor.service.worker.state.run import Run
 from supervisor.settings import PREFETCH, PREFETCH_SHORT, Settings
-from supervisor.wire.hand_over_messages import HandlerCall, HandOver, Offer, ProcessNeeds
-from supervisor.wire.scoreboard import Phase, Scoreboard
-from supervisor.wire.worker_config import Role
-from supervisor.worker.claiming.crash_suspects import reserve, resume
-from supervisor.worker.claiming.session_recovery import SessionRecovery
-from supervisor.worker.common import WorkerCommon
-from supervisor.worker.results.run_metrics import RunMetrics
-from supervisor.worker.running.executor import Executor
-from supervisor.worker.services.shared_services import SharedServices
-from supervisor.worker.state.hand_overs import HandOvers
-from supervisor.worker.state.run import Run
 from tests.support.waiting import wait_until_async
 
 

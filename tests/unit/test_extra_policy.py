@@ -6,9 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from supervisor.db.queries.isolation import StoredQuarantine
-from supervisor.parent.workers.isolation import extra_failures
-from supervisor.parent.workers.isolation.extra_policy import (
+from supervisor.core.db.queries.isolation import StoredQuarantine
+from supervisor.service.parent.workers.isolation import extra_failures
+from supervisor.service.parent.workers.isolation.extra_policy import (
     Activity,
     Budget,
     CallRequirements,
@@ -19,11 +19,11 @@ from supervisor.parent.workers.isolation.extra_policy import (
     shortage,
     suspects_allowed,
 )
-from supervisor.parent.workers.isolation.extra_room import ExtraRoom
-from supervisor.parent.workers.isolation.quarantine import Quarantine
-from supervisor.parent.workers.processes.fleet_events import FleetEvents
+from supervisor.service.parent.workers.isolation.extra_room import ExtraRoom
+from supervisor.service.parent.workers.isolation.quarantine import Quarantine
+from supervisor.service.parent.workers.processes.fleet_events import FleetEvents
+from supervisor.service.wire.worker_config import Role
 from supervisor.settings import Settings
-from supervisor.wire.worker_config import Role
 
 
 @pytest.mark.parametrize(

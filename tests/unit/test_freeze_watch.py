@@ -8,8 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from supervisor.worker.isolation import freezes
-from supervisor.worker.pacing.meter import InterpreterMeter
+from supervisor.service.worker.isolation import freezes
+from supervisor.service.worker.pacing.meter import InterpreterMeter
 
 FREEZE_S = 2.0
 

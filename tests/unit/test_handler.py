@@ -17,11 +17,11 @@ from hypothesis import strategies as st
 from pydantic import BaseModel, Field, field_validator
 
 from supervisor import Backoff, Job, enqueue, handler
+from supervisor.core.model.handler import Handler, registry
 from supervisor.errors import HandlersFailed, InvalidHandler, InvalidJob, PayloadInvalid
-from supervisor.model.handler import Handler, registry
-from supervisor.worker.starting.handler_import import import_handlers
+from supervisor.service.worker.starting.handler_import import import_handlers
 
-handler_module = importlib.import_module("supervisor.model.handler")
+handler_module = importlib.import_module("supervisor.core.model.handler")
 
 
 @pytest.fixture(autouse=True)

@@ -4,7 +4,7 @@ import logging
 
 import pytest
 
-from supervisor.db.connections import handler_pools
+from supervisor.core.db.connections import handler_pools
 
 
 def test_failed_connection_attempts_are_logged_once_a_second(caplog: pytest.LogCaptureFixture) -> None:

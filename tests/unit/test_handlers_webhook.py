@@ -21,8 +21,8 @@ import pytest
 from handlers import _addresses, webhook
 from handlers.webhook import deliver, retry_after
 from supervisor import Backoff, Cancel, Job, Retry
+from supervisor.core.model.outcome import Outcome
 from supervisor.errors import InvalidJob, PayloadInvalid
-from supervisor.model.outcome import Outcome
 from supervisor.testing import run
 from tests.support.receiver import Receiver, status
 

@@ -12,9 +12,9 @@ from typing import Any
 
 import pytest
 
+from supervisor.core.runtime.health_server import MAX_CONNECTIONS, STALE_S, HealthServer
 from supervisor.errors import SettingsInvalid
-from supervisor.parent.health import Degraded, HealthState, ServiceState
-from supervisor.runtime.health_server import MAX_CONNECTIONS, STALE_S, HealthServer
+from supervisor.service.parent.health import Degraded, HealthState, ServiceState
 from tests.support.sizes import within
 from tests.support.tools import missing
 from tests.support.waiting import wait_until

@@ -5,13 +5,13 @@ import time
 from types import SimpleNamespace
 from typing import Any, cast
 
+from supervisor.core.runtime.clock import DbClock
 from supervisor.errors import DatabaseUnavailable
-from supervisor.parent.dispatch.heartbeat import Heartbeat
-from supervisor.parent.health import HealthState
-from supervisor.parent.periodic import Periodic
-from supervisor.parent.workers.isolation.quarantine import Quarantine
-from supervisor.parent.workers.processes.fleet import Fleet
-from supervisor.runtime.clock import DbClock
+from supervisor.service.parent.dispatch.heartbeat import Heartbeat
+from supervisor.service.parent.health import HealthState
+from supervisor.service.parent.periodic import Periodic
+from supervisor.service.parent.workers.isolation.quarantine import Quarantine
+from supervisor.service.parent.workers.processes.fleet import Fleet
 from supervisor.settings import Settings
 from tests.support.waiting import wait_until_async
 

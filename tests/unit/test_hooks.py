@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from supervisor import Cancel, Job, Retry, Snooze, handler, middleware, on_error, on_worker_start, on_worker_stop
+from supervisor.core.model.hooks import hooks
 from supervisor.errors import InvalidHook, InvalidJob
-from supervisor.model.hooks import hooks
+from supervisor.service.worker.hooks.running_hooks import RunningHooks, StartFailed
 from supervisor.testing import provide, run, run_async, run_job
-from supervisor.worker.hooks.running_hooks import RunningHooks, StartFailed
 from tests.support.pages import examples
 
 tenant: contextvars.ContextVar[str] = contextvars.ContextVar("tenant", default="none")

@@ -5,11 +5,11 @@ from typing import Any
 import pytest
 
 from supervisor import Backoff, NewJob, Snooze, handler
-from supervisor.cli.app import run
-from supervisor.cli.enqueue import payload_text
 from supervisor.errors import InvalidJob, SettingsInvalid
 from supervisor.settings import Settings
 from supervisor.testing import run as run_handler
+from supervisor.tools.cli.app import run
+from supervisor.tools.cli.enqueue import payload_text
 
 
 def test_a_huge_payload_or_file_of_keys_is_refused(monkeypatch, tmp_path):

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable
 
-from supervisor.parent.idle_backoff import IDLE_AFTER_S, IdleBackoff
+from supervisor.service.parent.idle_backoff import IDLE_AFTER_S, IdleBackoff
 
 FAR_S = 600.0
 

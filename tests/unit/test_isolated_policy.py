@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from supervisor.model.claims import DueJobs
-from supervisor.parent.workers.isolation.extra_policy import (
+from supervisor.core.model.claims import DueJobs
+from supervisor.service.parent.workers.isolation.extra_policy import (
     Activity,
     Budget,
     CallRequirements,
@@ -16,11 +16,11 @@ from supervisor.parent.workers.isolation.extra_policy import (
     LazyHookState,
     PoolProcess,
 )
-from supervisor.parent.workers.isolation.offers import divide, level
-from supervisor.wire.hand_over_messages import Offer
-from supervisor.wire.worker_config import Role
-from supervisor.worker.state import offered_room
-from supervisor.worker.state.offered_room import OfferedRoom
+from supervisor.service.parent.workers.isolation.offers import divide, level
+from supervisor.service.wire.hand_over_messages import Offer
+from supervisor.service.wire.worker_config import Role
+from supervisor.service.worker.state import offered_room
+from supervisor.service.worker.state.offered_room import OfferedRoom
 
 PDF = CallRequirements("pdf", run_bytes=300, process_bytes=50)
 

@@ -3,9 +3,9 @@
 import random
 from collections.abc import Sequence
 
-from supervisor.model.claims import ClaimedJob, Lane, Mark, WorkAnswer, epoch_us, mark_at
-from supervisor.worker.claiming.claim_order import LOOKBACK_S, LaneMarks
-from supervisor.worker.claiming.read_ahead import KindCursors
+from supervisor.core.model.claims import ClaimedJob, Lane, Mark, WorkAnswer, epoch_us, mark_at
+from supervisor.service.worker.claiming.claim_order import LOOKBACK_S, LaneMarks
+from supervisor.service.worker.claiming.read_ahead import KindCursors
 
 A, B, C = Lane("a", 0), Lane("a", 5), Lane("b", 0)
 T0 = 1_800_000_000_000_000

@@ -2,7 +2,7 @@
 
 import pytest
 
-from supervisor.runtime.lateness import Lateness, LatenessLimit
+from supervisor.core.runtime.lateness import Lateness, LatenessLimit
 
 
 class Clock:

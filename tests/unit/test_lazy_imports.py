@@ -18,12 +18,12 @@ LIBRARIES = {
 }
 RECORD = """
 from bank.errors import Declined
-from supervisor.durable.values.stored_errors import encode
+from supervisor.workflows.values.stored_errors import encode
 print(encode(Declined("no funds")))
 """
 REPLAY = """
 import sys
-from supervisor.durable.values.stored_errors import decode
+from supervisor.workflows.values.stored_errors import decode
 error = decode(sys.argv[1], sys.exit, handler_module=__name__)
 """
 

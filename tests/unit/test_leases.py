@@ -8,13 +8,13 @@ from types import SimpleNamespace
 import psycopg
 import pytest
 
-from supervisor.db.queries import sessions as sessions_sql
+from supervisor.core.db.queries import sessions as sessions_sql
 from supervisor.errors import DatabaseUnavailable
-from supervisor.parent.workers.processes.worker_process import WorkerProcess
-from supervisor.parent.workers.recovery import leases
+from supervisor.service.parent.workers.processes.worker_process import WorkerProcess
+from supervisor.service.parent.workers.recovery import leases
+from supervisor.service.wire.scoreboard import Scoreboard
+from supervisor.service.worker.state.session import Session, keep_alive
 from supervisor.settings import Settings
-from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.state.session import Session, keep_alive
 from tests.support.virtual_time import in_virtual_time, running, stand_still
 
 LEASE_S = 100.0  # so that a time is also a percentage of the lease

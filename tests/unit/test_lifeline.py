@@ -10,14 +10,14 @@ from pathlib import Path
 
 import pytest
 
-from supervisor.wire import lifeline
-from supervisor.wire.lifeline import Lifeline, file_system, hold_lock
+from supervisor.service.wire import lifeline
+from supervisor.service.wire.lifeline import Lifeline, file_system, hold_lock
 from tests.support.waiting import wait_until
 
 PARENT = """
 import os, sys, time
 from pathlib import Path
-from supervisor.wire.lifeline import Lifeline, hold_lock
+from supervisor.service.wire.lifeline import Lifeline, hold_lock
 line = Lifeline(Path(sys.argv[1]), 7)
 worker = os.fork()
 if not worker:

@@ -3,7 +3,7 @@
 from contextlib import closing
 from types import SimpleNamespace
 
-from supervisor.wire.scoreboard import Scoreboard
+from supervisor.service.wire.scoreboard import Scoreboard
 from tests.support.waiting import wait_until_async
 from tests.unit.test_executor import Returned, claimed, executor, together
 

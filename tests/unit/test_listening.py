@@ -3,8 +3,8 @@
 import pytest
 import structlog
 
-from supervisor.parent.dispatch.listening import ListenStatus
-from supervisor.parent.health import HealthState
+from supervisor.service.parent.dispatch.listening import ListenStatus
+from supervisor.service.parent.health import HealthState
 from supervisor.settings import Settings
 
 HOUR = 3600.0

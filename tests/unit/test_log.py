@@ -18,9 +18,9 @@ from urllib.parse import quote
 import pytest
 import structlog
 
-from supervisor.model.outcome import _error_text
-from supervisor.runtime import log, secrets
-from supervisor.runtime.log_writer import LogWriter
+from supervisor.core.model.outcome import _error_text
+from supervisor.core.runtime import log, secrets
+from supervisor.core.runtime.log_writer import LogWriter
 from tests.support.waiting import wait_until
 from tests.unit.test_settings import PASSWORDS, quoted
 

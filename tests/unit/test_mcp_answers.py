@@ -4,10 +4,10 @@ import json
 
 import pytest
 
-from supervisor.cli.app import app, run
-from supervisor.cli.mcp_answers import to_limited_json
-from supervisor.cli.mcp_tools import READ_COMMANDS, WRITE_COMMANDS, build_tools
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
+from supervisor.tools.cli.app import app, run
+from supervisor.tools.cli.mcp_answers import to_limited_json
+from supervisor.tools.cli.mcp_tools import READ_COMMANDS, WRITE_COMMANDS, build_tools
 from tests.support.sizes import FULL
 
 
@@ -53,6 +53,6 @@ def test_values_are_never_options():
 
 
 def test_without_its_package_the_command_names_the_remedy(monkeypatch, capsys):
-    monkeypatch.setattr("supervisor.cli.mcp.find_spec", lambda _name: None)
+    monkeypatch.setattr("supervisor.tools.cli.mcp.find_spec", lambda _name: None)
     assert run(["mcp"], "supervisor") == exit_codes.CONFIG
     assert " 'mcp>=" in capsys.readouterr().err

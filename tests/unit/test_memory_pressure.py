@@ -12,12 +12,12 @@ from typing import Any
 
 import pytest
 
-from supervisor.parent.workers.processes.exit_reasons import OUT_OF_MEMORY
-from supervisor.parent.workers.processes.worker_states import ProcessState
-from supervisor.parent.workers.watchdogs.memory_pressure import MemoryWatch
-from supervisor.runtime.platform.cgroup import Memory, directories, memory, memory_groups, usable_cpus
-from supervisor.wire.scoreboard import ScoreboardSnapshot, WorkerState
-from supervisor.wire.worker_config import Role
+from supervisor.core.runtime.platform.cgroup import Memory, directories, memory, memory_groups, usable_cpus
+from supervisor.service.parent.workers.processes.exit_reasons import OUT_OF_MEMORY
+from supervisor.service.parent.workers.processes.worker_states import ProcessState
+from supervisor.service.parent.workers.watchdogs.memory_pressure import MemoryWatch
+from supervisor.service.wire.scoreboard import ScoreboardSnapshot, WorkerState
+from supervisor.service.wire.worker_config import Role
 from tests.support.waiting import wait_until
 
 MIB = 2**20

@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from supervisor.model.cron import CronEntry
-from supervisor.model.transitions import JobEvent
-from supervisor.wire.messages import (
+from supervisor.core.model.cron import CronEntry
+from supervisor.core.model.transitions import JobEvent
+from supervisor.service.wire.messages import (
     BootFailed,
     CancelJob,
     Drain,

@@ -13,7 +13,7 @@ import pytest
 from prometheus_client import values
 from prometheus_client.parser import text_string_to_metric_families
 
-from supervisor import metrics
+from supervisor.core import metrics
 from tests.support import warm
 from tests.support.sizes import within
 from tests.support.waiting import wait_until
@@ -54,8 +54,8 @@ def page(directory: Path) -> dict[str, float]:
 
 COUNT = """
 import os, sys
-from supervisor import metrics
-from supervisor.metrics.counters import WAIT_SECONDS
+from supervisor.core import metrics
+from supervisor.core.metrics.counters import WAIT_SECONDS
 directory, writer, times, end = sys.argv[1:5]
 metrics.setup(directory, writer)
 m = metrics.metrics()
@@ -115,7 +115,7 @@ def test_gauges_of_a_dead_worker_are_reset_when_its_slot_is_taken_or_cleared(dir
 
 FLEET = """
 import os, signal, sys, random
-from supervisor import metrics
+from supervisor.core import metrics
 directory = sys.argv[1]
 metrics.setup(directory, metrics.FORK_SERVER)
 import prometheus_client as p           # as a handlers module would, at import
@@ -192,7 +192,7 @@ def test_numbers_of_processes_that_handlers_fork_do_not_disturb_the_writer(direc
     python(
         """
 import os, sys
-from supervisor import metrics
+from supervisor.core import metrics
 metrics.setup(sys.argv[1], "w0")
 m = metrics.metrics()
 m.claims.inc(5)
@@ -222,7 +222,7 @@ def test_setup_moves_all_metrics_even_under_the_same_name(directory: Path) -> No
     python(
         """
 import sys
-from supervisor import metrics
+from supervisor.core import metrics
 metrics.setup(sys.argv[1] + "/old", "w0")
 metrics.metrics().claims.inc(5)
 metrics.setup(sys.argv[1] + "/new", "w0")
@@ -250,8 +250,8 @@ def test_unknown_names_share_one_label_and_the_page_stays_small(directory: Path)
     size = python(
         """
 import sys
-from supervisor import metrics
-from supervisor.metrics.counters import RUN_SECONDS
+from supervisor.core import metrics
+from supervisor.core.metrics.counters import RUN_SECONDS
 metrics.setup(sys.argv[1], "w0")
 metrics.register_labels("kind", (f"kind.{n}" for n in range(500)))
 metrics.register_labels("queue", ["default"])
@@ -365,7 +365,7 @@ def test_real_fork_server_hands_users_metrics_to_the_writer(directory: Path) -> 
 NO_ROOM = """
 import os, resource, signal, sys
 from prometheus_client import Counter, Gauge
-from supervisor import metrics
+from supervisor.core import metrics
 metrics.setup(sys.argv[1], "w0")
 counter = Counter("mails", "", ["n"])
 counter.labels("first").inc()

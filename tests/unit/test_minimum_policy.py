@@ -4,8 +4,14 @@ import math
 
 import pytest
 
-from supervisor.parent.workers.isolation.extra_policy import Activity, Budget, CallRequirements, Decision, PoolProcess
-from supervisor.wire.worker_config import Role
+from supervisor.service.parent.workers.isolation.extra_policy import (
+    Activity,
+    Budget,
+    CallRequirements,
+    Decision,
+    PoolProcess,
+)
+from supervisor.service.wire.worker_config import Role
 
 MODEL = PoolProcess("model", Activity.IDLE, 600.0, is_warm=True)
 LOADING = PoolProcess("model", Activity.STARTING)

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from supervisor.runtime.platform import cgroup, has_proc, machine, process_memory, processes, this_process
+from supervisor.core.runtime.platform import cgroup, has_proc, machine, process_memory, processes, this_process
 
 pytestmark = pytest.mark.skipif(not has_proc(), reason="needs /proc")
 OF_GROUP = {

@@ -6,9 +6,9 @@ from typing import Any, cast
 
 import pytest
 
-from supervisor.metrics import metrics
-from supervisor.model.claims import Lane
-from supervisor.parent.dispatch.notifications import Notifications
+from supervisor.core.metrics import metrics
+from supervisor.core.model.claims import Lane
+from supervisor.service.parent.dispatch.notifications import Notifications
 
 NOW = 1_800_000_000.0
 

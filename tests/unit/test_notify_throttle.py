@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from supervisor.runtime.notify_throttle import (
+from supervisor.core.runtime.notify_throttle import (
     MAX_PAUSE_S,
     MAX_PER_S,
     MIN_PAUSE_S,
@@ -90,7 +90,7 @@ async def test_empty_polls_back_off_and_a_found_job_resets_the_interval(
     running = asyncio.get_running_loop().create_task(flooded.floods.run())
     flooded.hear(MAX_PER_S + 1, 0.1)
     with monkeypatch.context() as patched:
-        patched.setattr("supervisor.runtime.notify_throttle.asyncio.sleep", sleep)
+        patched.setattr("supervisor.core.runtime.notify_throttle.asyncio.sleep", sleep)
         while flooded.floods.paused:
             await yielded(0)
     slowest = SLOWEST_POLL_S

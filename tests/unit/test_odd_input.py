@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from supervisor.cli import plan
-from supervisor.cli.app import run
-from supervisor.cli.error_report import CommandFailed
+from supervisor.core.runtime.durations import parse_seconds
 from supervisor.errors import SettingsInvalid
-from supervisor.runtime.durations import parse_seconds
 from supervisor.settings import Settings, variable
+from supervisor.tools.cli import plan
+from supervisor.tools.cli.app import run
+from supervisor.tools.cli.error_report import CommandFailed
 from tests.support.advice import advised
 
 UNCLEAR = {
@@ -104,7 +104,7 @@ def test_a_command_prints_a_warning_as_a_plain_line(capsys: pytest.CaptureFixtur
     assert capsys.readouterr().err.startswith("supervisor: duration '1h30': ")
 
 
-@pytest.mark.parametrize("setup", ["", "from supervisor.runtime import log; log.configure('json')"])
+@pytest.mark.parametrize("setup", ["", "from supervisor.core.runtime import log; log.configure('json')"])
 def test_warnings_name_the_handler_and_stop_no_program_that_makes_them_errors(setup: str) -> None:
     program = f"""{setup}
 from supervisor import handler

@@ -2,7 +2,7 @@
 
 import pytest
 
-from supervisor.db.connections.link import is_outage
+from supervisor.core.db.connections.link import is_outage
 from supervisor.errors import DatabaseUnavailable
 
 AT = 'connection failed: connection to server at "certificates", port 5432 failed: '

@@ -11,9 +11,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from supervisor import Cancel, Retry, Snooze
+from supervisor.core.model.outcome import MAX_ERROR_BYTES, Outcome
+from supervisor.core.model.transitions import RUN_ENDS
 from supervisor.errors import PayloadInvalid, UnknownArguments, UnknownKind
-from supervisor.model.outcome import MAX_ERROR_BYTES, Outcome
-from supervisor.model.transitions import RUN_ENDS
 
 
 def caught(exc: BaseException) -> BaseException:

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 
 import pytest
 
-from supervisor.worker.pacing.connections import ConnectionRule
-from supervisor.worker.pacing.rule import PacingRule, RecentJob, heavy_threshold_s
+from supervisor.service.worker.pacing.connections import ConnectionRule
+from supervisor.service.worker.pacing.rule import PacingRule, RecentJob, heavy_threshold_s
 
 STEP_S = 0.002
 STEPS_PER_PERIOD = 5

@@ -6,8 +6,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from supervisor.runtime.platform import threads
-from supervisor.worker.pacing.meter import InterpreterMeter
+from supervisor.core.runtime.platform import threads
+from supervisor.service.worker.pacing.meter import InterpreterMeter
 
 
 def compute(seconds):

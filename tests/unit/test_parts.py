@@ -2,7 +2,7 @@
 
 import asyncio
 
-from supervisor.parent.background_tasks import BackgroundTasks
+from supervisor.service.parent.background_tasks import BackgroundTasks
 from tests.support.waiting import wait_until_async
 
 

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 from asgiref.sync import sync_to_async
 
-from supervisor import patches
+from supervisor.core import patches
+from supervisor.core.patches.sync_to_async import with_wrapped_function
 from supervisor.errors import SettingsInvalid
-from supervisor.patches.sync_to_async import with_wrapped_function
 from supervisor.settings import Settings
 
 PACKAGE = Path(patches.__file__).parents[1]
@@ -145,7 +145,7 @@ def test_a_probe_notices_that_its_library_has_changed(monkeypatch, name, needed)
 def test_a_dry_run_notices_that_it_no_longer_sees_caught_errors():
     code = """
 import sys
-from supervisor.patches.caught_errors import patch, report_to
+from supervisor.core.patches.caught_errors import patch, report_to
 report_to(id)
 assert patch.works()
 sys.monitoring.set_events(4, 0) if hasattr(sys, "monitoring") else sys.settrace(None)
@@ -167,7 +167,7 @@ def test_the_probe_of_sessions_calls_no_listener_of_the_application():
     from sqlalchemy import event
     from sqlalchemy.orm import Session, SessionEvents
 
-    from supervisor.patches.sqlalchemy_session import patch
+    from supervisor.core.patches.sqlalchemy_session import patch
 
     def listener(session, *_):
         session.info["user"]
@@ -184,7 +184,7 @@ def test_the_probe_of_sessions_calls_no_listener_of_the_application():
 
 def test_the_probe_of_sync_to_async_passes_at_its_first_use(monkeypatch):
     results = []
-    monkeypatch.setattr("supervisor.patches.applied", [])
-    monkeypatch.setattr("supervisor.patches.on_late_use", [lambda patch: results.append(patch.works())])
+    monkeypatch.setattr("supervisor.core.patches.applied", [])
+    monkeypatch.setattr("supervisor.core.patches.on_late_use", [lambda patch: results.append(patch.works())])
     assert with_wrapped_function(sync_to_async(print), repr) is not None
     assert results == [True]

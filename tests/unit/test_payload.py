@@ -13,8 +13,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from supervisor.core.model.payload import JsonText, check_json, check_key, check_name, encode, encode_headers, json_text
 from supervisor.errors import InvalidJob
-from supervisor.model.payload import JsonText, check_json, check_key, check_name, encode, encode_headers, json_text
 
 
 class Colour(StrEnum):

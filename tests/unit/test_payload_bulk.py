@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 
 from supervisor import handler
+from supervisor.core.model.payload import MAX_PAYLOAD_BYTES
+from supervisor.core.model.payload_bulk import Columns, as_columnar_payloads
 from supervisor.errors import InvalidJob
-from supervisor.model.payload import MAX_PAYLOAD_BYTES
-from supervisor.model.payload_bulk import Columns, as_columnar_payloads
 
 TYPES: dict[str, frozenset[type]] = {
     "n": frozenset({int}),

@@ -15,15 +15,15 @@ from types import SimpleNamespace
 import psycopg
 import pytest
 
-from supervisor.db.queries import parent as parent_sql
+from supervisor.core.db.queries import parent as parent_sql
+from supervisor.core.model.claims import ServedQueues
+from supervisor.core.runtime.clock import DbClock
 from supervisor.errors import DatabaseUnavailable
-from supervisor.model.claims import ServedQueues
-from supervisor.parent.dispatch.deferred_jobs import RACED_JOBS, DeferredJobs
-from supervisor.parent.dispatch.notifications import Notifications
-from supervisor.parent.dispatch.peer_order import LONGEST_WAIT_S, SECOND_WAIT_S, Claimant, seconds_to_wait
-from supervisor.parent.dispatch.peers import Peers
-from supervisor.parent.dispatch.waker import Waker
-from supervisor.runtime.clock import DbClock
+from supervisor.service.parent.dispatch.deferred_jobs import RACED_JOBS, DeferredJobs
+from supervisor.service.parent.dispatch.notifications import Notifications
+from supervisor.service.parent.dispatch.peer_order import LONGEST_WAIT_S, SECOND_WAIT_S, Claimant, seconds_to_wait
+from supervisor.service.parent.dispatch.peers import Peers
+from supervisor.service.parent.dispatch.waker import Waker
 from tests.support.virtual_time import in_virtual_time
 
 TRIP_S = 0.001

@@ -6,8 +6,8 @@ from unittest.mock import AsyncMock, Mock
 
 from psycopg.errors import InsufficientPrivilege, QueryCanceled
 
-from supervisor.parent.health import HealthState
-from supervisor.parent.periodic import Periodic
+from supervisor.service.parent.health import HealthState
+from supervisor.service.parent.periodic import Periodic
 from tests.support.waiting import wait_until_async
 
 
@@ -32,7 +32,7 @@ async def test_work_that_is_wanted_soon_does_not_wait_for_its_turn() -> None:
 
 
 async def test_a_timeout_is_an_error_only_if_it_recurs(monkeypatch):
-    monkeypatch.setattr("supervisor.parent.periodic.log", log := Mock())
+    monkeypatch.setattr("supervisor.service.parent.periodic.log", log := Mock())
     periodic = Periodic(HealthState(), now=(clock := Mock()))
     errors = {0: QueryCanceled, 5: QueryCanceled, 40: QueryCanceled, 45: None, 100: QueryCanceled, 9000: QueryCanceled}
     for at, error in (errors | {9005: InsufficientPrivilege}).items():

@@ -15,10 +15,10 @@ from typing import Final
 import pytest
 
 import supervisor
-from supervisor.runtime.platform import processes
-from supervisor.runtime.platform.machine import Suspensions
-from supervisor.runtime.platform.marks import NotedMarks
-from supervisor.runtime.platform.packets import StreamPackets
+from supervisor.core.runtime.platform import processes
+from supervisor.core.runtime.platform.machine import Suspensions
+from supervisor.core.runtime.platform.marks import NotedMarks
+from supervisor.core.runtime.platform.packets import StreamPackets
 from tests.support import proc, tools
 from tests.support.waiting import wait_until
 from tests.support.without_linux.names import ONLY_LINUX

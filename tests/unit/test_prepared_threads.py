@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from supervisor.worker.running.threads import NoThread, Threads
+from supervisor.service.worker.running.threads import NoThread, Threads
 
 
 async def test_prepared_calls_need_no_further_thread(monkeypatch):

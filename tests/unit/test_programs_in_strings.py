@@ -28,10 +28,10 @@ def missing_names(program):
 
 
 def test_a_missing_import_and_a_missing_attribute_are_found():
-    program = "from supervisor.model import backoff, job; backoff.Backoff"
+    program = "from supervisor.core.model import backoff, job; backoff.Backoff"
     assert list(missing_names(program)) == []
     outdated = program.replace("job", "gone") + "; backoff.GONE *= 2"
-    assert list(missing_names(outdated)) == ["supervisor.model.gone", "supervisor.model.backoff.GONE"]
+    assert list(missing_names(outdated)) == ["supervisor.core.model.gone", "supervisor.core.model.backoff.GONE"]
 
 
 def test_each_name_exists():

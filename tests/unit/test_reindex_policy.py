@@ -2,9 +2,9 @@
 
 import pytest
 
-from supervisor.db.queries.database_health import IndexStats
-from supervisor.db.queries.reindex import LastRebuild, Obstacle, Rights
-from supervisor.parent.maintenance.reindex_policy import blocks_rebuild, rebuild_refusal, retry_delay_after
+from supervisor.core.db.queries.database_health import IndexStats
+from supervisor.core.db.queries.reindex import LastRebuild, Obstacle, Rights
+from supervisor.service.parent.maintenance.reindex_policy import blocks_rebuild, rebuild_refusal, retry_delay_after
 
 HOUR = 3600.0
 DAY = 24 * HOUR

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from supervisor.cli.reload import source_files, watched_roots
+from supervisor.tools.cli.reload import source_files, watched_roots
 
 
 def test_reload_watches_local_sources_and_those_of_the_handlers(

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from supervisor import handler
-from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.running.threads import Threads
-from supervisor.worker.state.claim_size import Capacity
+from supervisor.service.wire.scoreboard import Scoreboard
+from supervisor.service.worker.running.threads import Threads
+from supervisor.service.worker.state.claim_size import Capacity
 from tests.support.waiting import wait_until_async
 from tests.unit.test_executor import Returned, board, claimed, executor
 

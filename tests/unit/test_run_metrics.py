@@ -8,25 +8,25 @@ import pytest
 from prometheus_client import CollectorRegistry, Counter, Histogram
 from prometheus_client.samples import Sample
 
-from supervisor.db.queries.database_health import HolderKind, SnapshotHolder, TableHealth
-from supervisor.db.queries.depths import Depth, Depths
-from supervisor.db.queries.gates import GateCount, WaitingCounts
-from supervisor.features.forecast.estimate import Load
-from supervisor.features.forecast.parent import workers_wanted_gauges
-from supervisor.features.forecast.queries import RecentRunStats
-from supervisor.features.queue_limits.parent import settings_gauges
-from supervisor.features.queue_limits.queries import QueueSettings
-from supervisor.metrics import BatchedCounter, BatchedHistogram, Gauges, metrics, register_labels
-from supervisor.metrics.gauges import GAUGE_DESCRIPTIONS
-from supervisor.model.claims import Settlement
-from supervisor.model.outcome import Outcome
-from supervisor.parent.reporting.database_metrics import gate_gauges, queue_gauges, table_gauges
-from supervisor.parent.workers.processes.exit_reasons import crash_label
-from supervisor.parent.workers.recovery.crash_policy import runs_missing_from_metrics
-from supervisor.wire.scoreboard import Phase, Scoreboard, ScoreboardEntry
-from supervisor.worker.results import run_metrics
-from supervisor.worker.results.run_metrics import RunMetrics
-from supervisor.worker.state.run import Run
+from supervisor.core.db.queries.database_health import HolderKind, SnapshotHolder, TableHealth
+from supervisor.core.db.queries.depths import Depth, Depths
+from supervisor.core.db.queries.gates import GateCount, WaitingCounts
+from supervisor.core.features.forecast.estimate import Load
+from supervisor.core.features.forecast.parent import workers_wanted_gauges
+from supervisor.core.features.forecast.queries import RecentRunStats
+from supervisor.core.features.queue_limits.parent import settings_gauges
+from supervisor.core.features.queue_limits.queries import QueueSettings
+from supervisor.core.metrics import BatchedCounter, BatchedHistogram, Gauges, metrics, register_labels
+from supervisor.core.metrics.gauges import GAUGE_DESCRIPTIONS
+from supervisor.core.model.claims import Settlement
+from supervisor.core.model.outcome import Outcome
+from supervisor.service.parent.reporting.database_metrics import gate_gauges, queue_gauges, table_gauges
+from supervisor.service.parent.workers.processes.exit_reasons import crash_label
+from supervisor.service.parent.workers.recovery.crash_policy import runs_missing_from_metrics
+from supervisor.service.wire.scoreboard import Phase, Scoreboard, ScoreboardEntry
+from supervisor.service.worker.results import run_metrics
+from supervisor.service.worker.results.run_metrics import RunMetrics
+from supervisor.service.worker.state.run import Run
 from tests.unit.test_executor import claimed
 
 BOUNDS = (0.1, 1.0, 5.0)

@@ -13,9 +13,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from supervisor.model.transitions import JobEvent
-from supervisor.wire.scoreboard import Phase, Scoreboard, ScoreboardFull, WorkerState
-from supervisor.wire.scoreboard_layout import ENTRY_BYTES, EVENT_INDEX, EVENTS, HEADER_BYTES, TRACEBACK_BYTES
+from supervisor.core.model.transitions import JobEvent
+from supervisor.service.wire.scoreboard import Phase, Scoreboard, ScoreboardFull, WorkerState
+from supervisor.service.wire.scoreboard_layout import ENTRY_BYTES, EVENT_INDEX, EVENTS, HEADER_BYTES, TRACEBACK_BYTES
 from tests.support.forking import in_new_interpreter
 from tests.support.sizes import FULL
 from tests.support.waiting import wait_until

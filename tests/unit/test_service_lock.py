@@ -3,7 +3,7 @@
 import os
 from pathlib import Path
 
-from supervisor.attached.service_lock import ServiceLock
+from supervisor.service.attached.service_lock import ServiceLock
 from supervisor.settings import Settings
 from tests.support.forking import in_new_interpreter
 from tests.support.waiting import wait_until

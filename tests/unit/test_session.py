@@ -4,10 +4,10 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from supervisor.db.queries import sessions as sessions_sql
+from supervisor.core.db.queries import sessions as sessions_sql
 from supervisor.errors import DatabaseUnavailable
-from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.state.session import Session
+from supervisor.service.wire.scoreboard import Scoreboard
+from supervisor.service.worker.state.session import Session
 
 
 class Link:

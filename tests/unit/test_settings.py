@@ -10,10 +10,10 @@ from urllib.parse import quote
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
+from supervisor.core.runtime import secrets
 from supervisor.errors import SettingsInvalid
-from supervisor.runtime import secrets
+from supervisor.service.worker.starting import preload_names
 from supervisor.settings import QueueWeight, Settings, document, parse_queues, unknown_variables
-from supervisor.worker.starting import preload_names
 
 PASSWORDS = [
     "p@ssw0rd!",

@@ -5,9 +5,9 @@ import time
 
 import pytest
 
+from supervisor.core.runtime.stop_budget import CLOSE_CONNECTIONS_S, SETTLE_S
 from supervisor.errors import DatabaseUnavailable
-from supervisor.parent.shutdown_cleanup import ShutdownCleanup
-from supervisor.runtime.stop_budget import CLOSE_CONNECTIONS_S, SETTLE_S
+from supervisor.service.parent.shutdown_cleanup import ShutdownCleanup
 from tests.support.virtual_time import in_virtual_time
 
 

@@ -6,8 +6,8 @@ from collections.abc import Callable
 import pytest
 import uvloop
 
-from supervisor.parent.workers.processes import side_process
-from supervisor.parent.workers.processes.side_process import SideProcess
+from supervisor.service.parent.workers.processes import side_process
+from supervisor.service.parent.workers.processes.side_process import SideProcess
 from supervisor.settings import Settings
 
 

@@ -7,7 +7,7 @@ import re
 
 import pytest
 
-from supervisor.db.schema import function_files, inline_blocks
+from supervisor.core.db.schema import function_files, inline_blocks
 
 CALLS_OUTSIDE_OF_SEAMS = {
     ("reclaim", "pending_follow_up"): "a job that turns out to be alive cancels its failure handler",

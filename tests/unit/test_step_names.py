@@ -4,7 +4,7 @@ import enum
 from types import SimpleNamespace
 from typing import NamedTuple
 
-from supervisor.model.sources import fixed_step_names
+from supervisor.core.model.sources import fixed_step_names
 
 
 class Phase(enum.StrEnum):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from supervisor.runtime.stop_budget import grace_period_warning, needed_s
+from supervisor.core.runtime.stop_budget import grace_period_warning, needed_s
 
 
 def test_the_needed_grace_grows_with_the_drain_timeout_and_exceeds_it() -> None:

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from supervisor.parent.workers.isolation.crash_suspects import SuspectTurns
-from supervisor.runtime.callbacks import Callbacks
-from supervisor.runtime.platform.cgroup import usable_cpus
-from supervisor.wire.messages import Isolate, Isolated
+from supervisor.core.runtime.callbacks import Callbacks
+from supervisor.core.runtime.platform.cgroup import usable_cpus
+from supervisor.service.parent.workers.isolation.crash_suspects import SuspectTurns
+from supervisor.service.wire.messages import Isolate, Isolated
 
 
 class Worker:

@@ -3,7 +3,7 @@
 import ast
 import gc
 
-from supervisor.runtime.syntax_trees import parse
+from supervisor.core.runtime.syntax_trees import parse
 
 
 def test_a_finalizer_that_parses_does_not_break_a_parse():

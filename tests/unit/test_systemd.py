@@ -7,8 +7,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from supervisor.parent.health import HealthState
-from supervisor.runtime.systemd import Systemd
+from supervisor.core.runtime.systemd import Systemd
+from supervisor.service.parent.health import HealthState
 
 
 @pytest.fixture

@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from supervisor.worker.pacing.thread_switching import ThreadSwitching
+from supervisor.service.worker.pacing.thread_switching import ThreadSwitching
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ from itertools import pairwise
 
 import pytest
 
-from supervisor.control.time_spent import ACTIVITIES, Period, divide_time, totals_by_activity
+from supervisor.core.control.time_spent import ACTIVITIES, Period, divide_time, totals_by_activity
 from supervisor.story import tell
 from tests.unit.test_story import at, entry, of_handler, row, told
 

@@ -4,9 +4,9 @@ import asyncio
 from types import SimpleNamespace
 from typing import Any, cast
 
-from supervisor.parent.idle_backoff import IdleBackoff
-from supervisor.parent.maintenance import timers
-from supervisor.runtime.clock import DbClock
+from supervisor.core.runtime.clock import DbClock
+from supervisor.service.parent.idle_backoff import IdleBackoff
+from supervisor.service.parent.maintenance import timers
 from supervisor.settings import Settings
 from tests.support.waiting import wait_until_async
 

@@ -6,12 +6,12 @@ from unittest.mock import Mock
 
 import pytest
 
-from supervisor.cli.mcp_answers import to_limited_json
-from supervisor.durable.calls import gather
-from supervisor.model.outcome import MAX_ERROR_BYTES, Cancel, InDoubt, Outcome, Retry, Unavailable
-from supervisor.runtime import log
-from supervisor.runtime.causes import with_causes
-from supervisor.runtime.tracebacks import shorten_traceback, with_full_errors
+from supervisor.core.model.outcome import MAX_ERROR_BYTES, Cancel, InDoubt, Outcome, Retry, Unavailable
+from supervisor.core.runtime import log
+from supervisor.core.runtime.causes import with_causes
+from supervisor.core.runtime.tracebacks import shorten_traceback, with_full_errors
+from supervisor.tools.cli.mcp_answers import to_limited_json
+from supervisor.workflows.calls import gather
 
 HEAD = "KeyError: 'anvil'\nTraceback (most recent call last):\n"
 PACKAGES = "/venv/lib/python3.12/site-packages"
@@ -21,7 +21,7 @@ def frame(file: str, function: str = "run") -> str:
     return f'  File "{file}", line 7, in {function}\n    call()\n    ^^^^^^\n'
 
 
-OURS = frame(f"{PACKAGES}/supervisor/worker/invoke.py")
+OURS = frame(f"{PACKAGES}/supervisor/service/worker/invoke.py")
 THREAD = frame("/usr/lib/python3.12/concurrent/futures/thread.py")
 LIBRARY = frame(f"{PACKAGES}/httpx/_api.py")
 APP = frame("/srv/supervisor/shop.py", "weigh")

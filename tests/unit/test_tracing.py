@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from supervisor.model.outcome import Outcome
+from supervisor.core.model.outcome import Outcome
+from supervisor.service.wire.scoreboard import Scoreboard
+from supervisor.service.worker.hooks import tracing
+from supervisor.service.worker.hooks.tracing import NO_SPAN, Traces
+from supervisor.service.worker.state.run import Run
 from supervisor.settings import Settings
-from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.hooks import tracing
-from supervisor.worker.hooks.tracing import NO_SPAN, Traces
-from supervisor.worker.state.run import Run
 from tests.unit.test_executor import Returned, claimed, executor
 
 

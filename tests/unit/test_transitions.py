@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from supervisor.core.model.transitions import RUN_ENDS, TRANSITIONS, JobEvent, Status, apply
 from supervisor.errors import IllegalMove
-from supervisor.model.transitions import RUN_ENDS, TRANSITIONS, JobEvent, Status, apply
 
 STARTS = [pair for pair in product(Status, JobEvent) if pair in TRANSITIONS]
 

@@ -84,9 +84,9 @@ def test_mypy_knows_each_handlers_parameters(tmp_path: Path) -> None:
         elif severity.strip() == "error":
             errors.add(int(number))
     for long, short in (
-        ("tuple[int, bool, fallback=supervisor.model.job_options.Enqueued]", "Enqueued"),
-        ("supervisor.model.job_views.", ""),
-        ("supervisor.model.bound_handler.", ""),
+        ("tuple[int, bool, fallback=supervisor.core.model.job_options.Enqueued]", "Enqueued"),
+        ("supervisor.core.model.job_views.", ""),
+        ("supervisor.core.model.bound_handler.", ""),
     ):
         notes = [note.replace(long, short) for note in notes]
     expected = {number for number, line in enumerate(CODE.splitlines(), start=1) if line.endswith("# error")}
@@ -96,5 +96,7 @@ def test_mypy_knows_each_handlers_parameters(tmp_path: Path) -> None:
 
 def test_the_pyright_sample_uses_every_public_name() -> None:
     """`make check` runs pyright. It reports what it does not know, but only of names that are used."""
-    used = "".join((ROOT / "tests" / path).read_text() for path in ("support/typed_application.py", "durable/typed.py"))
+    used = "".join(
+        (ROOT / "tests" / path).read_text() for path in ("support/typed_application.py", "workflows/typed.py")
+    )
     assert [name for name in supervisor.__all__ if not re.search(rf"\b{name}\b", used)] == ["__version__"]

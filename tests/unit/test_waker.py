@@ -3,10 +3,10 @@
 import asyncio
 from collections.abc import Callable
 
-from supervisor.model.claims import Lane
-from supervisor.parent.dispatch.waker import Waker
-from supervisor.runtime.clock import DbClock
-from supervisor.wire.messages import SetBack, Wake
+from supervisor.core.model.claims import Lane
+from supervisor.core.runtime.clock import DbClock
+from supervisor.service.parent.dispatch.waker import Waker
+from supervisor.service.wire.messages import SetBack, Wake
 from tests.support.sizes import within
 
 DB_NOW = 1_800_000_000.0

@@ -2,8 +2,8 @@
 
 import pytest
 
-from supervisor.parent.workers.processes.worker_states import NEXT, ProcessEvent, ProcessState, Restart, restart
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
+from supervisor.service.parent.workers.processes.worker_states import NEXT, ProcessEvent, ProcessState, Restart, restart
 
 
 def test_every_living_state_knows_every_event() -> None:

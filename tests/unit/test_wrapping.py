@@ -2,7 +2,7 @@
 
 import pytest
 
-from supervisor.cli.output import wrap_with_hanging_indent
+from supervisor.tools.cli.output import wrap_with_hanging_indent
 
 
 def test_a_long_query_is_wrapped_between_arguments_but_not_inside_quotes():

@@ -22,7 +22,7 @@ from pathlib import Path
 
 import pytest
 
-from supervisor.db.schema.migrate import known_version
+from supervisor.core.db.schema.migrate import known_version
 from tests.support import once, warm
 from tests.support.database import Database
 from tests.support.logins import OWNER
@@ -54,8 +54,8 @@ SCHEMAS = {
     "0.10.0": 58,
 }
 *_, (LAST, PUBLISHED) = COMMITS.items()
-MIGRATIONS = "supervisor/db/schema/migrations"
-MIGRATIONS_OF_0_1 = "supervisor/db/migrations"
+MIGRATIONS = "supervisor/core/db/schema/migrations"
+MIGRATIONS_OF_0_1 = "supervisor/core/db/migrations"
 _MIGRATION = """\
 alter table {schema}.job add column tenant text;
 alter table {schema}.job add column hurry integer not null default 0;
@@ -179,12 +179,12 @@ def _copy(version: str, root: Path) -> None:
     # The bytecode comes along and stays valid. Only files that another process is still writing are left out.
     shutil.copytree(ROOT / "supervisor", root / "supervisor", ignore=shutil.ignore_patterns("*.pyc.*"))
     (root / "tests").symlink_to(ROOT / "tests")
-    file = root / "supervisor/runtime/version.py"
+    file = root / "supervisor/core/runtime/version.py"
     text = file.read_text()
     changed = text.replace("VERSION: Final = _version()", f'VERSION: Final = "{version}"')
     assert changed != text, "where is the version?"
     file.write_text(changed)
-    (root / "supervisor/db/schema/functions/999_renewed.sql").write_text(_FUNCTION)
+    (root / "supervisor/core/db/schema/functions/999_renewed.sql").write_text(_FUNCTION)
 
 
 def _edited_migrations(commit: str) -> list[str]:

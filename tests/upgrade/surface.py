@@ -25,7 +25,7 @@ from django.conf import settings as django_settings
 from manual.pages import ROOT
 from manual.reference.commands import commands
 from manual.reference.python import _TYPES
-from supervisor import patches
+from supervisor.core import patches
 from supervisor.settings import Settings
 
 _MODULES = {

@@ -5,7 +5,7 @@ from collections import Counter
 
 import pytest
 
-from supervisor.db.schema.migrate import migrate
+from supervisor.core.db.schema.migrate import migrate
 from tests.e2e.test_cli import Cli
 from tests.support.jobs import enqueue, job
 from tests.support.logins import OWNER

@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from supervisor import enqueue, result_of, signal
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
 from tests.support.database import EFFECTS
 from tests.support.service import ROOT, Service
 from tests.support.waiting import wait_until

@@ -2,18 +2,18 @@
 
 import pytest
 
-from supervisor.db.schema.migrate import migrate
-from tests.durable.programs.figures import Figures
-from tests.durable.programs.generate import generate
-from tests.durable.programs.handlers import VERSION
-from tests.durable.programs.judge import judge
-from tests.durable.programs.served import HANDLERS, Batch
-from tests.durable.programs.source import source
-from tests.durable.programs.vary import varied
+from supervisor.core.db.schema.migrate import migrate
 from tests.support.logins import OWNER
 from tests.support.service import ROOT, Service
 from tests.support.sizes import FULL
 from tests.upgrade.releases import previous
+from tests.workflows.programs.figures import Figures
+from tests.workflows.programs.generate import generate
+from tests.workflows.programs.handlers import VERSION
+from tests.workflows.programs.judge import judge
+from tests.workflows.programs.served import HANDLERS, Batch
+from tests.workflows.programs.source import source
+from tests.workflows.programs.vary import varied
 
 PROGRAMS, SEED = 1000 if FULL else 40, 5
 BEGUN = "select count(*) from supervisor.job j where exists (select from supervisor.step s where s.job_id = j.id)"

@@ -13,8 +13,8 @@ from functools import partial
 import psycopg
 import pytest
 
-from supervisor.db.schema.migrate import known_version, migrate
-from supervisor.db.schema.script import script
+from supervisor.core.db.schema.migrate import known_version, migrate
+from supervisor.core.db.schema.script import script
 from tests.support.gates import bring_notes, look
 from tests.upgrade.releases import LAST, restore
 

@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 
-from supervisor.db.schema.migrate import migrate
+from supervisor.core.db.schema.migrate import migrate
 from tests.support.database import Database
 from tests.upgrade import releases
 

@@ -3,7 +3,7 @@
 import pytest
 
 from supervisor import enqueue, signal
-from supervisor.db.schema.migrate import migrate
+from supervisor.core.db.schema.migrate import migrate
 from tests.support.logins import OWNER
 from tests.support.service import ROOT, Service
 from tests.upgrade.catching_handlers import CLASSES

@@ -3,7 +3,7 @@
 import pytest
 
 from supervisor import answer_step, cancel_jobs, reschedule_jobs, retry_jobs
-from supervisor.db.schema.migrate import migrate
+from supervisor.core.db.schema.migrate import migrate
 from tests.support.logins import OWNER
 from tests.support.service import ROOT, Service
 from tests.upgrade import releases

@@ -5,8 +5,8 @@ import json
 import psycopg
 import pytest
 
-from supervisor.db.schema.dependents import blocking_objects
-from supervisor.db.schema.migrate import migrate
+from supervisor.core.db.schema.dependents import blocking_objects
+from supervisor.core.db.schema.migrate import migrate
 from tests.support.service import ROOT
 from tests.upgrade.releases import LAST, SCHEMAS, Release, restore
 

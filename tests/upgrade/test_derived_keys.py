@@ -5,7 +5,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from supervisor.runtime import exit_codes
+from supervisor.core.runtime import exit_codes
 from tests.support.database import EFFECTS
 from tests.support.logins import OWNER
 from tests.support.service import ROOT, Service

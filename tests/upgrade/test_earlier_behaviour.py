@@ -9,11 +9,11 @@ import psycopg
 import pytest
 
 from supervisor import Cancel, Ended, delete_jobs, get_job, handler, list_jobs, retry_jobs
-from supervisor.db.schema.earlier_behaviour import NOTICE
-from supervisor.db.schema.migrate import migrate
-from supervisor.db.schema.script import script
-from supervisor.features.follow_ups.model import declaration
-from supervisor.model.handler import _registry
+from supervisor.core.db.schema.earlier_behaviour import NOTICE
+from supervisor.core.db.schema.migrate import migrate
+from supervisor.core.db.schema.script import script
+from supervisor.core.features.follow_ups.model import declaration
+from supervisor.core.model.handler import _registry
 from supervisor.testing import drain
 from tests.support.logins import OWNER
 from tests.support.service import Service
@@ -45,7 +45,7 @@ def seen_by_0_10(db):
     """The release that the code of 0.10.0 expects, whether 0.6 was skipped, and what its Celery producers are told."""
     code = """if True:
         import os, psycopg
-        from supervisor.db.schema.expected_release import read, skipped_0_6
+        from supervisor.core.db.schema.expected_release import read, skipped_0_6
         with psycopg.connect(os.environ["SUPERVISOR_DATABASE_URL"]) as conn:
             [for_celery] = conn.execute("select supervisor.celery_expected_release()").fetchone()
             print(read(conn, "supervisor"), skipped_0_6(conn, "supervisor"), for_celery)

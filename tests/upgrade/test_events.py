@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from supervisor.db.schema.migrate import known_version
-from supervisor.runtime import exit_codes
+from supervisor.core.db.schema.migrate import known_version
+from supervisor.core.runtime import exit_codes
 from tests.support.arrivals import NatsGround
 from tests.support.brokers import Nats
 from tests.support.database import Database

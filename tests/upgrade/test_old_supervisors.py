@@ -3,11 +3,11 @@
 import psycopg
 import pytest
 
-from supervisor.db.schema.migrate import known_version, migrate
-from supervisor.db.schema.old_supervisors import OLDEST_RELEASE
-from supervisor.db.schema.script import script
+from supervisor.core.db.schema.migrate import known_version, migrate
+from supervisor.core.db.schema.old_supervisors import OLDEST_RELEASE
+from supervisor.core.db.schema.script import script
+from supervisor.core.runtime import exit_codes
 from supervisor.errors import SettingsInvalid
-from supervisor.runtime import exit_codes
 from tests.support.logins import OWNER
 from tests.support.service import ROOT, Service
 from tests.upgrade import releases

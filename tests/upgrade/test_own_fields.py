@@ -9,9 +9,9 @@ from pydantic import BaseModel
 
 import supervisor
 from supervisor import EndedStep, needs, queues, schedules, signal
-from supervisor.db.schema.migrate import migrate
-from supervisor.durable.journal.arguments import as_recorded, digest_of_data
-from supervisor.durable.journal.own_fields import DIGESTED_FIELDS
+from supervisor.core.db.schema.migrate import migrate
+from supervisor.workflows.journal.arguments import as_recorded, digest_of_data
+from supervisor.workflows.journal.own_fields import DIGESTED_FIELDS
 from tests.support.logins import OWNER
 from tests.support.service import ROOT, Service
 from tests.upgrade import releases

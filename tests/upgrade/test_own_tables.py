@@ -6,8 +6,8 @@ import pytest
 import yaml
 from structlog.testing import capture_logs
 
-from supervisor.db import statements
-from supervisor.db.schema.migrate import COLUMN, TABLE, migrate, version_of
+from supervisor.core.db import statements
+from supervisor.core.db.schema.migrate import COLUMN, TABLE, migrate, version_of
 from tests.support.database import Database
 from tests.support.servers import ROLE, Server, Servers
 from tests.support.service import ROOT

@@ -3,8 +3,8 @@
 import psycopg
 import pytest
 
-from supervisor.db.schema.migrate import migrate
-from supervisor.db.schema.script import script
+from supervisor.core.db.schema.migrate import migrate
+from supervisor.core.db.schema.script import script
 from supervisor.errors import SettingsInvalid
 from tests.support.servers import ROLE
 from tests.upgrade.releases import SCHEMAS, restore

@@ -21,12 +21,12 @@ import psycopg
 import pytest
 
 from supervisor import NewJob, enqueue_many, get_job
-from supervisor.db.schema import roles
-from supervisor.db.schema.migrate import known_version, migrate
-from supervisor.db.schema.rights import SEQUENCES, TABLES
-from supervisor.db.schema.script import script
+from supervisor.core.db.schema import roles
+from supervisor.core.db.schema.migrate import known_version, migrate
+from supervisor.core.db.schema.rights import SEQUENCES, TABLES
+from supervisor.core.db.schema.script import script
+from supervisor.core.runtime import exit_codes
 from supervisor.errors import UniqueConflict
-from supervisor.runtime import exit_codes
 from tests.support import warm
 from tests.support.database import EFFECTS
 from tests.support.gates import bring_notes, look

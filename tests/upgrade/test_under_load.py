@@ -11,10 +11,10 @@ import sqlalchemy
 from alembic.migration import MigrationContext
 from alembic.operations import Operations
 
-from supervisor.db.schema import migrate as migrating
-from supervisor.db.schema.migrate import known_version, migrate
-from supervisor.db.schema.script import script
-from supervisor.db.statements import render
+from supervisor.core.db.schema import migrate as migrating
+from supervisor.core.db.schema.migrate import known_version, migrate
+from supervisor.core.db.schema.script import script
+from supervisor.core.db.statements import render
 from supervisor.errors import DatabaseUnavailable
 from tests.support.libraries import url
 from tests.support.service import Service

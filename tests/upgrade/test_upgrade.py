@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from supervisor import delete_jobs
-from supervisor.db.schema.migrate import known_version
-from supervisor.runtime import exit_codes
+from supervisor.core.db.schema.migrate import known_version
+from supervisor.core.runtime import exit_codes
 from tests.support.database import EFFECTS, Database
 from tests.support.jobs import end_sleep, enqueue
 from tests.support.queue import Holder

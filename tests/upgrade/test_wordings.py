@@ -3,7 +3,7 @@
 import pytest
 
 from supervisor import result_of, signal
-from supervisor.db.schema.migrate import migrate
+from supervisor.core.db.schema.migrate import migrate
 from tests.e2e.test_cli import Cli
 from tests.support.logins import OWNER
 from tests.support.service import Service

@@ -12,7 +12,7 @@ from supervisor.celery.allow_list.entry import (
     supported,
     unsupported,
 )
-from supervisor.model.options import DEFAULT_MAX_CRASHES
+from supervisor.core.model.options import DEFAULT_MAX_CRASHES
 
 _ROUTING: Final = different(
     "An exchange and a routing key must lead to a queue in `task_queues`. Bindings that exist only in "

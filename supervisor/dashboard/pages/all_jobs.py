@@ -21,11 +21,11 @@ from urllib.parse import urlencode
 
 from starlette.datastructures import QueryParams
 
-from supervisor.control import missed_tasks, paging
-from supervisor.control.commands import JobCommand
-from supervisor.control.job_commands import RetryJobs
-from supervisor.control.paging import BatchCursor
-from supervisor.control.selection import Selection
+from supervisor.core.control import missed_tasks, paging
+from supervisor.core.control.commands import JobCommand
+from supervisor.core.control.job_commands import RetryJobs
+from supervisor.core.control.paging import BatchCursor
+from supervisor.core.control.selection import Selection
 from supervisor.dashboard import actions, job_groups, parameters
 from supervisor.dashboard.error_pages import RequestRefused, page_for_error
 from supervisor.dashboard.job_results import JOB_COMMANDS, JobsResult

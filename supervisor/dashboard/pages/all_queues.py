@@ -5,14 +5,14 @@ Always true: it is one transaction, which locks the queues in the order of their
 
 from collections.abc import Mapping
 
+from supervisor.core.db.connections.dashboard_pool import Conn
+from supervisor.core.features.queue_limits.api import pause_queue, resume_queue
 from supervisor.dashboard import parameters, versions
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.pages.queues import filter_queues_by_name, read_queue_overview
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.dashboard.submissions import Answer, AppliedChange, Submission
-from supervisor.db.connections.dashboard_pool import Conn
-from supervisor.features.queue_limits.api import pause_queue, resume_queue
 
 
 async def confirmation_page(answers: SharedAnswers, params: Mapping[str, str]) -> Page:

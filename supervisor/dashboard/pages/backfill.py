@@ -14,7 +14,11 @@ import hashlib
 import json
 from collections.abc import Mapping
 
-from supervisor.adapters.psycopg import PsycopgAdapter
+from supervisor.core.adapters.psycopg import PsycopgAdapter
+from supervisor.core.db.connections.dashboard_pool import Conn
+from supervisor.core.db.schema.constants import MAX_BACKFILL_TICKS
+from supervisor.core.features.cron.backfill import Backfill, BackfillRun, backfill_schedule, enqueue_previewed
+from supervisor.core.features.cron.backfill_notes import notes_on, outcome_of, summary_of
 from supervisor.dashboard import parameters, versions
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.pages.schedule import name_of
@@ -23,11 +27,7 @@ from supervisor.dashboard.render import Page
 from supervisor.dashboard.schedule_timing import require_schedule
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.dashboard.submissions import ID_FIELD, Answer, AppliedChange, Submission
-from supervisor.db.connections.dashboard_pool import Conn
-from supervisor.db.schema.constants import MAX_BACKFILL_TICKS
 from supervisor.errors import InvalidSchedule
-from supervisor.features.cron.backfill import Backfill, BackfillRun, backfill_schedule, enqueue_previewed
-from supervisor.features.cron.backfill_notes import notes_on, outcome_of, summary_of
 
 _COMMAND = "backfill_schedule"
 

@@ -12,20 +12,20 @@ from datetime import UTC, datetime
 from math import inf
 from typing import Any, Final
 
+from supervisor.core.db.connections.dashboard_pool import Conn
+from supervisor.core.db.queries import backlog as backlog_sql
+from supervisor.core.db.queries import dashboard as dashboard_sql
+from supervisor.core.db.queries import run_stats
+from supervisor.core.db.queries.backlog import ALL_QUEUES, BacklogSize
+from supervisor.core.db.queries.depths import MAX_COUNTED
+from supervisor.core.db.queries.run_stats import ENDS, MINUTE_S, DurationHistogram, Stats, StatsSelection
+from supervisor.core.metrics import MAX_LABELS, OTHER_LABEL
+from supervisor.core.runtime.formatting import count
 from supervisor.dashboard import backlog, parameters, plots
 from supervisor.dashboard.pages.queues import read_queue_overview
 from supervisor.dashboard.ranges import RANGES
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
-from supervisor.db.connections.dashboard_pool import Conn
-from supervisor.db.queries import backlog as backlog_sql
-from supervisor.db.queries import dashboard as dashboard_sql
-from supervisor.db.queries import run_stats
-from supervisor.db.queries.backlog import ALL_QUEUES, BacklogSize
-from supervisor.db.queries.depths import MAX_COUNTED
-from supervisor.db.queries.run_stats import ENDS, MINUTE_S, DurationHistogram, Stats, StatsSelection
-from supervisor.metrics import MAX_LABELS, OTHER_LABEL
-from supervisor.runtime.formatting import count
 
 MAX_SHOWN: Final = 50
 _FAILURE_OUTCOMES: Final = ("failed", "crashed", "dead")

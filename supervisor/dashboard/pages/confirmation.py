@@ -10,9 +10,9 @@ from collections.abc import Mapping
 from functools import partial
 from urllib.parse import urlencode
 
-from supervisor.control import consequences, paging
-from supervisor.control.commands import JobCommand
-from supervisor.control.job_commands import DEPENDENT_WORK_CHOICES, RetryJobs
+from supervisor.core.control import consequences, paging
+from supervisor.core.control.commands import JobCommand
+from supervisor.core.control.job_commands import DEPENDENT_WORK_CHOICES, RetryJobs
 from supervisor.dashboard import actions, failure_actions, job_groups, versions
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers

@@ -8,11 +8,11 @@ import asyncio
 from dataclasses import asdict
 from typing import Any, Final
 
+from supervisor.core.db.queries.database_health import table_health
+from supervisor.core.settings import Settings
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import STATEMENT_TIMEOUT_S, SharedAnswers
-from supervisor.db.queries.database_health import table_health
-from supervisor.doctor import Level, Report, Thresholds, examine
-from supervisor.settings import Settings
+from supervisor.tools.doctor import Level, Report, Thresholds, examine
 
 _HEALTH_TTL_S: Final = 5.0
 _DOCTOR_TTL_S: Final = 30.0

@@ -12,14 +12,14 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import Any, Final
 
+from supervisor.core.db.connections.link import is_outage
+from supervisor.core.db.schema import naming
 from supervisor.dashboard.error_pages import page_for_error
 from supervisor.dashboard.navigation import database_path
 from supervisor.dashboard.pages import overview
 from supervisor.dashboard.pages.queues import MINUTES
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
-from supervisor.db.connections.link import is_outage
-from supervisor.db.schema import naming
 from supervisor.errors import SupervisorError
 
 _WAIT_S: Final = 1.0

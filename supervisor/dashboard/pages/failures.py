@@ -8,17 +8,17 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
-from supervisor.adapters.operation import Operation
-from supervisor.control import paging
-from supervisor.control.job_commands import RetryJobs
-from supervisor.control.retry_preview import NO_PLAIN_RETRY
+from supervisor.core.adapters.operation import Operation
+from supervisor.core.control import paging
+from supervisor.core.control.job_commands import RetryJobs
+from supervisor.core.control.retry_preview import NO_PLAIN_RETRY
+from supervisor.core.db.queries import failures as failures_sql
+from supervisor.core.db.queries import operator as operator_sql
 from supervisor.dashboard import parameters
 from supervisor.dashboard.ranges import RANGES
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SEARCH_BUDGET_S, SharedAnswers
 from supervisor.dashboard.trials import Trials
-from supervisor.db.queries import failures as failures_sql
-from supervisor.db.queries import operator as operator_sql
 
 MAX_SHOWN: Final = 50
 

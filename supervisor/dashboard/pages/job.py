@@ -9,13 +9,28 @@ from functools import partial
 from itertools import pairwise
 from typing import Any, Final
 
-from supervisor.client.signals import DEFAULT_KEEP_S
-from supervisor.control import lost_calls
-from supervisor.control.describe import JobDescription, describe
-from supervisor.control.family_notices import NoticeLine, lines_of
-from supervisor.control.handler_steps import HandlerStep, steps_of
-from supervisor.control.signals import awaited_signals
-from supervisor.control.time_spent import Period, format_precise_duration, totals_by_activity
+from supervisor.core.client.signals import DEFAULT_KEEP_S
+from supervisor.core.control import lost_calls
+from supervisor.core.control.describe import JobDescription, describe
+from supervisor.core.control.family_notices import NoticeLine, lines_of
+from supervisor.core.control.handler_steps import HandlerStep, steps_of
+from supervisor.core.control.signals import awaited_signals
+from supervisor.core.control.time_spent import Period, format_precise_duration, totals_by_activity
+from supervisor.core.db.connections.dashboard_pool import Conn
+from supervisor.core.db.queries import dashboard as dashboard_sql
+from supervisor.core.db.queries import gates as gates_sql
+from supervisor.core.db.queries import operator as operator_sql
+from supervisor.core.db.schema.constants import TIMER_STEP
+from supervisor.core.features.forecast import queries as forecast_sql
+from supervisor.core.features.forecast.estimate import format_forecast
+from supervisor.core.features.job_logs import queries as logs_sql
+from supervisor.core.features.needs import queries as needs_sql
+from supervisor.core.features.stacks import queries as stacks_sql
+from supervisor.core.features.stacks.api import POLL_EVERY_S, JobStack, as_job_stack
+from supervisor.core.model.steps import CANCEL_HEADER, SKIPPED_PREFIX
+from supervisor.core.runtime import id_ranges
+from supervisor.core.runtime.encryption import key_id_of
+from supervisor.core.runtime.tracebacks import shorten_traceback
 from supervisor.dashboard import family, versions
 from supervisor.dashboard.correction import edit_form_fields
 from supervisor.dashboard.error_pages import RequestRefused
@@ -25,22 +40,7 @@ from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SEARCH_BUDGET_S, SharedAnswers
 from supervisor.dashboard.step_chart import StepChart
 from supervisor.dashboard.time_bars import bars
-from supervisor.db.connections.dashboard_pool import Conn
-from supervisor.db.queries import dashboard as dashboard_sql
-from supervisor.db.queries import gates as gates_sql
-from supervisor.db.queries import operator as operator_sql
-from supervisor.db.schema.constants import TIMER_STEP
 from supervisor.errors import StepTimeout, SupervisorError
-from supervisor.features.forecast import queries as forecast_sql
-from supervisor.features.forecast.estimate import format_forecast
-from supervisor.features.job_logs import queries as logs_sql
-from supervisor.features.needs import queries as needs_sql
-from supervisor.features.stacks import queries as stacks_sql
-from supervisor.features.stacks.api import POLL_EVERY_S, JobStack, as_job_stack
-from supervisor.model.steps import CANCEL_HEADER, SKIPPED_PREFIX
-from supervisor.runtime import id_ranges
-from supervisor.runtime.encryption import key_id_of
-from supervisor.runtime.tracebacks import shorten_traceback
 
 MAX_SHOWN_BYTES: Final = 256 * 1024
 """A payload or result that takes more bytes in the database is not shown."""

@@ -13,17 +13,17 @@ from typing import Final
 
 from starlette.datastructures import QueryParams
 
-from supervisor.control import filter_choices, paging
-from supervisor.control.retry_preview import NO_PLAIN_RETRY
-from supervisor.control.selection import CONDITIONS, Selection, parse_filter_values, select, status_choices
+from supervisor.core.control import filter_choices, paging
+from supervisor.core.control.retry_preview import NO_PLAIN_RETRY
+from supervisor.core.control.selection import CONDITIONS, Selection, parse_filter_values, select, status_choices
+from supervisor.core.db.queries import dashboard as dashboard_sql
+from supervisor.core.features.needs import queries as needs_sql
 from supervisor.dashboard import job_counts, parameters, versions
 from supervisor.dashboard.error_pages import RequestRefused, page_for_error
 from supervisor.dashboard.job_results import JOB_COMMANDS
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SEARCH_BUDGET_S, SharedAnswers
-from supervisor.db.queries import dashboard as dashboard_sql
 from supervisor.errors import InvalidJob
-from supervisor.features.needs import queries as needs_sql
 
 SIZE: Final = 50  # jobs per page
 MAX_RUNNING_SHOWN: Final = 200

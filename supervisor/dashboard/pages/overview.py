@@ -5,6 +5,14 @@ from datetime import UTC, datetime
 from typing import Any, Final
 from urllib.parse import urlencode
 
+from supervisor.core.db.connections.dashboard_pool import Conn
+from supervisor.core.db.queries import dashboard as dashboard_sql
+from supervisor.core.db.queries import held as held_sql
+from supervisor.core.db.queries import status as status_sql
+from supervisor.core.db.queries.backlog import ALL_QUEUES
+from supervisor.core.features.needs import queries as needs_sql
+from supervisor.core.features.paused_kinds import queries as paused_sql
+from supervisor.core.runtime.formatting import count, format_duration
 from supervisor.dashboard import backlog
 from supervisor.dashboard.pages.queues import (
     MINUTES,
@@ -17,14 +25,6 @@ from supervisor.dashboard.pages.queues import (
 )
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
-from supervisor.db.connections.dashboard_pool import Conn
-from supervisor.db.queries import dashboard as dashboard_sql
-from supervisor.db.queries import held as held_sql
-from supervisor.db.queries import status as status_sql
-from supervisor.db.queries.backlog import ALL_QUEUES
-from supervisor.features.needs import queries as needs_sql
-from supervisor.features.paused_kinds import queries as paused_sql
-from supervisor.runtime.formatting import count, format_duration
 
 _MAX_SHOWN: Final = 50
 _DEAD_SHOWN: Final = 5

@@ -10,29 +10,29 @@ from dataclasses import asdict, replace
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from supervisor.control import paging
-from supervisor.control.selection import select
+from supervisor.core.control import paging
+from supervisor.core.control.selection import select
+from supervisor.core.db.connections.dashboard_pool import Conn
+from supervisor.core.db.queries import backlog as backlog_sql
+from supervisor.core.db.queries import dashboard as dashboard_sql
+from supervisor.core.db.queries import figures
+from supervisor.core.db.queries import gates as gates_sql
+from supervisor.core.db.queries import status as status_sql
+from supervisor.core.db.queries.backlog import BacklogSample
+from supervisor.core.db.queries.dashboard import MinuteCount
+from supervisor.core.db.queries.depths import MAX_COUNTED
+from supervisor.core.db.queries.run_stats import MINUTE_S
+from supervisor.core.db.queries.status import QueueDepth
+from supervisor.core.features.needs import queries as needs_sql
+from supervisor.core.features.paused_kinds import queries as paused_sql
+from supervisor.core.features.queue_limits import queries as queues_sql
+from supervisor.core.features.queue_limits.queries import QueueSettings
+from supervisor.core.metrics import OTHER_LABEL
+from supervisor.core.runtime.formatting import rate
 from supervisor.dashboard import backlog, bottlenecks, parameters
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SEARCH_BUDGET_S, SharedAnswers
 from supervisor.dashboard.worker_reports import read_supervisors
-from supervisor.db.connections.dashboard_pool import Conn
-from supervisor.db.queries import backlog as backlog_sql
-from supervisor.db.queries import dashboard as dashboard_sql
-from supervisor.db.queries import figures
-from supervisor.db.queries import gates as gates_sql
-from supervisor.db.queries import status as status_sql
-from supervisor.db.queries.backlog import BacklogSample
-from supervisor.db.queries.dashboard import MinuteCount
-from supervisor.db.queries.depths import MAX_COUNTED
-from supervisor.db.queries.run_stats import MINUTE_S
-from supervisor.db.queries.status import QueueDepth
-from supervisor.features.needs import queries as needs_sql
-from supervisor.features.paused_kinds import queries as paused_sql
-from supervisor.features.queue_limits import queries as queues_sql
-from supervisor.features.queue_limits.queries import QueueSettings
-from supervisor.metrics import OTHER_LABEL
-from supervisor.runtime.formatting import rate
 
 MINUTES: Final = 60
 FAILURE_OUTCOMES: Final = frozenset({"failed", "dead", "crashed"})

@@ -8,14 +8,14 @@ Elsewhere: which steps run again (control/retry_preview.py); the retry (actions.
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from supervisor.control import consequences, retry_preview
-from supervisor.control.handler_steps import HandlerStep, steps_of
-from supervisor.control.job_commands import RetryJobs
+from supervisor.core.control import consequences, retry_preview
+from supervisor.core.control.handler_steps import HandlerStep, steps_of
+from supervisor.core.control.job_commands import RetryJobs
+from supervisor.core.db.queries import operator as operator_sql
 from supervisor.dashboard import parameters, versions
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
-from supervisor.db.queries import operator as operator_sql
 
 MAX_STEPS: Final = 100
 _MAX_TOTAL_NAME_CHARS: Final = 10_000  # characters, so that long names do not make a page large

@@ -14,6 +14,8 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
+from supervisor.core.db.connections.dashboard_pool import Conn
+from supervisor.core.features.cron.pitfalls import pitfalls
 from supervisor.dashboard import parameters, versions
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.pages.schedules import describe_schedule, list_position
@@ -21,8 +23,6 @@ from supervisor.dashboard.render import Page
 from supervisor.dashboard.schedule_timing import TimingChange, change_timing, require_schedule
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.dashboard.submissions import ID_FIELD, Answer, AppliedChange, Submission
-from supervisor.db.connections.dashboard_pool import Conn
-from supervisor.features.cron.pitfalls import pitfalls
 
 
 def name_of(params: Mapping[str, str]) -> str:

@@ -9,13 +9,13 @@ only its own rows.
 from collections.abc import Mapping
 from typing import Any, Final
 
+from supervisor.core.db.queries import status as status_sql
+from supervisor.core.features.cron import listing
+from supervisor.core.features.cron.api import format_missed, next_runs
+from supervisor.core.features.cron.queries import Schedule
 from supervisor.dashboard import parameters
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
-from supervisor.db.queries import status as status_sql
-from supervisor.features.cron import listing
-from supervisor.features.cron.api import format_missed, next_runs
-from supervisor.features.cron.queries import Schedule
 
 MAX_SHOWN: Final = 200
 NEXT_RUNS_SHOWN: Final = 3

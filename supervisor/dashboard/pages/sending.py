@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from urllib.parse import unquote
 
-from supervisor.client.signals import DEFAULT_KEEP_S
+from supervisor.core.client.signals import DEFAULT_KEEP_S
 from supervisor.dashboard.actions import json_value
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.render import Page

@@ -36,13 +36,13 @@ from aiokafka import AIOKafkaConsumer, TopicPartition
 from aiokafka import errors as kafka_errors
 from confluent_kafka import KafkaError, KafkaException, Message, Producer
 
-from supervisor.db.connections.link import first_line
+from supervisor.core.db.connections.link import first_line
+from supervisor.core.runtime.log_throttle import LogThrottle
+from supervisor.core.runtime.version import VERSION
 from supervisor.errors import BrokerRefused
 from supervisor.outbox.debezium import unpack_headers
 from supervisor.outbox.driver import Address, Delivery, split_headers
 from supervisor.outbox.event import BrokerDown, Event, EventRefused
-from supervisor.runtime.log_throttle import LogThrottle
-from supervisor.runtime.version import VERSION
 
 _TOPIC: Final = re.compile(r"[A-Za-z0-9._-]{1,249}")
 _REQUEST_MS: Final = 8000

@@ -28,8 +28,8 @@ from urllib.parse import quote
 import nats.errors
 from nats.aio.msg import Msg
 
-from supervisor.db.connections.link import first_line
-from supervisor.model.new_event import RESERVED_RULE, is_reserved
+from supervisor.core.db.connections.link import first_line
+from supervisor.core.model.new_event import RESERVED_RULE, is_reserved
 from supervisor.outbox.brokers.nats_connection import ERRORS, NatsConnection, NoAnswer, NotAllowed
 from supervisor.outbox.brokers.nats_subscriber import NatsSubscriber
 from supervisor.outbox.driver import Address

@@ -19,11 +19,11 @@ import nats.errors
 from nats.aio.client import Client
 from nats.js.client import JetStreamContext
 
-from supervisor.db.connections.link import first_line
+from supervisor.core.db.connections.link import first_line
+from supervisor.core.runtime.version import VERSION
 from supervisor.errors import BrokerRefused
 from supervisor.outbox.driver import Address
 from supervisor.outbox.event import BrokerDown
-from supervisor.runtime.version import VERSION
 
 ERRORS: Final = (nats.errors.Error, OSError, TimeoutError)
 API_TIMEOUT_S: Final = 3.0

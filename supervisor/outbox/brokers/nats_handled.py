@@ -12,8 +12,8 @@ from typing import Final, NamedTuple
 
 from nats.aio.msg import Msg
 
+from supervisor.core.runtime.log import get_logger
 from supervisor.outbox.brokers.nats_connection import NatsConnection, NoAnswer, NotAllowed
-from supervisor.runtime.log import get_logger
 
 _NO_CONSUMER: Final = "(10014)"
 

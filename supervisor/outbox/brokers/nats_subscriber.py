@@ -26,7 +26,7 @@ from nats.aio.msg import Msg
 from nats.js.api import ConsumerConfig
 from nats.js.client import JetStreamContext
 
-from supervisor.db.connections.link import first_line
+from supervisor.core.db.connections.link import first_line
 from supervisor.errors import BrokerRefused
 from supervisor.outbox.brokers.nats_connection import API_TIMEOUT_S, ERRORS, NatsConnection, NoAnswer
 from supervisor.outbox.brokers.nats_handled import HandledEvents, handled_by

@@ -39,13 +39,13 @@ from aio_pika.exceptions import (
     PublishError,
 )
 
-from supervisor.db.connections.link import first_line
+from supervisor.core.db.connections.link import first_line
+from supervisor.core.runtime.version import VERSION
 from supervisor.errors import BrokerRefused
 from supervisor.outbox.brokers.message_ids import MessageIds
 from supervisor.outbox.brokers.rabbitmq_queue import QueueSubscription
 from supervisor.outbox.driver import Address, Delivery, split_headers
 from supervisor.outbox.event import BrokerDown, Event, EventRefused, TopicDown
-from supervisor.runtime.version import VERSION
 
 _CONNECT_S: Final = 5.0
 _HEARTBEAT_S: Final = 10

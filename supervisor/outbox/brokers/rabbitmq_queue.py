@@ -22,8 +22,8 @@ from typing import Any, Final
 from aio_pika.abc import AbstractChannel, AbstractConnection, AbstractIncomingMessage
 from aio_pika.exceptions import AMQPError, ChannelInvalidStateError, ChannelNotFoundEntity
 
-from supervisor.db.connections.link import first_line
-from supervisor.runtime.pauses import wait_at_most
+from supervisor.core.db.connections.link import first_line
+from supervisor.core.runtime.pauses import wait_at_most
 
 PREFETCH: Final = 1000
 RECREATE_DELAY_S: Final = 10.0

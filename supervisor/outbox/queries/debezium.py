@@ -11,8 +11,8 @@ from typing import Final, NamedTuple
 
 from psycopg import Connection, errors, sql
 
-from supervisor.db.connections.link import first_line
-from supervisor.db.fetch import rows_sync
+from supervisor.core.db.connections.link import first_line
+from supervisor.core.db.fetch import rows_sync
 from supervisor.errors import SupervisorError
 
 MAX_MOVED_EVENTS: Final = 2000

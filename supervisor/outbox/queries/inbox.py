@@ -1,6 +1,6 @@
 """The statements of the inbox: operations for a caller's connection, and functions for the consumer process.
 
-Elsewhere: the public function and its checks (supervisor/client/inbox.py); the SQL functions (outbox/sql/inbox.sql).
+Elsewhere: the public function and its checks (supervisor/core/client/inbox.py); the SQL functions (outbox/sql/inbox.sql).
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from psycopg import AsyncConnection, AsyncCursor
 from psycopg.rows import tuple_row
 
-from supervisor.db.fetch import rows, value
-from supervisor.db.sending import send
-from supervisor.db.statements import statement
+from supervisor.core.db.fetch import rows, value
+from supervisor.core.db.sending import send
+from supervisor.core.db.statements import statement
 
 if TYPE_CHECKING:
-    from supervisor.adapters.operation import Operation
+    from supervisor.core.adapters.operation import Operation
 
 _FIRST_SEEN_SQL: Final = "select {schema}.first_seen(%s::text, %s::text)"
 

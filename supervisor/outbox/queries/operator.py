@@ -13,9 +13,9 @@ from typing import Any, Final, NamedTuple
 from psycopg import AsyncConnection, Connection
 from psycopg.rows import dict_row
 
-from supervisor.db.arrays import numbers
-from supervisor.db.fetch import rows, rows_sync
-from supervisor.db.statements import statement
+from supervisor.core.db.arrays import numbers
+from supervisor.core.db.fetch import rows, rows_sync
+from supervisor.core.db.statements import statement
 
 MAX_COUNTED_PER_PART: Final = 2000
 """The most pending events that are counted in each of the 64 parts."""

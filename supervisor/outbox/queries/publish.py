@@ -1,10 +1,10 @@
-"""Operations that add checked events on a caller's connection (supervisor/db/sending.py).
+"""Operations that add checked events on a caller's connection (supervisor/core/db/sending.py).
 
     one    select ... publish(...)              one round trip
     many   select ... publish_many(jsonb)       one statement per part of a bulk
 
-Elsewhere: checks (supervisor/model/new_event.py); the caller of this module (supervisor/client/publish.py); sending
-(supervisor/adapters); the SQL functions (outbox/sql/publish.sql).
+Elsewhere: checks (supervisor/core/model/new_event.py); the caller of this module (supervisor/core/client/publish.py); sending
+(supervisor/core/adapters); the SQL functions (outbox/sql/publish.sql).
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from supervisor.adapters.operation import RunAtomically
-from supervisor.db.sending import send
+from supervisor.core.adapters.operation import RunAtomically
+from supervisor.core.db.sending import send
 
 if TYPE_CHECKING:
-    from supervisor.adapters.operation import Operation
-    from supervisor.model.new_event import NewEvent
+    from supervisor.core.adapters.operation import Operation
+    from supervisor.core.model.new_event import NewEvent
 
 PublishAnswer: TypeAlias = "tuple[int, str]"
 

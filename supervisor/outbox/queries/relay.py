@@ -12,8 +12,8 @@ from typing import Any, Final, NamedTuple
 
 from psycopg import AsyncConnection
 
-from supervisor.db.arrays import numbers, quoted
-from supervisor.db.fetch import execute, rows
+from supervisor.core.db.arrays import numbers, quoted
+from supervisor.core.db.fetch import execute, rows
 
 CHANNEL_SUFFIX: Final = ".outbox"
 """Added to the name of a schema's channel, it names the channel for relays. No schema's own channel has a dot."""

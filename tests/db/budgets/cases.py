@@ -7,8 +7,8 @@ To add a function, let a case reach it. $running and the like are the jobs of ca
 import json
 from typing import NamedTuple
 
-from supervisor.db.queries.depths import PLANS
-from supervisor.db.schema.constants import PRUNED
+from supervisor.core.db.queries.depths import PLANS
+from supervisor.core.db.schema.constants import PRUNED
 
 
 class Case(NamedTuple):

@@ -2,7 +2,7 @@
 
 from bench.tools.ageing import Size
 from supervisor import enqueue
-from supervisor.durable.queries.steps import StepNote, StoredStep, Wait, store_steps_sync
+from supervisor.workflows.queries.steps import StepNote, StoredStep, Wait, store_steps_sync
 from tests.db.test_delete import check_gates
 from tests.support.queue import Holder
 

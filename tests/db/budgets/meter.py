@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 import psycopg
 
-from supervisor.db.statements import render, statement
+from supervisor.core.db.statements import render, statement
 
 _READ = """
 select relname::text, pg_stat_get_xact_tuples_returned(oid), pg_stat_get_xact_blocks_fetched(oid)

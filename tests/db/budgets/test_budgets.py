@@ -18,8 +18,8 @@ import pytest
 
 import supervisor
 from bench.tools.ageing import Size, age
-from supervisor.db.schema.rights import TABLES
-from supervisor.db.statements import raw_signatures_by_function, scripts, signature, texts
+from supervisor.core.db.schema.rights import TABLES
+from supervisor.core.db.statements import raw_signatures_by_function, scripts, signature, texts
 from tests.conftest import VERSION
 from tests.db.budgets.cases import CASES, DEFAULTS, OF_APPLICATIONS, ROWS, UNMEASURED, UNTIL_ANALYZED, each
 from tests.db.budgets.cast import SIZE, cast

@@ -23,7 +23,7 @@ from typing import Final
 
 import yaml
 
-from supervisor.db.embedded.installation import find_programs
+from supervisor.core.db.embedded.installation import find_programs
 from tests.deploy.engine import debian, docker
 from tests.deploy.engine.debian import NotHad
 

@@ -6,9 +6,9 @@ from types import ModuleType
 import pytest
 from django.db import transaction
 
+from supervisor.core.model.handler import _registry
+from supervisor.core.model.hooks import hooks
 from supervisor.django.declaration import declare
-from supervisor.model.handler import _registry
-from supervisor.model.hooks import hooks
 from supervisor.testing import drain
 from tests.django.promises.table import DIFFERENCES, WAYS
 from tests.django.test_projects import Project

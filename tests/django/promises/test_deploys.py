@@ -5,8 +5,8 @@ import json
 import pytest
 
 from supervisor import retry_jobs
+from supervisor.core.model.result_ids import job_id_of
 from supervisor.errors import InvalidJob
-from supervisor.model.result_ids import job_id_of
 from tests.django.promises.conftest import KIND, in_processes
 from tests.django.promises.table import covers
 

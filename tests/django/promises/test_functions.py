@@ -7,9 +7,9 @@ from django.db import connections, transaction
 
 import supervisor
 from supervisor import testing
+from supervisor.core.model.result_ids import job_id_of
+from supervisor.core.runtime.advice import redirected
 from supervisor.errors import InvalidJob, SupervisorError
-from supervisor.model.result_ids import job_id_of
-from supervisor.runtime.advice import redirected
 from supervisor.schedules import add_schedule, run_schedule
 from tests.django.promises.conftest import KIND, ways
 from tests.django.promises.table import covers

@@ -8,11 +8,11 @@ from datetime import timedelta
 import pytest
 
 from supervisor import correct_job, delete_jobs, enqueue, list_jobs
+from supervisor.core.runtime import encryption
+from supervisor.core.runtime.advice import redirected
 from supervisor.django import interface
-from supervisor.durable.journal.arguments import digest_of_data
 from supervisor.errors import InvalidJob
-from supervisor.runtime import encryption
-from supervisor.runtime.advice import redirected
+from supervisor.workflows.journal.arguments import digest_of_data
 from tests.django.promises.conftest import KIND, only_tasks, ways
 from tests.django.promises.test_options import FAILURE_HANDLER
 from tests.django.test_tasks import KEY

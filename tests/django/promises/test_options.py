@@ -5,8 +5,8 @@ import json
 import pytest
 
 from supervisor import NewJob, enqueue_many
+from supervisor.core.runtime.advice import redirected
 from supervisor.errors import InvalidHandler, UniqueConflict
-from supervisor.runtime.advice import redirected
 from supervisor.testing import run, run_job
 from tests.django.promises.conftest import KIND, in_processes
 from tests.django.promises.table import covers

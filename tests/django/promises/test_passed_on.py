@@ -5,10 +5,10 @@ import json
 import pytest
 
 from supervisor import NewJob, enqueue, enqueue_many, on_enqueue
-from supervisor.durable.journal.own_fields import digested_headers
-from supervisor.model.hooks import hooks
-from supervisor.model.inherited import MARKS
+from supervisor.core.model.hooks import hooks
+from supervisor.core.model.inherited import MARKS
 from supervisor.testing import assert_enqueued
+from supervisor.workflows.journal.own_fields import digested_headers
 from tests.django.promises.conftest import KIND, only_tasks, ways
 from tests.django.promises.test_deploys import SLOW
 

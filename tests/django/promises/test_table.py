@@ -7,7 +7,7 @@ from typer.main import get_command
 
 import supervisor
 from supervisor import schedules, testing
-from supervisor.cli.app import app
+from supervisor.tools.cli.app import app
 from tests.django.promises import test_commands, test_deploys, test_functions, test_options  # noqa: F401 - their rows
 from tests.django.promises.table import COVERED, DIFFERENCES
 from tests.support.service import ROOT

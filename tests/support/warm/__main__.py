@@ -47,10 +47,10 @@ def _prepare() -> None:
     from pydantic_settings import EnvSettingsSource
     from typer import main as typer_main
 
-    from supervisor.cli.app import app
-    from supervisor.db import statements
-    from supervisor.db.schema import migrate
+    from supervisor.core.db import statements
+    from supervisor.core.db.schema import migrate
     from supervisor.settings import Settings
+    from supervisor.tools.cli.app import app
 
     for name in _IMPORTED_LATE:
         with contextlib.suppress(ModuleNotFoundError):  # not in every release of its library

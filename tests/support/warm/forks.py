@@ -34,7 +34,7 @@ _STARTS_OTHERS: Final = {
     *("SUPERVISOR_DASHBOARD_PORT", "SUPERVISOR_OUTBOX_URL", "SUPERVISOR_CONSUME_URL", warm.STARTS_OTHERS),
 }
 """Words and variables of commands that start further programs."""
-_SERVICES: Final = {"run", "pg_supervisor.cli.attached"}
+_SERVICES: Final = {"run", "pg_supervisor.tools.cli.attached"}
 _STOPS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _HIGH_FD: Final = 900
 

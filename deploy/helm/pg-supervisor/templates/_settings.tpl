@@ -3,7 +3,7 @@
 {{- define "pg-supervisor.grace" -}}
 {{- $drain := float64 .Values.settings.SUPERVISOR_DRAIN_TIMEOUT_S -}}
 {{- $grace := .Values.terminationGracePeriodSeconds | default (addf $drain 20 | ceil) | int -}}
-{{- /* The sum of supervisor/runtime/stop_budget.py. */ -}}
+{{- /* The sum of supervisor/core/runtime/stop_budget.py. */ -}}
 {{- $needed := addf $drain 18.5 | ceil | int -}}
 {{- if lt $grace $needed -}}
 {{- fail (printf "terminationGracePeriodSeconds is %d, but a stop with a drain of %g s may take %d s. Raise it to %d, or leave it out" $grace $drain $needed $needed) -}}

@@ -22,11 +22,10 @@ from typing import Any
 from django.core.management.base import BaseCommand, CommandError
 from django.db import DEFAULT_DB_ALIAS, connections
 
-from supervisor.cli import env_files
-from supervisor.cli.app import main, run
-from supervisor.cli.common import before_exit
-from supervisor.cli.error_report import print_notice, report_error
-from supervisor.cli.task_payloads import task_calls, task_tests
+from supervisor.core.runtime import exit_codes
+from supervisor.core.runtime.address_setting import note_copied_from
+from supervisor.core.runtime.secrets import SIGNERS_VARIABLE
+from supervisor.core.runtime.suggestions import PROGRAM_VARIABLE
 from supervisor.django import launcher
 from supervisor.django.aliases import SHARING_REMEDY, find_sharing_problem, queues
 from supervisor.django.checks import check_address
@@ -43,12 +42,13 @@ from supervisor.django.embedded import SERVER
 from supervisor.django.settings import exported_variables, has_own_database_url
 from supervisor.django.tokens import copy_address
 from supervisor.errors import HandlersFailed, SettingsInvalid
-from supervisor.runtime import exit_codes
-from supervisor.runtime.address_setting import note_copied_from
-from supervisor.runtime.secrets import SIGNERS_VARIABLE
-from supervisor.runtime.suggestions import PROGRAM_VARIABLE
-from supervisor.worker.starting.handler_import import import_handlers
-from supervisor.worker.starting.preload_names import DJANGO_VARIABLE
+from supervisor.service.worker.starting.handler_import import import_handlers
+from supervisor.service.worker.starting.preload_names import DJANGO_VARIABLE
+from supervisor.tools.cli import env_files
+from supervisor.tools.cli.app import main, run
+from supervisor.tools.cli.common import before_exit
+from supervisor.tools.cli.error_report import print_notice, report_error
+from supervisor.tools.cli.task_payloads import task_calls, task_tests
 
 _DJANGO_OPTIONS = ("--settings", "--pythonpath")
 _URL_SOURCE = "Django's DATABASES"
@@ -223,12 +223,12 @@ def prepare_options(cli_args: list[str]) -> None:
     options = {arg.partition("=")[0] for arg in cli_args}
     if "run" in cli_args:
         from supervisor.django.unserved import warn_if_unserved
-        from supervisor.parent.kinds import kinds_checks
+        from supervisor.service.parent.kinds import kinds_checks
 
         kinds_checks.add(warn_if_unserved)
     if "--reload" in options:
-        from supervisor.cli import reload
         from supervisor.django.template_folders import template_folders
+        from supervisor.tools.cli import reload
 
         reload.template_folders.update(template_folders())
     if "--arguments" in options:  # no supervisor may have stored the parameters of the tasks yet

@@ -1,0 +1,56 @@
+"""What the client does about a unique key that is in use: the mode that it sends, and the error for a rejected job.
+
+Always true: the database reports a rejection in its answer, because an error would abort the caller's transaction.
+
+Elsewhere: the rules (db/schema/functions/029_unique_keys.sql).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from supervisor.core.client.inheriting import calling_jobs
+from supervisor.core.db.queries import enqueue as enqueue_sql
+from supervisor.errors import InvalidJob, UniqueConflict
+
+if TYPE_CHECKING:
+    from supervisor.core.adapters.operation import Operation
+    from supervisor.core.model.new_job import NewJob
+
+DEFAULT: Final = "try"
+REPLACE: Final = "try_replace"
+RAISE: Final = "keep"  # the database skips the job, and the client raises
+_MODES: Final = {None: DEFAULT, "skip": "skip", "replace": REPLACE, "raise": RAISE}
+
+
+def conflict_mode(on_conflict: object) -> str:
+    """The value that the database gets for the option *on_conflict*."""
+    if not isinstance(on_conflict, str | None) or on_conflict not in _MODES:
+        raise InvalidJob("on_conflict", "must be 'skip', 'replace' or 'raise'")
+    return _MODES[on_conflict]
+
+
+def rejection(schema: str, job: NewJob, holder: int, mode: str, more: int = 0) -> Operation[UniqueConflict]:
+    """The error for *job*, whose key the job *holder* has."""
+    if mode == RAISE:
+        reason = ""
+    elif mode == DEFAULT and holder in calling_jobs():
+        reason = 'That job is making this call. To enqueue its successor, pass on_conflict="replace"'
+    elif (kind := (yield from enqueue_sql.holder_kind(schema, holder))) == job.kind and mode == REPLACE:
+        reason = "It is a workflow that has started its steps. Cancel it first, so that its compensations run"
+    else:
+        reason = (
+            f"That job is of {'another kind' if kind is None else f'the kind {kind!r}'}, not {job.kind!r}. "
+            'Give each kind its own keys. If they are meant to share a key, pass on_conflict="skip"'
+        )
+    return UniqueConflict((yield from _stored_key(schema, job)), holder, more, reason)
+
+
+def _stored_key(schema: str, job: NewJob) -> Operation[str]:
+    """The unique key of *job* for an error: filled in, and taken from its handler if the job has none."""
+    from supervisor.core.client import bulk_parts
+
+    if job.unique_key is not None and (job.as_given or "{" not in job.unique_key):
+        return job.unique_key
+    options_by_kind = (yield from enqueue_sql.read_declared_options_if_allowed(schema, [job.kind])) or {}
+    return bulk_parts.unique_key(job, options_by_kind.get(job.kind, {}))

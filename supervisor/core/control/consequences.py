@@ -1,0 +1,161 @@
+"""Previews which workflow steps a command would reverse or repeat. Every front end shows this before it acts.
+
+    a command + job ids --preview--> Preview --lines--> the command line, MCP, the dashboard, Django's admin
+
+Always true: a preview changes nothing. It is empty if no recorded step is affected, so commands for
+ordinary jobs ask no extra question.
+
+Elsewhere: the effects (features/follow_ups/sql/previews.sql); each step of a single retry (retry_preview.py).
+"""
+
+from __future__ import annotations
+
+import json
+from collections import defaultdict
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from supervisor.core.control import paging
+
+if TYPE_CHECKING:
+    from supervisor.core.adapters.operation import Operation
+    from supervisor.core.control.commands import JobCommand
+
+_MAX_LINES: Final = 100
+_URGENT: Final = {
+    "cleanup_dead": "this compensation of a child job is dead, cancelled or needs an answer, and the retry does not "
+    "wait for it. Finish it first, or it may later reverse the work of the retry",
+    "cleanup_held": "the compensation of this child job is held until you decide, and the retry does not wait for it. "
+    "Decide first, or it may later reverse the work of the retry",
+    "cleanup_late": "the workflow has run again since its child job failed, so this compensation may reverse the work "
+    "of the new run",
+    "in_doubt": "this child job of step {step!r} is in doubt: it was interrupted, may have taken effect, and has not "
+    "been reversed",
+    "saga_in_doubt": "this child saga has succeeded and is in doubt: the compensation of its workflow reverses it only "
+    "if you say so when it asks",
+}
+"""These come first."""
+_WARNINGS: Final = {
+    "orphan": "its workflow has been compensated and does not resume, so nothing would use or reverse this job's work",
+    "orphan_skipped": "not retried, because its workflow has been compensated",
+    "duplicate": "its workflow has compensated or repeated the step that started it, so its work may be done twice",
+    "cancel_recorded": "the workflow waits for other code, so its cancellation is only recorded. A retry then cancels "
+    "it, and nothing is compensated until then",
+    "cancelled_instead": "it or its workflow was cancelled while held, so the retry cancels it before any step",
+    "past_deadline": "its deadline (finish_within) passes before the new time, which makes it dead",
+    "cleanup_goes_on": "this compensation or failure handler is already enqueued, and runs unless you cancel it too",
+}
+"""These come next."""
+_EFFECTS: Final = {
+    "not_compensated": "step {step!r} is not reversed, because compensation is skipped",
+    "handler_skipped": "the failure handler is skipped",
+    "deadline_compensated": "at the deadline, step {step!r} is reversed by its compensation",
+    "message_again": "the message on the topic {step!r} is received again",
+    "compensated": "step {step!r} is reversed by its compensation",
+    "maybe_compensated": "step {step!r} has not finished, and may be reversed by its compensation",
+    "handler": "the failure handler runs, and may compensate finished steps",
+    "parent_compensated": "a child job does not succeed. Unless its workflow handles that, step {step!r} is reversed "
+    "by its compensation",
+    "parent_handler": "a child job does not succeed. Unless its workflow handles that, the failure handler runs, and "
+    "may compensate finished steps",
+    "new_key": "step {step!r} runs again with a new idempotency key, so its effect is repeated",
+    "compensated_and_repeated": "step {step!r} is first reversed by the unfinished compensation, and then runs again "
+    "with a new idempotency key, so its effect is repeated",
+    "handler_pending": "the failure handler has not finished, and each step that it compensates runs again with a new "
+    "idempotency key",
+    "same_key": "the finished step {step!r} runs again with the same idempotency key",
+    "writes_again": "the finished transaction {step!r} writes again",
+    "new_children": "step {step!r} enqueues its child jobs again, with new idempotency keys",
+    "resumed": "step {step!r} failed while it was being repeated, and runs again, which may repeat its effect",
+    "woken": "the sleep {step!r} ends early, so the steps after it run sooner",
+    "attempted_early": "step {step!r} gets its next attempt early",
+}
+_NOTES: Final = {
+    "undecided": "nothing runs until you choose whether to keep or repeat step {step!r}, whose work may depend on a "
+    "compensated step",
+    "lacks_child": "step {step!r} fails again, because one of its child jobs is dead, cancelled or deleted, and is not "
+    "retried with it",
+    "children_kept": "step {step!r} keeps its child jobs. Only if the workflow now passes other arguments to them are "
+    "they all enqueued again, and the unfinished ones cancelled and compensated",
+    "kept": "step {step!r} keeps its result, and runs again only if it has no item and its arguments have changed",
+    "replaced": "not retried, because its workflow enqueues new child jobs instead",
+}
+"""These come after the steps that are reversed or repeated."""
+_CHILD_PREFIX: Final = "child_"
+
+
+class Consequence(NamedTuple):
+    """What happens to one step in a number of jobs of one kind. *first* is the lowest id of those jobs."""
+
+    kind: str
+    step: str | None
+    effect: str
+    jobs: int
+    first: int
+
+    @property
+    def is_urgent(self) -> bool:
+        """Whether it concerns work of a child job that has not been reversed."""
+        return self.effect in _URGENT
+
+    @property
+    def text(self) -> str:
+        """The consequence for people. It quotes the user's names, so escape it on a page."""
+        subject = f"job {self.first}" if self.jobs == 1 else f"{self.jobs:,} jobs, such as job {self.first}"
+        if self.effect.startswith(_CHILD_PREFIX):
+            subject += ", retried with its workflow"
+        template = (_URGENT | _WARNINGS | _EFFECTS | _NOTES)[self.effect.removeprefix(_CHILD_PREFIX)]
+        return f"{self.kind} ({subject}): {template.format(step=self.step)}"
+
+
+class Preview(NamedTuple):
+    """The consequences *found* for a command. If it may reach more jobs than were read, *read* is their number."""
+
+    found: list[Consequence]
+    read: int | None = None
+
+    @property
+    def lines(self) -> list[str]:
+        """The preview for people. It is empty if there is nothing to warn about."""
+        lines = [consequence.text for consequence in self.found[:_MAX_LINES]]
+        if (omitted := len(self.found) - _MAX_LINES) > 0:
+            lines.append(f"and {omitted:,} more, which the preview as JSON lists")
+        if self.read is not None:
+            lines.append(f"only the first {self.read:,} jobs were checked for steps that are compensated or repeated")
+        return lines
+
+    @property
+    def undecided(self) -> int:
+        """How many of the jobs stay dead, because the retry does not say what to do with their dependent work."""
+        return sum(consequence.jobs for consequence in self.found if consequence.effect == "undecided")
+
+    @property
+    def has_dependent_work_choice(self) -> bool:
+        """Whether the retry concerns dependent work, which an operator can keep or repeat."""
+        return any(consequence.effect.endswith(("undecided", "kept")) for consequence in self.found)
+
+    def document(self) -> dict[str, Any]:
+        """The keys to add to a command's answer for programs."""
+        return {"consequences": [consequence._asdict() for consequence in self.found]} if self.found else {}
+
+
+def preview(schema: str, command: JobCommand, ids: list[int], *, more: bool = False) -> Operation[Preview]:
+    """Find the consequences of *command* for the jobs *ids*. With *more*, it may reach other jobs too."""
+    jobs: defaultdict[tuple[str, str | None, str], set[int]] = defaultdict(set)  # batches can share a workflow
+
+    def read(batch: list[int]) -> Operation[None]:
+        for kind, step, effect, affected in (yield from command.consequences(schema, batch)):
+            jobs[kind, step, effect].update(json.loads(affected))
+
+    if not command.affects_steps:
+        return Preview([])
+    yield from paging.batches(schema, ids, read)
+    consequences = (Consequence(*key, len(affected), min(affected)) for key, affected in jobs.items())
+    ordered = sorted(
+        consequences,
+        key=lambda line: (
+            not line.is_urgent,
+            line.effect not in _WARNINGS,
+            line.effect.removeprefix(_CHILD_PREFIX) in _NOTES,
+        ),
+    )
+    return Preview(ordered, len(ids) if more else None)

@@ -1,0 +1,206 @@
+"""The connection pool for async handlers.
+
+    take --> an idle connection, or wait in line <-- give_back, or a connection that was just opened
+
+psycopg's pool awaits while it takes a connection back, so a cancellation could leak the connection. Shielding each loan
+would take longer than a short transaction does.
+
+Always true: no connection leaks, because `give_back` does not await, and a cancelled `take` passes on its connection.
+Only the event loop that created the pool modifies it, although handlers may run in their own loops.
+
+Elsewhere: what a loan is (handler_pools.py); the same for handlers in threads (thread_pool.py).
+"""
+
+import asyncio
+import contextvars
+import time
+from collections import deque
+from collections.abc import Awaitable, Callable
+from typing import Any, TypeAlias
+
+import psycopg
+from psycopg_pool import PoolTimeout
+
+from supervisor.core.db.connections import pool_limits
+from supervisor.core.db.connections.lent_connection import AsyncLentConnection
+from supervisor.core.db.connections.pool_limits import Borrower, PoolLimits, Waiter
+from supervisor.errors import DatabaseUnavailable
+
+_Request: TypeAlias = asyncio.Future[AsyncLentConnection]
+
+
+class AsyncPool:
+    """A pool of at most *size* connections, opened on demand with *connect*.
+
+    A connection is closed if it does not answer a statement of the pool within *response_timeout_s* seconds.
+    """
+
+    def __init__(
+        self, connect: Callable[[], Awaitable[AsyncLentConnection]], size: int, response_timeout_s: float
+    ) -> None:
+        self.limits = PoolLimits(size)
+        self._connect = connect
+        self._response_timeout_s = response_timeout_s
+        self._loop = asyncio.get_running_loop()
+        self._expires_at: dict[AsyncLentConnection, float] = {}  # when each open connection expires
+        self._idle: list[tuple[AsyncLentConnection, float]] = []  # (connection, idle since), most recent last
+        self._requests: deque[tuple[_Request, float, Borrower | None, float]] = deque()  # with deadline, run, start
+        self._rollback_tasks: set[asyncio.Task[None]] = set()
+        self._connect_task: asyncio.Task[None] | None = None
+        self._expiry_timer: asyncio.TimerHandle | None = None
+        self._closed = False
+
+    async def take(self, deadline: float, run: Borrower | None = None) -> AsyncLentConnection:
+        """Return a connection for *run*. It may have broken since its last loan.
+
+        Raises:
+            PoolTimeout: None was available by *deadline* (monotonic time). This may be raised up to a second late.
+        """
+        request: _Request = asyncio.Future()
+        _call_in_loop(self._loop, self._add_request, request, deadline, run)
+        try:
+            return await request
+        except asyncio.CancelledError:
+            if request.done() and not request.cancelled() and request.exception() is None:
+                self.give_back(request.result())
+            raise
+
+    def give_back(self, conn: AsyncLentConnection) -> None:
+        """Take *conn* back. If it is broken or still in a transaction, it is closed and replaced."""
+        _call_in_loop(self._loop, self._dispatch, conn)
+
+    def _add_request(self, request: _Request, deadline: float, run: Borrower | None) -> None:
+        self._requests.append((request, deadline, run, time.monotonic()))
+        if self._idle:
+            self._dispatch(self._idle.pop()[0])
+            return
+        if len(self._expires_at) < self.limits.size:
+            self.grow()
+        if self.limits.on_full is not None and len(self._expires_at) + len(self._requests) > self.limits.size:
+            self.limits.on_full()
+        self._schedule_expiry()
+
+    def _dispatch(self, conn: AsyncLentConnection) -> None:
+        now = time.monotonic()
+        if (
+            self._closed
+            or not conn.is_reusable
+            or now > self._expires_at[conn]
+            or len(self._expires_at) > self.limits.size
+        ):
+            self._drop(conn)
+            self.grow()
+        elif self._has_requests():
+            request = self._requests.popleft()[0]
+            if (loop := request.get_loop()) is self._loop:
+                request.set_result(conn)
+                return
+            try:
+                loop.call_soon_threadsafe(self._deliver, request, conn)
+            except RuntimeError:  # the caller's own loop has just been closed
+                self._dispatch(conn)
+        elif conn.begun_ahead:  # its transaction was begun for a caller that has given up, or got another connection
+            rollback_task = asyncio.Task(self._roll_back(conn), context=contextvars.Context())
+            self._rollback_tasks.add(rollback_task)
+            rollback_task.add_done_callback(self._rollback_tasks.discard)
+        else:
+            self._idle.append((conn, now))
+            self._schedule_expiry()
+
+    async def _roll_back(self, conn: AsyncLentConnection) -> None:
+        try:
+            await conn.roll_back_unused(self._response_timeout_s)
+        except (psycopg.Error, DatabaseUnavailable):
+            conn.pgconn.finish()  # so it is replaced
+        finally:
+            self._dispatch(conn)
+
+    def _deliver(self, request: _Request, conn: AsyncLentConnection) -> None:
+        if request.done():
+            self.give_back(conn)
+        else:
+            request.set_result(conn)
+
+    def _has_requests(self) -> bool:
+        while self._requests and self._requests[0][0].done():
+            self._requests.popleft()
+        return bool(self._requests)
+
+    def _needs_connection(self) -> bool:
+        has_room = len(self._expires_at) < self.limits.size and not self._closed
+        return has_room and (self._has_requests() or self.limits.failures_while_empty > 0)
+
+    def grow(self) -> None:
+        """Open connections if handlers are waiting and the size allows it."""
+        if self._needs_connection() and (self._connect_task is None or self._connect_task.done()):
+            # The task outlives the requesting job, so it must not be a branch of it or inherit its context variables.
+            self._connect_task = asyncio.Task(self._open(), context=contextvars.Context())
+
+    async def _open(self) -> None:
+        while self._needs_connection():
+            try:
+                conn = await self._connect()
+            except Exception as error:  # includes errors from resolving the connection string
+                self.limits.note_failure(error, len(self._expires_at))
+                await asyncio.sleep(pool_limits.RECONNECT_DELAY_S)
+            else:
+                self.limits.note_connected()
+                self._expires_at[conn] = pool_limits.new_expiry_time()
+                conn.waiters = self._requests
+                self._dispatch(conn)
+
+    def _drop(self, conn: AsyncLentConnection) -> None:
+        del self._expires_at[conn]
+        conn.pgconn.finish()
+
+    def _schedule_expiry(self) -> None:
+        if self._expiry_timer is None:
+            self._expiry_timer = self._loop.call_later(
+                pool_limits.EXPIRY_INTERVAL_S, self._expire, context=contextvars.Context()
+            )
+
+    def _expire(self) -> None:
+        """Expire waiters and idle connections. This runs periodically, since a timer for each would slow every loan."""
+        self._expiry_timer = None
+        now = time.monotonic()
+        for request, deadline, _, _ in self._requests:
+            if (self._closed or deadline <= now) and not request.done():
+                _call_in_loop(request.get_loop(), _time_out, request, self.limits.timeout_error(len(self._expires_at)))
+        while self._idle and (self._closed or self.limits.has_expired(now - self._idle[0][1], len(self._expires_at))):
+            self._drop(self._idle.pop(0)[0])
+        if self._idle or self._has_requests():
+            self._schedule_expiry()
+
+    def stats(self) -> tuple[int, int, int]:
+        """How many connections are open and idle, and how many callers wait."""
+        return len(self._expires_at), len(self._idle), sum(not request.done() for request, _, _, _ in self._requests)
+
+    def waiters(self) -> list[Waiter]:
+        """The handlers that wait for others to return a connection, because the pool may not open one for them."""
+        if not self._requests:
+            return []
+        waiting = [Waiter(run, since) for request, _, run, since in self._requests if not request.done()]
+        return waiting[max(0, self.limits.size - len(self._expires_at)) :]
+
+    async def close(self) -> None:
+        """Close the idle connections now, and the others when they come back."""
+        self._closed = True
+        self._expire()
+        if self._rollback_tasks:
+            await asyncio.wait(self._rollback_tasks, timeout=1.0)
+        if self._connect_task is not None:
+            # If it were cancelled while it connects, the driver might leave the socket open.
+            await asyncio.wait([self._connect_task], timeout=1.0)
+            self._connect_task.cancel()
+
+
+def _call_in_loop(loop: asyncio.AbstractEventLoop, function: Callable[..., None], *args: Any) -> None:
+    if loop is asyncio._get_running_loop():
+        function(*args)
+    else:
+        loop.call_soon_threadsafe(function, *args)
+
+
+def _time_out(request: _Request, error: PoolTimeout) -> None:
+    if not request.done():
+        request.set_exception(error)

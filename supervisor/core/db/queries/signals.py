@@ -1,0 +1,28 @@
+"""Operations that send and remove signals on a caller's connection."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from supervisor.core.db.sending import array, ask
+
+if TYPE_CHECKING:
+    from supervisor.core.adapters.operation import Operation
+
+
+def signal(schema: str, name: str, value: str, keep_s: float) -> Operation[bool]:
+    """Send the signal *name* with *value* (JSON text). Return whether it is the first one of this name."""
+    [row] = yield from ask(schema, "signal", name=name, value=value, keep_s=keep_s)
+    return bool(row[0])
+
+
+def signal_many(schema: str, values: dict[str, str], keep_s: float) -> Operation[set[str]]:
+    """Send a signal for each name in *values*. Return the names that had none yet."""
+    rows = yield from ask(schema, "signal_many", names=array(values), vals=array(values.values()), keep_s=keep_s)
+    return {row[0] for row in rows}
+
+
+def remove(schema: str, name: str) -> Operation[bool]:
+    """Erase the signal *name*. Return whether there was one."""
+    [row] = yield from ask(schema, "remove_signal", name=name)
+    return bool(row[0])

@@ -1,0 +1,281 @@
+"""Constants that SQL and Python share. The SQL refers to them by placeholders, such as {rate_gate}.
+
+The values that are defined here are stored in rows and indexes, so changing one needs a migration. Defaults and limits
+are imported from their own modules, so that SQL and Python cannot disagree about them.
+"""
+
+from typing import Final, NamedTuple
+
+from supervisor.core.model import options
+from supervisor.core.model.backoff import JITTER
+from supervisor.core.model.claims import CLAIM_BYTES, SUSPECTS
+from supervisor.core.model.inherited import RESULT_ID_HEADER
+from supervisor.core.model.job_options import MAX_DELAY_S, MAX_PREREQUISITES
+from supervisor.core.model.outcome import (
+    DISCARDED,
+    DIVERGED_PREFIX,
+    MAX_NEED_BYTES,
+    NOT_BEGUN_PREFIX,
+    RECYCLED_PREFIX,
+    REPORTED_PREFIX,
+    TIMEOUT_PREFIX,
+)
+from supervisor.core.model.payload import MAX_DEPTH, MAX_HEADERS_BYTES, MAX_KEY_BYTES, MAX_NAME_BYTES, MAX_PAYLOAD_BYTES
+from supervisor.core.model.progress_timeout import PROGRESS_HEADER
+from supervisor.core.model.steps import (
+    BEGUN_BY_RELEASE_HEADER,
+    CALL_WAIT_PREFIX,
+    CALLER_HEADER,
+    CANCEL_HEADER,
+    CHILD_SAGA_STEP,
+    CHILD_SAGAS_HEADER,
+    COMPENSATED_STEPS_HEADER,
+    DEPENDENT_WORK_ERROR,
+    DEPENDENT_WORK_HEADER,
+    EXACT_RESULT_SEPARATOR,
+    FAILURES_HEADER,
+    FOLLOW_UP_HEADER,
+    FOLLOW_UP_SOURCE_JOB_HEADER,
+    HELD_PREFIX,
+    INHERITED_HEADER,
+    MAX_FOLLOW_UP_PAYLOAD_BYTES,
+    MAX_MESSAGES,
+    MAX_STEP_BYTES,
+    ON_FAILURE_JOB_HEADER,
+    ON_FAILURE_SOURCE_JOB_HEADER,
+    PARENT_HEADER,
+    REPLACED_HEADER,
+    RESOLVE_CHILD_STEP,
+    RESOLVED_HEADER,
+    ROUND_HEADER,
+    SEED_HEADER,
+    STARTED_HEADER,
+)
+from supervisor.core.model.streams import STREAM_RETENTION_HOURS
+from supervisor.core.model.transitions import RUN_ENDS, JobEvent
+from supervisor.core.runtime import id_ranges
+from supervisor.core.runtime.tracebacks import KEPT_START_CHARS
+
+PARKED_AT: Final = "9999-12-31 00:00:00.000000+00"
+"""The latest possible run_at. Jobs that wait at a gate have it, so claims never reach them."""
+
+MAX_BACKFILL_TICKS: Final = 1000
+
+GATES: Final = {"parents": 1, "order": 2, "concurrency": 3, "rate": 4}
+"""The gates in the order in which a job passes them, each with its number in `gated.gate`."""
+
+ENDED: Final = {"cancelled": 8, "dead": 9}
+"""`gated.gate` of a job that is in the dead letters. It is null once a job may run."""
+
+NON_GATE_TIMERS: Final = {"step": 5, "start": 6, "need": 7, "turn": 10}
+"""The types of timers (`gate_note.gate`) that are not gates: a workflow may resume; a job has a deadline; a dependency
+must be checked; a job with a fair_key is due, and needs a position in its lane."""
+
+STEP_TIMER_PREFIXES: Final = {"signal": "s:", "job": "j:", "cancel": "c:"}
+"""How the key of a timer of the type "step" begins. Each prefix has two characters. It is followed by the name of a
+signal that was sent, the id of a workflow that may resume, or the id of a child job to cancel."""
+
+READ_JOBS_VALUES: Final = (
+    "p_filter", "p_after", "p_upto", "p_window", "p_among", "p_now", "v_sign", "p_most", "p_gathered", "v_since",
+    "v_until", "v_done_times", "p_by", "p_few", "v_indexed_until", "v_queued", "v_dead", "p_from",
+)  # fmt: skip
+"""The variables that `read_jobs` passes to its dynamic statement, in which {p_filter} stands for $1, and so on.
+Add new ones at the end: `next_by_id` and the seam `filter_conditions` refer to some by position."""
+
+PRUNED: Final = (
+    "dead", "done", "history_default", "results", "logs", "failures", "unique_keys", "rates", "signals", "messages",
+    "streams", "tally", "run_stats", "need_sites", "awaited", "sessions", "celery", "causes",
+)  # fmt: skip
+"""The chores of retention (functions/091_retention.sql)."""
+
+NEED_HEADER: Final = "supervisor-need:"
+"""Prefixes a dependency's name to form a header: when the job was admitted although the dependency was unavailable."""
+
+PAUSED_PREFIX: Final = "supervisor-paused:"
+"""Prefixes a paused kind to form the name of the dependency for which its parked jobs wait."""
+
+DUE_BY_HEADER: Final = "supervisor-due-by"
+"""A job's `max_delay`, as a pair: its latest due time in epoch seconds, and its number of claims when that was set."""
+
+GATHERED_BY_KEY_HEADER: Final = "supervisor-result-wanted"
+"""Marks an existing job that a workflow has gathered through its unique key."""
+
+FORGOTTEN_ORIGIN: Final = "0 - - "
+"""The `origin` of a step that no call matches any more. Its row is kept for display."""
+
+ABANDONED: Final = 0
+"""The `seen` of a step that the handler has cancelled."""
+
+TIMER_STEP: Final = "asyncio.timeout"
+"""The name of the steps of kind sleep that represent asyncio timeouts rather than the handler's own sleeps."""
+
+BRANCH_END_STEP: Final = "end of a branch"
+"""The name of the steps that record when one of the handler's tasks or threads has finished."""
+
+
+class EncryptedColumn(NamedTuple):
+    """A column whose values may be encrypted."""
+
+    table: str
+    column: str
+    type: str
+
+
+ENCRYPTED: Final = {
+    "jobs": EncryptedColumn("job", "payload", "jsonb"),
+    "dead jobs": EncryptedColumn("dead_letter", "payload", "jsonb"),
+    "finished jobs": EncryptedColumn("history", "payload", "jsonb"),
+    "steps": EncryptedColumn("step", "value", "json"),
+    "keys of steps": EncryptedColumn("step", "identity", "json"),
+    "past steps": EncryptedColumn("past_step", "value", "json"),
+    "keys of past steps": EncryptedColumn("past_step", "identity", "json"),
+    "steps of finished jobs": EncryptedColumn("history", "steps", "json"),
+    "results": EncryptedColumn("result", "value", "jsonb"),
+    "results of child jobs": EncryptedColumn("result", "exact", "json"),
+    "arguments of child jobs": EncryptedColumn("job_after", "member", "jsonb"),
+    "signals": EncryptedColumn("signal", "value", "json"),
+    "messages": EncryptedColumn("message", "value", "json"),
+    "jobs of messages": EncryptedColumn("message", "starts", "jsonb"),
+    "streams": EncryptedColumn("stream_event", "value", "json"),
+    "schedules": EncryptedColumn("schedule", "payload", "jsonb"),
+    "states of Celery": EncryptedColumn("celery_state", "value", "json"),
+    "logs": EncryptedColumn("run_log", "lines", "text"),
+}
+"""Every column that may hold encrypted values, by display name. `supervisor keys` reads and rewrites these."""
+
+_GATE_NUMBERS: Final = [str(number) for number in GATES.values()]
+_QUOTED_GATES: Final = {number: f"'{name}'" for name, number in GATES.items()}
+_GATES_BY_NUMBER: Final = [_QUOTED_GATES.get(number, "null") for number in range(1, max(_QUOTED_GATES) + 1)]
+
+
+def _shorten_error_sql(error: str) -> str:
+    """SQL for the start and the end of the text *error*, with a mark between them (runtime/tracebacks.py)."""
+    kept_chars = KEPT_START_CHARS
+    mark = f"chr(10) || '[... ' || length({error}) - {2 * kept_chars} || ' characters left out ...]' || chr(10)"
+    short = f"left({error}, {kept_chars}) || {mark} || right({error}, {kept_chars})"
+    return f"case when length({error}) > {2 * kept_chars} then {short} else {error} end"
+
+
+PLACEHOLDERS: Final = {
+    "encrypted_start": """'[{]"key_id": "([0-9a-f]{8})", "encrypted": "gAAAAA'""",
+    "encrypted_values": " union all ".join(
+        f"select '{name}', {store.column}::text from {{schema}}.{store.table}" for name, store in ENCRYPTED.items()
+    ),
+    "id_range": str(id_ranges.SIZE),
+    "parked_at": f"'{PARKED_AT}'::timestamptz",
+    # Whether the queued job x is shown as waiting: it is parked, or it is due later because of one of its steps.
+    "is_waiting": "(x.run_at = {parked_at} or x.gated and x.run_at > now() and exists (select from {schema}.step s"
+    " where s.job_id = x.id and (s.state = 'waiting' or s.state = 'begun' and s.until > now()) offset 0))",
+    # Whether the job of g, a row of gated, is at its gate only because a step is waiting, and not yet competing.
+    "in_step": "(g.due_at > now() and exists (select from {schema}.step s"
+    " where s.job_id = g.job_id and (s.state = 'waiting' or s.state = 'begun' and s.until > now()) offset 0))",
+    # is_waiting for a row of the view jobs.
+    "row_is_waiting": "exists (select from {schema}.job x"
+    " where x.id = jobs.id and x.lease is null and {is_waiting} offset 0)",
+    # Whether d, a row of dead_letter, is a workflow whose compensation waits for a decision.
+    "is_held": """(d.headers -> {follow_up_header} @> '{"held": true}' and exists (select from {schema}.job h"""
+    " where h.id = substring(d.headers -> {follow_up_header} ->> 'id' from '^[0-9]{1,18}$')::bigint offset 0))",
+    # The version under which the workflow j, a row of job, has started (workflows/journal/versions.py).
+    "begun_version": "(select min({step_version}) from {schema}.step s"
+    " where s.job_id = j.id and s.origin is distinct from {forgotten_origin})",
+    "step_version": "coalesce(substring(split_part(s.origin, ' ', 3) from '^[sv]([0-9]+)[.]')::bigint, 1)",
+    # For f, a row of follow_up: the highest version among the running supervisors, or else the last declared one.
+    "deployed_version": "coalesce((select max((v.kinds -> f.kind -> 'when_dead' ->> 'version')::bigint)"
+    " from {schema}.parent p join {schema}.handler_version v on v.digest = p.detail ->> 'handlers'"
+    " where p.expires_at > now()), (f.job ->> 'version')::bigint)",
+    "read_jobs_values": ", ".join(READ_JOBS_VALUES),
+    **{name: f"${position}" for position, name in enumerate(READ_JOBS_VALUES, 1)},
+    "jitter": f"({1 - JITTER:g} + {2 * JITTER:g} * random())",
+    "default_queue": f"'{options.DEFAULT_QUEUE}'",
+    "default_priority": str(options.DEFAULT_PRIORITY),
+    "default_max_attempts": str(options.DEFAULT_MAX_ATTEMPTS),
+    "default_max_crashes": str(options.DEFAULT_MAX_CRASHES),
+    "min_priority": str(options.MIN_PRIORITY),
+    "max_priority": str(options.MAX_PRIORITY),
+    "max_timeout_s": f"{options.MAX_TIMEOUT_S:.0f}",
+    "max_delay_s": f"{MAX_DELAY_S:.0f}",
+    "max_rate": str(options.MAX_RATE),
+    "max_starts_per_s": str(options.MAX_STARTS_PER_S),
+    "max_tags": str(options.MAX_TAGS),
+    "max_parents": str(MAX_PREREQUISITES),
+    "max_name_bytes": str(MAX_NAME_BYTES),
+    "max_key_bytes": str(MAX_KEY_BYTES),
+    "max_need_bytes": str(MAX_NEED_BYTES),
+    "max_payload_bytes": str(MAX_PAYLOAD_BYTES),
+    "max_headers_bytes": str(MAX_HEADERS_BYTES),
+    "max_step_bytes": str(MAX_STEP_BYTES),
+    "max_messages": str(MAX_MESSAGES),
+    "streams_kept": f"interval '{STREAM_RETENTION_HOURS} hours'",
+    "max_backfill_ticks": str(MAX_BACKFILL_TICKS),
+    "max_depth": str(MAX_DEPTH),
+    "small_json": str(7 * MAX_DEPTH),  # each level takes 8 bytes of jsonb or more
+    "too_deep": f"""'strict $.**{{{MAX_DEPTH}}} ? (@.type() == "array" || @.type() == "object")'""",
+    "run_ends": ", ".join(f"'{event}'" for event in RUN_ENDS if event != JobEvent.DONE),
+    "claim_bytes": str(CLAIM_BYTES),
+    # The constraint name of the error for a key template that cannot be filled in from an encrypted payload.
+    "encrypted_code": "'encrypted_payload'",
+    # The values of on_conflict, with those of the Python client (functions/029_unique_keys.sql).
+    "conflict_modes": "'{skip,replace,raise,try,try_replace,keep}'",
+    "replacing": "'{replace,try_replace}'",
+    "diverged_prefix": f"'{DIVERGED_PREFIX}'",
+    "reported_prefix": f"'{REPORTED_PREFIX}'",
+    "lone_failure_limit": "interval '72 hours'",  # then a job that lacks a dependency alone uses attempts
+    "timeout_prefix": f"'{TIMEOUT_PREFIX}'",
+    "discarded": f"'{DISCARDED}'",
+    "not_begun_prefix": f"'{NOT_BEGUN_PREFIX}'",
+    "recycled_prefix": f"'{RECYCLED_PREFIX}'",
+    **{f"{name}_prefix": f"'{prefix}'" for name, prefix in STEP_TIMER_PREFIXES.items()},
+    "suspects": str(SUSPECTS),
+    **{f"{name}_gate": str(number) for name, number in (GATES | ENDED | NON_GATE_TIMERS).items()},
+    **{f"before_{name}_gate": ", ".join(_GATE_NUMBERS[:index]) for index, name in enumerate(GATES)},
+    **{f"after_{name}_gate": ", ".join(_GATE_NUMBERS[index + 1 :]) for index, name in enumerate(GATES)},
+    "gates": ", ".join(_GATE_NUMBERS),
+    "gate_names": f"array[{', '.join(_GATES_BY_NUMBER)}]",
+    # So statistics cannot turn a hot statement into a table scan (db/README.md).
+    "pinned_scans": "set plan_cache_mode = force_generic_plan set enable_seqscan = off set enable_bitmapscan = off "
+    "set jit = off",
+    "pinned_joins": "{pinned_scans} set enable_hashjoin = off set enable_mergejoin = off",
+    "result_id_header": f"'{RESULT_ID_HEADER}'",
+    "due_by_header": f"'{DUE_BY_HEADER}'",
+    "paused_prefix": f"'{PAUSED_PREFIX}'",
+    "need_header": f"'{NEED_HEADER}'",
+    "parent_header": f"'{PARENT_HEADER}'",
+    "dependent_header": f"'{DEPENDENT_WORK_HEADER}'",
+    "dependent_question": "'" + DEPENDENT_WORK_ERROR.replace("'", "''") + "'",
+    "seed_header": f"'{SEED_HEADER}'",
+    "caller_header": f"'{CALLER_HEADER}'",
+    "failures_header": f"'{FAILURES_HEADER}'",
+    "round_header": f"'{ROUND_HEADER}'",
+    "inherited_header": f"'{INHERITED_HEADER}'",
+    "alert_header": f"'{ON_FAILURE_JOB_HEADER}'",
+    "alert_of_header": f"'{ON_FAILURE_SOURCE_JOB_HEADER}'",
+    "follows_header": f"'{FOLLOW_UP_SOURCE_JOB_HEADER}'",
+    "follow_up_header": f"'{FOLLOW_UP_HEADER}'",
+    "undone_header": f"'{COMPENSATED_STEPS_HEADER}'",
+    "replaced_header": f"'{REPLACED_HEADER}'",
+    "started_header": f"'{STARTED_HEADER}'",
+    "resolved_header": f"'{RESOLVED_HEADER}'",
+    "call_wait_prefix": f"'{CALL_WAIT_PREFIX}'",
+    "resolve_child_step": f"'{RESOLVE_CHILD_STEP}'",
+    "child_saga_step": f"'{CHILD_SAGA_STEP}'",
+    "sagas_header": f"'{CHILD_SAGAS_HEADER}'",
+    "cancel_header": f"'{CANCEL_HEADER}'",
+    "exact_separator": f"chr({ord(EXACT_RESULT_SEPARATOR)})",
+    "held_prefix": f"'{HELD_PREFIX}'",
+    # Of a job x that has been claimed: whether inferred replay may have had one of its runs. p.until: see note_release.
+    "may_be_inferred": """x.created_at < p.until and not exists (
+        select from jsonb_array_elements(x.errors) e
+         where e.value ->> 'claims' = '1' and (e.value ->> 'began')::timestamptz > p.until)""",
+    "begun_by_header": f"'{BEGUN_BY_RELEASE_HEADER}'",
+    "step_columns": "job_id, name, number, place, kind, state, value, failures, last_error, began_at, ended_at, jobs, "
+    "origin, seen, identity, item",
+    "short_error": _shorten_error_sql("x.error"),
+    "short_last_error": _shorten_error_sql("last_error"),
+    "max_ended_bytes": str(MAX_FOLLOW_UP_PAYLOAD_BYTES),
+    "progress_header": f"'{PROGRESS_HEADER}'",
+    "wanted_header": f"'{GATHERED_BY_KEY_HEADER}'",
+    "branch_end_step": f"'{BRANCH_END_STEP}'",
+    "forgotten_origin": f"'{FORGOTTEN_ORIGIN}'",
+    "abandoned": str(ABANDONED),
+    "timer_step": f"'{TIMER_STEP}'",
+}

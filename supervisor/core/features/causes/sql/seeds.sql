@@ -1,0 +1,53 @@
+-- Seeds: what the jobs that the queue creates derive their idempotency keys from.
+--
+--   a scheduled run      the database's salt, the schedule's name and the tick
+--   a child job          its gather, its own kind and arguments (workflows/journal/keys.py), and earlier repetitions
+--   a failure handler    the failed job, the sort of handler, and how many of that sort the job has had
+--
+-- Header           A worker reads the seed from a header, which also has the job's id. So a copy of the header has no
+--                  effect on another job.
+-- What must hold   Release 0.10 ignores the header, so it must never run a job that has one.
+
+-- seed_from: the seed that stands for a text. Internal; inlined.
+create or replace function {schema}.seed_from(p_text text) returns uuid
+language sql stable as $fn$
+    select encode(substr(sha256(convert_to(p_text, 'UTF8')), 1, 16), 'hex')::uuid
+$fn$;
+
+-- time_text: a time as a text that depends on no setting and on no version of PostgreSQL. Internal; inlined.
+create or replace function {schema}.time_text(p_at timestamptz) returns text
+language sql stable as $fn$
+    select to_char(p_at at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS.US')
+$fn$;
+
+-- own_seed: the seed in the headers of the job p_id, or null if it has none of its own. Internal; inlined.
+create or replace function {schema}.own_seed(p_id bigint, p_headers jsonb) returns text
+language sql immutable as $fn$
+    select case when split_part(p_headers ->> {seed_header}, ' ', 1) = p_id::text then split_part(p_headers ->> {seed_header}, ' ', 2) end
+$fn$;
+
+-- choose_salt: give the database the random value that tells its scheduled runs from those of others. Internal.
+--
+-- It is chosen with the first schedule, not with the schema. So a backup has it, but a template for tenants does not.
+-- Rights   those of its owner.
+create or replace function {schema}.choose_salt() returns void
+language sql security definer set search_path = pg_catalog, pg_temp as $fn$
+    update {schema}.migration m set salt = gen_random_uuid()
+     where m.version = (select x.version from {schema}.migration x where x.version = 1 and x.salt is null for update skip locked)
+$fn$;
+
+-- tick_seed: the seed of a schedule's run. Internal.
+create or replace function {schema}.tick_seed(p_name text, p_tick timestamptz) returns uuid
+language sql stable as $fn$
+    select {schema}.seed_from('schedule ' || m.salt || ' ' || {schema}.time_text(p_tick) || ' ' || p_name)
+      from {schema}.migration m where m.version = 1
+$fn$;
+
+-- derives_keys: whether new jobs get seeds. Internal.
+--
+-- A supervisor whose report has expired may only be cut off, so it counts until retention deletes its row.
+create or replace function {schema}.derives_keys() returns boolean
+language sql stable as $fn$
+    select not exists (select from {schema}.parent p where p.version ^@ '0.10.')
+       and not exists (select from {schema}.past_release r where r.release = 'rollback' and r.until > statement_timestamp())
+$fn$;

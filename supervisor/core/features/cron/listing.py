@@ -1,0 +1,47 @@
+"""Reads schedules a page at a time, or one by its name.
+
+Always true: the cost of a call does not depend on the number of schedules.
+
+Elsewhere: the list of all schedules (queries.py).
+"""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import TYPE_CHECKING, NamedTuple
+
+from supervisor.core.db.fetch import rows_sync
+from supervisor.core.features.cron.queries import Schedule, read_schedules
+
+if TYPE_CHECKING:
+    from supervisor.core.model.connections import SyncConn
+
+
+class SchedulePage(NamedTuple):
+    """Schedules in the order of their names, and the `after` of the adjacent pages. None means that there is none."""
+
+    schedules: list[Schedule]
+    previous: str | None
+    next: str | None
+
+
+def read_page(conn: SyncConn, schema: str, *, prefix: str, after: str, size: int) -> SchedulePage:
+    """Up to *size* schedules whose names start with *prefix* and come after *after*. Both may be empty."""
+    found = read_schedules(rows_sync(conn, schema, "schedule_page", prefix=prefix, after=after, most=size + 1))
+    previous = None
+    if after:
+        rows = rows_sync(conn, schema, "previous_schedule_page", prefix=prefix, after=after, most=size)
+        previous = rows[0][0] if rows else ""
+    return SchedulePage(found[:size], previous, found[size - 1].name if len(found) > size else None)
+
+
+def read_one(conn: SyncConn, schema: str, name: str) -> Schedule | None:
+    """The schedule *name*, or None."""
+    found = read_schedules(rows_sync(conn, schema, "schedule_page", prefix=name, after="", most=1))
+    return found[0] if found and found[0].name == name else None
+
+
+def plan_from(conn: SyncConn, schema: str, name: str) -> datetime | None:
+    """When the timing of the schedule *name* last changed. None if a supervisor has computed its next tick since."""
+    rows = rows_sync(conn, schema, "schedule_plan_from", name=name)
+    return rows[0][0] if rows else None

@@ -1,0 +1,325 @@
+"""Finds mistakes in the source of a workflow that no run would notice. Tests fail on them, and `check` reports them.
+
+Always true: a worker never asks. A name is reported as unknown only if all code that gets the `Job` could be read.
+"""
+
+import ast
+import random
+import uuid
+from collections.abc import Iterable, Iterator, Sequence
+from fnmatch import fnmatchcase
+from functools import cache
+from glob import escape
+from itertools import chain, islice, starmap
+from types import FunctionType
+from typing import Final
+
+from supervisor.core.model.annotations import inspect_signature
+from supervisor.core.model.handler import Handler
+from supervisor.core.model.sources import JOB_TYPES, name_of, resolve_global, sources_of
+from supervisor.core.model.steps import USE_RUN_AGENT
+
+_STEP_METHODS: Final = ("step", "step_transaction")
+_EFFECTS: Final = ("enqueue", "signal", "send", "publish")
+_ENQUEUE_METHODS: Final = {
+    "celery": ("delay", "apply_async"),
+    **dict.fromkeys(("supervisor", "django", "django_tasks"), ("enqueue", "aenqueue")),
+}
+_CONTAINER_NODES: Final = (ast.List, ast.Dict, ast.Set, ast.ListComp, ast.DictComp, ast.SetComp)
+_CONTAINER_TYPES: Final = ("list", "dict", "set", "defaultdict", "Counter", "deque", "OrderedDict")
+_MUTATING_METHODS: Final = (
+    *("append", "appendleft", "extend", "insert", "add", "update", "setdefault"),
+    *("pop", "popleft", "popitem", "remove", "discard", "clear", "sort"),
+)
+_FUNCTION_NODES: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
+_CLOCKS: Final = ("datetime.now", "datetime.utcnow", "datetime.today", "date.today")
+_DJANGO_CLOCKS: Final = tuple(f"django.utils.timezone.{name}" for name in ("now", "localtime", "localdate"))
+_RANDOM: Final = (uuid.uuid1, uuid.uuid4, random.random, random.randint, random.uniform, random.choice, random.shuffle)
+
+
+@cache
+def mistakes_in(handler: Handler[...]) -> list[str]:
+    """The mistakes of *handler*, if it is a workflow, each with its remedy."""
+    # `written` is the user's own function, without a framework's wrapper.
+    sources = [_Source(*source) for source in sources_of(handler.written)] if handler.is_workflow else []
+    if not sources:
+        return []
+    parsed_modules = {source.module for source in sources}
+    names = {name for source in sources for name in source.step_names(parsed_modules)}
+    keys = [("job.step_key", name) for source in sources for name in source.key_names()]
+    steps_hint = f"The steps are: {', '.join(sorted(names))}. " if names else ""
+    unknown_names = [
+        f"`{option}` names {name!r}, but no step or step_transaction has that name. {steps_hint}"
+        "In a loop, keep the name fixed and pass `item=`"
+        for option, name in (*(("compensate", name) for name in handler.compensations), *keys)
+        if not any(fnmatchcase(name, pattern) for pattern in names)
+    ]
+    compensations = [compensation.function for compensation in handler.compensations.values()]
+    findings_by_source = [(sources[0], sources[0].outside_of_steps())]
+    findings_by_source += [
+        (source, chain(source.in_loops(), source.in_nested_steps(), source.in_calls(compensations)))
+        for source in sources
+    ]
+    return unknown_names + [
+        f"{source.path}:{line}: {advice}" for source, findings in findings_by_source for line, advice in findings
+    ]
+
+
+@cache
+def warnings_in(handler: Handler[...]) -> list[tuple[str, int, str]]:
+    """The file, line and advice of each mistake that only gets a warning, because earlier releases accepted it."""
+    own_source = islice(sources_of(handler.written), 1) if handler.is_workflow else ()
+    return [
+        (source.path, *finding) for source in starmap(_Source, own_source) for finding in source.django_clock_calls()
+    ]
+
+
+class _Source:
+    """One function of a workflow, with its syntax tree."""
+
+    def __init__(self, function: FunctionType, tree: ast.AST) -> None:
+        self.path, self.module = function.__code__.co_filename, function.__module__
+        self._function, self._nodes = function, list(ast.walk(tree))
+        self._calls = [node for node in self._nodes if isinstance(node, ast.Call)]
+        job_parameters = [
+            node for node in self._nodes if isinstance(node, ast.arg) and name_of(node.annotation) in JOB_TYPES
+        ]
+        self._job_names = {"job", *(parameter.arg for parameter in job_parameters)}
+
+    def _has_job(self, nodes: Iterable[ast.AST]) -> bool:
+        return any(name_of(child) in self._job_names for node in nodes for child in ast.walk(node))
+
+    def _resolve_global(self, node: ast.AST) -> object:
+        return resolve_global(node, self._function)
+
+    def step_names(self, parsed_modules: set[str]) -> Iterator[str]:
+        """The present and former names of its steps, as patterns. The steps of *parsed_modules* are known."""
+        local_functions = {
+            node.name for node in self._nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
+        }
+        for call in self._calls:
+            callee = call.func
+            args = call.args
+            keywords = {keyword.arg: keyword.value for keyword in call.keywords}
+            if name_of(callee) == "spawn" and len(args) > 1:
+                callee, args = args[1], args[2:]
+            if name_of(callee) in _STEP_METHODS or (name_of(callee) == "gather" and self._has_job([callee])):
+                former_names = (
+                    getattr(keywords["formerly"], "elts", [keywords["formerly"]]) if "formerly" in keywords else []
+                )
+                yield from map(self._pattern, (args[0] if args else keywords.get("name"), *former_names))
+            elif getattr(callee, "id", None) not in local_functions and not _has_known_steps(
+                self._resolve_global(callee), parsed_modules
+            ):
+                # A library's function, or the method of an object, may have any steps if it gets the Job.
+                yield from ("*" for argument in (*args, *keywords.values()) if name_of(argument) in self._job_names)
+
+    def _pattern(self, node: ast.AST | None) -> str:
+        if isinstance(node, ast.JoinedStr):
+            return "".join(map(self._pattern, node.values))
+        text = node.value if isinstance(node, ast.Constant) else node and self._resolve_global(node)
+        return escape(text) if isinstance(text, str) else "*"
+
+    def key_names(self) -> list[str]:
+        """The names that it gives to `step_key`, except to that of a ChildJob."""
+        parameters = (node for node in self._nodes if isinstance(node, ast.arg))
+        children = {"child", *(parameter.arg for parameter in parameters if "ChildJob" in ast.unparse(parameter))}
+        arguments = (
+            argument
+            for call in self._calls
+            if name_of(call.func) == "step_key" and name_of(getattr(call.func, "value", None)) not in children
+            for argument in call.args
+        )
+        return [str(argument.value) for argument in arguments if isinstance(argument, ast.Constant) and argument.value]
+
+    def _own_calls(self) -> list[ast.Call]:
+        """The calls that are not in a nested function, which may be a step."""
+        functions = [node for node in self._nodes if isinstance(node, _FUNCTION_NODES)]
+        inner = {node for function in functions[1:] for node in ast.walk(function)}
+        return [call for call in self._calls if call not in inner]
+
+    def django_clock_calls(self) -> Iterator[tuple[int, str]]:
+        """Where the workflow's own function asks Django for the current time."""
+        for call in self._own_calls():
+            callee = self._resolve_global(call.func)
+            is_clock = isinstance(callee, FunctionType) and f"{callee.__module__}.{callee.__name__}" in _DJANGO_CLOCKS
+            if is_clock and not call.args and all(keyword.arg != "value" for keyword in call.keywords):
+                remedy = "use job.now(), or timezone.localtime(job.now()) for the local time"
+                yield call.lineno, f"{ast.unparse(call.func)}() differs in each replay: {remedy}"
+
+    def outside_of_steps(self) -> Iterator[tuple[int, str]]:
+        """What the workflow's own function does that a replay would repeat."""
+        awaited = {node.value for node in self._nodes if isinstance(node, ast.Await)}
+        for call in self._own_calls():
+            text = ast.unparse(call.func)
+            callee = self._resolve_global(call.func)
+            is_global = text.partition(".")[0] in self._function.__globals__ and not text.startswith("asyncio.")
+            if text.endswith(_CLOCKS) or callee in _RANDOM:
+                yield call.lineno, f"{text}() differs in each replay: use job.now(), job.uuid() or job.random()"
+            elif self._is_effect(call) and not self._depends_on_version(call):
+                yield call.lineno, f"each replay would call {text} again: call it in the function of a job.step"
+            elif call in awaited and is_global and not self._has_job([call]) and not _mentions_job(callee):
+                owner = self._resolve_global(call.func.value) if isinstance(call.func, ast.Attribute) else None
+                is_agent = type(owner).__module__ == "pydantic_ai.agent"
+                advice = (
+                    f"each replay would call {text} again: {USE_RUN_AGENT if is_agent else _step_advice(text, callee)}"
+                )
+                yield call.lineno, advice
+
+    def _is_effect(self, call: ast.Call) -> bool:
+        """Whether *call* is this package's `enqueue`, `signal`, `send` or `publish`, or enqueues a handler or task."""
+        if isinstance(call.func, ast.Attribute):
+            owner_type = type(self._resolve_global(call.func.value))  # it may be a lazy object
+            library = "supervisor" if owner_type is Handler else owner_type.__module__.partition(".")[0]
+            if call.func.attr in _ENQUEUE_METHODS.get(library, ()):
+                return True
+        callee = self._resolve_global(call.func)
+        is_ours = type(callee) is FunctionType and callee.__module__.startswith("supervisor.core.client.")
+        return is_ours and name_of(call.func).startswith(_EFFECTS)
+
+    def _depends_on_version(self, call: ast.Call) -> bool:
+        """Whether *call* is under a test of `job.version`. Jobs of an earlier release may still need it."""
+        return any(
+            isinstance(node, ast.If) and "version" in map(name_of, ast.walk(node.test)) and call in ast.walk(node)
+            for node in self._nodes
+        )
+
+    def in_nested_steps(self) -> Iterator[tuple[int, str]]:
+        """The variables of this function that the function of a step, which it defines, changes for other code."""
+        nested = {
+            node.name: node for node in self._nodes[1:] if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
+        }
+        for call in self._calls:
+            if name_of(call.func) not in _STEP_METHODS or len(call.args) < 2 or not self._has_job([call.func]):
+                continue
+            for function in (nested[name] for name in map(name_of, ast.walk(call.args[1])) if name in nested):
+                inside = set(ast.walk(function))
+                outside = [node for node in self._nodes if node not in inside]
+                changed = _outer_variables_changed_by(function, outside) - _variables_assigned_from(call, outside)
+                for name in sorted(changed & _variables_read(outside, call)):
+                    yield call.lineno, f"a replay would miss how {function.name} changes {name!r}: return the new value"
+
+    def in_loops(self) -> Iterator[tuple[int, str]]:
+        """The waits that would get the same signal in each turn of a loop. A timeout or an item may be the reason."""
+        for loop in (node for node in self._nodes if isinstance(node, ast.For | ast.While | ast.ListComp)):
+            parts = list(ast.walk(loop))
+            loop_variables = {
+                part.id for part in parts if isinstance(part, ast.Name) and isinstance(part.ctx, ast.Store)
+            }
+            for call in (call for call in self._calls if call in parts and name_of(call.func) == "wait_for"):
+                argument_nodes = [child for arg in call.args for child in ast.walk(arg)]
+                varies = any(isinstance(node, ast.Call) or name_of(node) in loop_variables for node in argument_nodes)
+                if self._has_job([call.func]) and len(call.args) == 1 and not call.keywords and not varies:
+                    yield call.lineno, "only the first signal of a name counts: use a new name, or job.receive"
+
+    def in_calls(self, compensations: Sequence[object]) -> Iterator[tuple[int, str]]:
+        """What is wrong with the functions that it gives to `step` and `spawn`."""
+        try_blocks = [node for node in self._nodes if isinstance(node, ast.Try)]
+        on_error = {
+            child for node in try_blocks for part in (*node.handlers, *node.finalbody) for child in ast.walk(part)
+        }
+        for call in self._calls:
+            function = self._resolve_global(call.args[1]) if len(call.args) > 1 and self._has_job([call.func]) else None
+            if not isinstance(function, FunctionType):
+                continue
+            name = function.__name__
+            args = call.args[2:]
+            parameters = list(inspect_signature(function).parameters)
+            if name_of(call.func) == "spawn" and not self._has_job(args) and not _mentions_job(function):
+                yield call.lineno, f"each replay would call {name} again: spawn a function that calls it in job.step"
+            if name_of(call.func) != "step":
+                continue
+            if call in on_error and function in compensations:
+                yield call.lineno, f"{name} is in `compensate` too, so it could run twice: remove this step"
+            for option in sorted({str(keyword.arg) for keyword in call.keywords} & {*parameters[len(args) :]}):
+                advice = f"To pass it to your function, write `functools.partial({name}, {option}=...)`"
+                yield call.lineno, f"`{option}=` is for the step itself, so {name}() does not receive it. {advice}"
+            used_later = {name_of(node) for node in self._nodes if getattr(node, "lineno", 0) > (call.end_lineno or 0)}
+            assigned = {
+                node.id for node in self._nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)
+            }
+            for arg, parameter in zip(args, parameters, strict=False):
+                if getattr(arg, "id", None) in used_later & assigned and parameter in _variables_mutated_by(function):
+                    yield call.lineno, f"a replay would miss how {name} changes {parameter!r}: return the new value"
+
+
+def _step_advice(text: str, function: object) -> str:
+    """How to make a call a step. A method or a library's function may return what cannot be stored, such as a row."""
+    if callable(function) and any(sources_of(function)):
+        return f'write `await job.step("name", {text}, ...)`'
+    return 'call it in a function that returns plain data, and write `await job.step("name", function, ...)`'
+
+
+def _has_known_steps(function: object, parsed_modules: set[str]) -> bool:
+    module = str(getattr(function, "__module__", None))
+    return module in parsed_modules or module.partition(".")[0] in ("supervisor", "functools")
+
+
+def _mentions_job(function: object) -> bool:
+    trees = [tree for _, tree in sources_of(function)] if callable(function) else []
+    return any(
+        name_of(node) in ("job", *_STEP_METHODS, "wait_for", "receive") for tree in trees for node in ast.walk(tree)
+    )
+
+
+def _variables_mutated_by(function: FunctionType) -> set[str]:
+    """The variables whose attributes or items *function* assigns, or to which it appends."""
+    parts = [node for _, tree in list(sources_of(function))[:1] for node in ast.walk(tree)]
+    return {
+        getattr(part.value, "id", "")
+        for part in parts
+        if isinstance(part, ast.Attribute | ast.Subscript)
+        and (isinstance(part.ctx, ast.Store) or name_of(part) == "append")
+    }
+
+
+def _outer_variables_changed_by(function: ast.FunctionDef | ast.AsyncFunctionDef, outside: list[ast.AST]) -> set[str]:
+    """The variables of the nodes *outside* that the nested *function* assigns, or whose contents it changes."""
+    nodes = list(ast.walk(function))
+    rebound = {name for node in nodes if isinstance(node, ast.Nonlocal) for name in node.names}
+    containers = {
+        name_of(target)
+        for node in outside
+        if isinstance(node, ast.Assign | ast.AnnAssign)
+        and (isinstance(node.value, _CONTAINER_NODES) or name_of(getattr(node.value, "func", None)) in _CONTAINER_TYPES)
+        for target in (node.targets if isinstance(node, ast.Assign) else [node.target])
+    }
+    changed = set()
+    for node in nodes:
+        if isinstance(node, ast.Attribute | ast.Subscript):
+            name = _base_variable(node)
+            if not isinstance(node.ctx, ast.Load) or (name in containers and name_of(node) in _MUTATING_METHODS):
+                changed.add(name)
+    return rebound | (changed & _variables_bound(outside)) - _variables_bound(nodes)
+
+
+def _variables_assigned_from(call: ast.Call, nodes: list[ast.AST]) -> set[str]:
+    """The variables that get the result of *call*."""
+    assignments = (node for node in nodes if isinstance(node, ast.Assign | ast.AnnAssign) and call in ast.walk(node))
+    return _variables_bound(part for node in assignments for part in ast.walk(node))
+
+
+def _base_variable(node: ast.AST) -> str:
+    """The variable with which an expression such as `totals[day].items` begins."""
+    while isinstance(node, ast.Attribute | ast.Subscript):
+        node = node.value
+    return node.id if isinstance(node, ast.Name) else ""
+
+
+def _variables_bound(nodes: Iterable[ast.AST]) -> set[str]:
+    return {
+        node.arg if isinstance(node, ast.arg) else node.id
+        for node in nodes
+        if isinstance(node, ast.arg) or (isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store))
+    }
+
+
+def _variables_read(nodes: list[ast.AST], call: ast.Call) -> set[str]:
+    """The variables that *nodes* may read after *call*: below it, or in a loop around it."""
+    loops = (node for node in nodes if isinstance(node, ast.For | ast.AsyncFor | ast.While) and call in ast.walk(node))
+    first_line = min((loop.lineno for loop in loops), default=(call.end_lineno or 0) + 1)
+    return {
+        node.id
+        for node in nodes
+        if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Load) and node.lineno >= first_line
+    }

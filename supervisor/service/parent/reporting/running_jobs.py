@@ -1,0 +1,90 @@
+"""Publishes the jobs that this supervisor's workers are running, for the dashboard.
+
+    not watched         at each renewal interval
+    watched             each second; the dashboard requests this with a notification that is valid for some seconds
+
+The data comes from the scoreboards, so it costs the workers nothing and shows what they are actually doing.
+
+Always true: no decision depends on this report. A failed write affects no job, and the next iteration retries.
+
+Elsewhere: the notification (`look` in db/queries/dashboard.sql, parent/dispatch/notifications.py); the page that shows
+this (dashboard/worker_reports.py).
+"""
+
+import asyncio
+import json
+import time
+from typing import Final
+
+from supervisor.core.db.connections.shared_links import AnyLink
+from supervisor.core.db.queries import parent as parent_sql
+from supervisor.core.runtime.clock import DbClock
+from supervisor.core.runtime.pauses import wait_at_most
+from supervisor.core.settings import Settings
+from supervisor.service.parent.periodic import Periodic
+from supervisor.service.parent.workers.processes.fleet import Fleet
+from supervisor.service.parent.workers.processes.worker_process import WorkerProcess
+
+WATCHED_EVERY_S: Final = 1.0
+_MAX_WATCH_S: Final = 60.0
+_MAX_JOBS: Final = 100
+
+
+class RunningJobsReport:
+    """Periodically writes the running jobs to the database."""
+
+    def __init__(self, link: AnyLink, settings: Settings, *, periodic: Periodic, fleet: Fleet, clock: DbClock) -> None:
+        self._link = link
+        self._settings = settings
+        self._periodic = periodic
+        self._fleet = fleet
+        self._clock = clock
+        self._watched_until = 0.0
+        self._wakeup = asyncio.Event()
+
+    def report_for(self, seconds: float) -> None:
+        """Report once a second for the next *seconds*, because someone is watching."""
+        now = time.monotonic()
+        if now >= self._watched_until:
+            self._wakeup.set()
+        self._watched_until = max(self._watched_until, now + min(max(0.0, seconds), _MAX_WATCH_S))
+
+    async def run(self) -> None:
+        """Write until cancelled."""
+        while True:
+            self._wakeup.clear()
+            await self._periodic.run(self._write, "showing")
+            # Always pause between two writes: they go to the same database as the jobs.
+            await asyncio.sleep(min(WATCHED_EVERY_S, self._settings.renew_every_s))
+            if time.monotonic() >= self._watched_until:
+                await wait_at_most(self._wakeup, max(0.0, self._settings.renew_every_s - WATCHED_EVERY_S))
+
+    async def _write(self) -> None:
+        reports = {
+            session: json.dumps(self._worker_report(worker))
+            for worker in self._fleet.live_workers()
+            for session in worker.sessions()[:1]
+        }
+        if reports:
+            await self._link.call(lambda conn: parent_sql.store_running_jobs(conn, self._settings.schema_, reports))
+
+    def _worker_report(self, worker: WorkerProcess) -> dict[str, object]:
+        started = [entry for entry in worker.board.started() if not entry.torn]
+        started.sort(key=lambda entry: entry.started_ns)
+        return {
+            "slot": worker.number,
+            "pid": worker.pid,
+            "state": str(worker.state),
+            "role": str(worker.role),
+            "running": len(started),
+            "claimed": worker.board.read_summary().claimed,
+            "jobs": [
+                {
+                    "id": entry.job_id,
+                    "kind": entry.kind.replace("\0", "\ufffd"),
+                    "started": round(self._clock.to_database(entry.started_ns / 1e9), 3),
+                    "phase": "started",
+                }
+                for entry in started[:_MAX_JOBS]
+            ],
+        }

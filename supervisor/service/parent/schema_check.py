@@ -1,0 +1,99 @@
+"""The first step of startup: wait for the database, and check that its schema is compatible.
+
+Elsewhere: which schema versions are compatible (db/schema/migrate.py).
+"""
+
+import asyncio
+from typing import Final
+
+from supervisor.core.db.connections.driver_check import check_driver
+from supervisor.core.db.connections.link import DatabaseError, first_line, is_pooled
+from supervisor.core.db.connections.service_connection import ServiceConnection
+from supervisor.core.db.connections.shared_links import AnyLink
+from supervisor.core.db.queries import citus as citus_sql
+from supervisor.core.db.queries import parent as parent_sql
+from supervisor.core.db.schema import naming
+from supervisor.core.db.schema.migrate import check_version
+from supervisor.core.runtime import id_ranges
+from supervisor.core.runtime.log import get_logger
+from supervisor.core.runtime.pauses import RetryDelays, wait_at_most
+from supervisor.core.settings import Settings
+from supervisor.errors import DatabaseUnavailable, SchemaMissing, SchemaTooNew
+from supervisor.service.parent.health import Degraded, HealthState
+from supervisor.service.parent.periodic import Periodic
+
+_SCHEMA_MISSING_SQLSTATES: Final = ("42P01", "42703", "3F000")
+
+log = get_logger("parent")
+
+
+async def wait_for_schema(
+    link: AnyLink, schema: str, name: str | None, *, periodic: Periodic, health: HealthState, until: asyncio.Event
+) -> bool | None:
+    """Wait until the database answers, however long that takes, or until *until* is set.
+
+    Returns:
+        Whether the connection goes through a pooler. None if the database has not answered.
+
+    Raises:
+        SchemaMissing: the schema does not exist or is too old.
+        DriverUnsupported: no job can run with the installed psycopg.
+        CitusUnsupported: Citus manages tables of the queue.
+        SettingsInvalid: the database has another name than *name*.
+    """
+    pauses = RetryDelays(0.1, 2.0)
+    while not until.is_set():
+        try:
+            await check_driver(link)
+            version = await link.call(lambda conn: parent_sql.version(conn, schema))
+            citus = await link.call(lambda conn: citus_sql.facts(conn, schema))
+            identity = None if name is None else await link.call(lambda conn: naming.identity_async(conn, schema))
+            pooled = await link.call(_is_pooled)
+        except DatabaseUnavailable as error:
+            periodic.note_database_down(error.reason)
+        except DatabaseError as error:
+            if error.sqlstate in _SCHEMA_MISSING_SQLSTATES:
+                raise SchemaMissing(schema) from error
+            periodic.note_database_down(first_line(error))
+        else:
+            periodic.note_database_up()
+            citus_sql.refuse_managed_tables(citus, schema)
+            try:
+                check_version(version, schema)
+            except SchemaTooNew as error:
+                # Migrations only add things, so an older release can work with a newer schema.
+                health.set_degraded(Degraded.SCHEMA_NEWER, True)
+                log.warning("schema.newer", reason=str(error), did="started anyway: this release can work with it")
+            if identity is not None:
+                identity.require_name(name, schema)
+                if identity.name is None and name != id_ranges.DEFAULT:
+                    log.warning(
+                        "database.unnamed",
+                        reason="other databases may use the same job ids, so a lookup may find the wrong database's "
+                        "job",
+                        remedy=f"run `supervisor migrate --database {name}`",
+                    )
+            if citus is not None and citus.commits_in_one_phase:
+                log.error(
+                    "citus.one_phase",
+                    reason="this Citus coordinator commits a node's rows before the queue's: a crash can lose a job",
+                    remedy="run `supervisor migrate`",
+                )
+            return pooled
+        health.tick()
+        await wait_at_most(until, pauses.next_s())
+    return None
+
+
+async def _is_pooled(conn: ServiceConnection) -> bool:
+    return is_pooled(conn)
+
+
+def log_pooler_rule(settings: Settings) -> None:
+    """Say what handlers must observe behind a pooler. It is no warning for an application that has promised to."""
+    (log.warning if settings.pooler_cleanup else log.info)(
+        "pooler.session_state",
+        reason="the connection goes through a pooler, where a setting may outlive its job and reach other jobs and "
+        "clients if it is made by SET, or by set_config with false as its third argument",
+        remedy="use SET LOCAL or set_config(..., true) in handlers (docs/postgresql.md#pgbouncer)",
+    )

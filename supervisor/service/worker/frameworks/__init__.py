@@ -1,0 +1,93 @@
+"""Gives each run the setup and cleanup that Django and Flask give each request.
+
+    connections.py       what any process may do with the connections of Django and SQLAlchemy
+    django_runs.py       a run's own thread for `sync_to_async`, and its caches
+    django_threads.py    a thread's connections: before a run, after it, and at its timeout
+    django_demand.py     how many jobs those connections allow
+    orm_statements.py    tells workflows about the statements of both ORMs
+
+Always true: no framework is imported here. Only a worker uses `Frameworks`, so the test helpers, `supervisor try` and
+dry runs never close their caller's connection.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterable, Iterator
+from functools import cached_property
+from types import ModuleType
+from typing import Any, Final, TypeVar
+
+from supervisor.core.model.hooks import Hook
+from supervisor.service.worker.frameworks.connections import Run
+
+T = TypeVar("T")
+
+ORM_MODULE: Final = "django.db"
+"""Until this module is imported, `Frameworks` has nothing to do. Testing for it saves each job two calls."""
+
+
+class Frameworks:
+    """What the worker calls around each run. Call each method only once `ORM_MODULE` is imported."""
+
+    @cached_property
+    def _django(self) -> ModuleType:
+        from supervisor.service.worker.frameworks import django_runs  # other workers need none of that code
+
+        return django_runs
+
+    def before(self, run: Run, *, in_thread: bool) -> None:
+        """Prepare *run*, in its own context. *in_thread* is true in the thread of a synchronous handler."""
+        self._django.begin(run, in_thread=in_thread)
+
+    def before_error_hooks(self) -> None:
+        """Keep the current run's hooks from waiting for a call that it has abandoned, or using a broken connection."""
+        self._django.prepare_error_hooks()
+
+    def after_sync(self, run: Run) -> None:
+        """Clean up after *run*, in the thread of its handler."""
+        self._django.end_sync(run)
+
+    async def after_async(self) -> None:
+        """Clean up after the current async run."""
+        await self._django.end_async()
+
+    def around_call(self, call: Callable[..., T], /, *args: Any, **kwargs: Any) -> Callable[[], T]:
+        """Return *call* with the same setup and cleanup, for a thread that all runs share."""
+        shared_call: Callable[[], T] = self._django.SharedThreadCall.of(call, *args, **kwargs)
+        return shared_call
+
+    def in_new_thread(self, run: Run) -> None:
+        """Note that the calling thread, which ends with its work, serves *run*."""
+        self._django.adopt_thread(run)
+
+    def at_timeout(self, run: Run) -> None:
+        """End the queries of *run*, which would otherwise get its worker killed."""
+        self._django.hang_up(run)
+
+    def tick(self, running: int, overdue: Iterable[Run]) -> None:
+        """Do periodic housekeeping. *running* is the number of running jobs. *overdue* have a step that must end."""
+        self._django.tick(running, overdue)
+
+
+frameworks: Final = Frameworks()
+
+
+def flask_middleware() -> tuple[Hook, ...]:
+    """Return a middleware that gives each run its own application context, or () if the caller is not in one.
+
+    Flask keeps `db.session` and `g` in that context. One that is open when the worker starts would be shared by all its
+    threads.
+    """
+    flask = sys.modules.get("flask")
+    if flask is None or not flask.has_app_context():
+        return ()
+    app = flask.current_app._get_current_object()
+    shared_globals = vars(flask.g._get_current_object())
+
+    def in_own_context(_: object) -> Iterator[None]:
+        with app.app_context() as context:
+            vars(context.g).update(shared_globals)  # values from start hooks are shared by all jobs
+            yield
+
+    return (Hook(in_own_context, given=1),)

@@ -1,0 +1,328 @@
+"""Calls a handler: prepares its arguments, log fields and span, and converts its return or exception to an outcome.
+
+`Invoker.call` shows a run from its start to its end. An async handler awaits it in a task of its own. A synchronous
+handler's thread drives the same coroutine without a loop, so nothing on that path may suspend.
+
+A synchronous function may return an awaitable, for example if it is a decorator around an `async def`. The awaitable
+runs on the event loop while the thread waits.
+
+Always true: any exception from a handler, including SystemExit, becomes the job's outcome, and the call never raises.
+The outcome is written to the scoreboard before anything else happens. A synchronous handler's thread writes it
+directly, so that the job is not charged if the worker dies while the event loop is blocked. The caller gives each call
+its own context variables, so bound log fields apply only to that job.
+
+Elsewhere: when and where a job starts (executor.py); the methods of `Job` (job_services.py); spans (tracing.py);
+what Django needs around a run (worker/frameworks/).
+"""
+
+import asyncio
+import inspect
+import json
+import math
+import sys
+import time
+from collections.abc import Awaitable, Callable, Iterable
+from concurrent.futures import Future
+from contextlib import suppress
+from dataclasses import replace
+from datetime import UTC, datetime
+from functools import cached_property, partial
+from typing import Any, Final
+
+from supervisor.core.client.inheriting import parent_headers
+from supervisor.core.db.connections.pool_limits import PoolExhausted
+from supervisor.core.model.claims import ClaimedJob
+from supervisor.core.model.handler import Handler, Job
+from supervisor.core.model.hooks import hooks
+from supervisor.core.model.inherited import RESULT_ID_HEADER
+from supervisor.core.model.job_timeout import effective_timeout
+from supervisor.core.model.outcome import COMMITTED, RECYCLED, REJECTED, WORKER_FROZEN_ERROR, Outcome
+from supervisor.core.model.retry_on import apply_retry_rules
+from supervisor.core.model.run_services import RunServices
+from supervisor.core.model.steps import FOLLOW_UP_SOURCE_JOB_HEADER, INHERITED_HEADER, SEED_HEADER, is_wait
+from supervisor.core.model.transitions import JobEvent
+from supervisor.core.runtime.log import bind
+from supervisor.errors import LeaseLost
+from supervisor.service.wire.scoreboard import Scoreboard
+from supervisor.service.worker.frameworks import ORM_MODULE, frameworks
+from supervisor.service.worker.hooks.running_hooks import HandlerThread
+from supervisor.service.worker.hooks.tracing import NO_SPAN, RunSpan
+from supervisor.service.worker.isolation.fitness import ProcessReuseCheck
+from supervisor.service.worker.leftovers import forks, subprocesses
+from supervisor.service.worker.services import workflow_engine
+from supervisor.service.worker.services.features import reclassify
+from supervisor.service.worker.services.shared_services import SharedServices
+from supervisor.service.worker.state.run import Run
+
+_ENQUEUE_HOOKS: Final = hooks().enqueues
+
+
+def job_of(job: ClaimedJob, deadline: float | None, services: RunServices) -> Job:
+    """Build the `Job` object that a handler receives for a claimed job."""
+    created_at = datetime.fromtimestamp(job.created_at, UTC)
+    if headers := json.loads(job.headers) if job.headers != "{}" else {}:
+        headers.pop(SEED_HEADER, None)
+        headers.pop(RESULT_ID_HEADER, None)
+    return Job(
+        id=job.id,
+        kind=job.kind,
+        queue=job.queue,
+        attempt=job.attempt,
+        max_attempts=job.max_attempts,
+        crashes=job.crashes,
+        created_at=created_at,
+        run_at=created_at if job.run_at == job.created_at else datetime.fromtimestamp(job.run_at, UTC),
+        headers=headers,
+        deadline=deadline,
+        token=job.token,
+        services=services,
+    )
+
+
+class Invoker:
+    """Calls the handlers of one worker."""
+
+    def __init__(self, board: Scoreboard, shared: SharedServices) -> None:
+        self._board = board
+        self._shared = shared
+        self._traces = shared.traces
+        self.hooks = shared.hooks
+        self._loop = asyncio.get_running_loop()
+        self.reuse_check: ProcessReuseCheck | None = None
+        """Set in an isolated process."""
+
+    def create_job(self, run: Run, deadline: float | None) -> Job:
+        """Create the `Job` object for *run*. To save time, call this only if something will use it."""
+        return job_of(run.job, deadline, self._run_services(run, self._shared))
+
+    @cached_property
+    def _run_services(self) -> Callable[[Run, SharedServices], RunServices]:
+        return workflow_engine.run_services()
+
+    def job_of(self, run: Run) -> Job:
+        """Return the `Job` object of *run*, creating one if the handler did not need it."""
+        deadline = run.deadline if run.progress_extension is None else run.progress_extension.max_deadline
+        return run.context or self.create_job(run, None if deadline == math.inf else deadline)
+
+    async def call(self, run: Run, handler: Handler[...]) -> None:
+        """Prepare a run, call its handler, set `run.outcome`, and clean up."""
+        span, in_thread = NO_SPAN, not handler.is_async
+        try:
+            bind(run.log_fields, run)
+            if _ENQUEUE_HOOKS or INHERITED_HEADER in run.job.headers:
+                parent_headers.set(run.job.headers)
+            span = self._traces.begin(run)
+            if run.job.first_origin is not None:
+                run.leave_unless_replayable()
+            if self.hooks.lazy.pending:
+                await self.load_hooks(run, handler, in_thread=in_thread)
+            if ORM_MODULE in sys.modules:
+                frameworks.before(run, in_thread=in_thread)
+            arguments = handler.signature.bind(run.job.payload, run.context, self.hooks.start_values)
+            if self.hooks.middleware and run.context is not None:
+                call = partial(self._call_as_coroutine, run) if in_thread else run.call
+                thread = HandlerThread(self._loop, run.set_awaited_task) if in_thread else None
+                value = await self.hooks.call_with_middleware(run.context, partial(call, handler, arguments), thread)
+            elif in_thread:
+                value = self.call_in_current_thread(run, handler, arguments)
+            else:
+                value = await (handler.fn(**arguments) if run.root is None else run.call(handler, arguments))
+            outcome = run.returned(value)
+        except BaseException as error:
+            thread = HandlerThread(self._loop, run.set_awaited_task) if in_thread else None
+            outcome = await self.failed(run, error, span, thread)
+        self.ended(run, outcome)
+        if span is not NO_SPAN:
+            span.end(outcome)
+        # `root` is the workflow engine's state for this run. `let_go` breaks its reference cycles.
+        if run.root is not None and run.root.let_go():
+            run.context = run.root = None
+        if ORM_MODULE in sys.modules:
+            if in_thread:
+                frameworks.after_sync(run)
+            else:
+                await frameworks.after_async()
+
+    async def _call_as_coroutine(self, run: Run, handler: Handler[...], arguments: dict[str, Any]) -> Any:
+        return self.call_in_current_thread(run, handler, arguments)
+
+    def call_in_current_thread(self, run: Run, handler: Handler[...], arguments: dict[str, Any]) -> Any:
+        """Call a synchronous handler in the current thread, and return its value."""
+        value = run.call(handler, arguments)
+        if value is None:  # the usual case, which needs none of the slow checks below
+            return None
+        reject_generator(handler, value)
+        return self._await_on_loop(run, value) if inspect.isawaitable(value) else value
+
+    def _await_on_loop(self, run: Run, value: Awaitable[Any]) -> Any:
+        """Await *value* on the event loop; the calling thread waits for the result."""
+        result: Future[Any] = Future()
+
+        async def await_value() -> Any:
+            return await value
+
+        def begin() -> None:
+            run.awaited_task = task = self._loop.create_task(await_value())
+            task.add_done_callback(ended)
+            if run.all_stopped:
+                task.cancel()
+
+        def ended(task: asyncio.Task[Any]) -> None:
+            error = asyncio.CancelledError() if task.cancelled() else task.exception()
+            if error is None:
+                result.set_result(task.result())
+            else:
+                result.set_exception(error)
+
+        self._loop.call_soon_threadsafe(begin)  # in a copy of this thread's context, with its log fields and span
+        return result.result()
+
+    def set_unstarted_outcome(self, run: Run) -> None:
+        """Set the outcome of a run whose task was cancelled before `call` started."""
+        self.ended(run, outcome_of_error(run, asyncio.CancelledError()))
+
+    async def report_unstarted_failures(self, runs: Iterable[Run]) -> None:
+        """Call the error hooks for those *runs* that `set_unstarted_outcome` has made failed attempts."""
+        for run in runs:
+            if run.outcome and (failure := failure_of(run, run.outcome, asyncio.CancelledError())) is not None:
+                bind(run.log_fields, run)
+                await self.hooks.call_error_hooks(self.job_of(run), failure)
+
+    # ---- the parts of a call
+
+    async def load_hooks(self, run: Run, handler: Handler[...], *, in_thread: bool) -> None:
+        """Wait for the lazy start hooks that *run* needs. As with a wait for a connection, its timeout is suspended."""
+        if missing := self.hooks.pending_lazy_hooks(handler.signature.provided.values()):
+            with self._shared.time_limits.waiting_for_connection(run):
+                loading = self.hooks.lazy.wait_for_values(missing)
+                if in_thread:
+                    self._await_on_loop(run, loading)
+                else:
+                    await loading
+
+    def begin_span(self, run: Run) -> RunSpan:
+        """Begin the span of *run*, and make it the current one."""
+        return self._traces.begin(run)
+
+    async def failed(
+        self, run: Run, error: BaseException, span: RunSpan, thread: HandlerThread | None = None
+    ) -> Outcome:
+        """Return the outcome of a run that raised *error*, after calling the application's error hooks."""
+        if forks.in_fork:
+            forks.exit_fork(error)
+        if self.reuse_check is not None:
+            self.reuse_check.note_error(error)
+        outcome = outcome_of_error(run, error)
+        if outcome.event in (JobEvent.FAILED, JobEvent.DEAD) and await _lost_program(run, error, thread):
+            outcome = outcome_of_error(run, error)
+        span.raised(error)
+        if self.hooks.error_hooks and (failure := failure_of(run, outcome, error)) is not None:
+            if ORM_MODULE in sys.modules:
+                frameworks.before_error_hooks()
+            if thread is None and (wait_s := self.hooks.max_thread_wait_s):
+                self._shared.time_limits.postpone_kill(run, wait_s)
+            await self.hooks.call_error_hooks(self.job_of(run), failure, thread)
+        return outcome
+
+    def ended(self, run: Run, outcome: Outcome) -> None:
+        """Set the outcome of *run*, and write it to the scoreboard."""
+        if forks.in_fork:
+            forks.exit_fork(None)
+        if self.reuse_check is not None and (run.stop_reason is not None or run.has_step_timed_out):
+            self.reuse_check.note_stop()
+        run.ended = time.monotonic()
+        run.outcome = outcome
+        reason = outcome.sql_reason if outcome.diverged else outcome.reason  # the test saves a call
+        if run.finished and outcome.event != JobEvent.DONE and run.revoked_success is not None:
+            reason = COMMITTED
+        self._board.note_returned(run.entry, outcome.event, outcome.error, outcome.delay, reason)
+
+
+async def _lost_program(run: Run, error: BaseException, thread: HandlerThread | None) -> bool:
+    if thread is None and subprocesses.sigterm_may_follow(run, error):
+        with suppress(asyncio.CancelledError):  # the handler has already finished
+            await asyncio.sleep(subprocesses.SIGNAL_SPREAD_S)
+    return run.stop_if_hit_by_sigterm(error)
+
+
+def reject_generator(handler: Handler[...], value: object) -> None:
+    """Raise TypeError if *value* is the handler's own generator, which means that none of its code has run."""
+    if inspect.isgenerator(value) or inspect.isasyncgen(value):
+        code = value.gi_code if inspect.isgenerator(value) else value.ag_code
+        if code is getattr(inspect.unwrap(handler.fn), "__code__", None):
+            raise TypeError("the handler is a generator, so its code did not run: write it without yield")
+
+
+def failure_of(run: Run, outcome: Outcome, error: BaseException) -> BaseException | None:
+    """The exception to pass to the error hooks for a run that raised *error*, or None if the attempt did not fail."""
+    has_failed = run.finished or (outcome.event in (JobEvent.FAILED, JobEvent.DEAD) and outcome.reason != "retry")
+    if not has_failed or outcome.reason == REJECTED:
+        return None
+    if run.stop_reason == "timeout":
+        timeout_error = TimeoutError((outcome.error or "").partition("\n")[0]).with_traceback(error.__traceback__)
+        timeout_error.__cause__ = error
+        return timeout_error
+    return error if run.stop_reason is None or run.finished else None
+
+
+def outcome_of_error(run: Run, error: BaseException) -> Outcome:
+    """The outcome of a run whose handler raised *error*. If the run was asked to stop, that reason takes precedence."""
+    if run.suspend_outcome is not None and is_wait(error):
+        return run.suspend_outcome
+    if run.stop_reason == "timeout":
+        timeout = effective_timeout(run.job.timeout_s, run.handler, run.job.headers)
+        if run.progress_extension is not None and run.deadline < run.progress_extension.max_deadline:
+            timeout_outcome = Outcome.stalled(run.progress_extension.seconds).with_stack(run.stack)
+        else:
+            timeout_outcome = Outcome.timed_out(timeout or 0.0).with_stack(run.stack)
+        if run.task_rules is not None:  # same outcome as after a kill, so that the failure handler sees the timeout
+            return timeout_outcome
+        return reclassify(run, _apply_handler_rules(run, timeout_outcome, TimeoutError()), TimeoutError())
+    if run.stop_reason == "cancel" and isinstance(error, asyncio.CancelledError):
+        return Outcome.failed(error).with_stack(run.stack)
+    if run.stop_reason == "frozen":
+        return Outcome(JobEvent.SUSPECT, WORKER_FROZEN_ERROR, reason="killed")
+    if run.stop_reason == "recycle":
+        return Outcome(JobEvent.INTERRUPTED, RECYCLED, reason="interrupted")
+    if run.stop_reason == "drain":
+        return Outcome(JobEvent.INTERRUPTED, "interrupted: its worker had to stop", reason="interrupted")
+    if run.stop_reason == "batch":
+        return Outcome(JobEvent.INTERRUPTED, "interrupted: another job of its batch had to stop", reason="interrupted")
+    if isinstance(error, LeaseLost) and any(member.job.id == error.job_id for member in run.batch_runs or (run,)):
+        # The run's transaction was rolled back. If the session has only moved, this worker still holds the job and
+        # releases it. A LeaseLost for some other job, whose `Job` the handler kept, is an ordinary failure.
+        return Outcome(JobEvent.INTERRUPTED, reason="lease_lost")
+    if isinstance(error, PoolExhausted) and error.held_only_by_others and run.job.attempt < run.job.max_attempts:
+        return Outcome(JobEvent.SNOOZED, None, 0.0)  # the job would be repeated anyway, and is not at fault
+    if run.step_calls is None:
+        outcome = reclassify(run, _apply_handler_rules(run, Outcome.from_exception(error), error), error)
+    else:
+        outcome = _workflow_outcome(run, error)
+    if outcome.reason == REJECTED and FOLLOW_UP_SOURCE_JOB_HEADER in json.loads(run.job.headers):
+        return replace(outcome, reason="cancel")  # a compensation that gives up must not go unnoticed
+    return outcome
+
+
+def _workflow_outcome(run: Run, error: BaseException) -> Outcome:
+    """The outcome of a run with steps. *error* may be replayed from a recorded step, and lack some attributes."""
+    from supervisor.workflows.values.stand_ins import NotKept, probing  # already loaded by the run's steps
+
+    with probing():
+        outcome = Outcome.from_exception(error)
+        with suppress(NotKept):
+            outcome = reclassify(run, _apply_handler_rules(run, outcome, error), error)
+    if run.diverged and outcome.reason in ("step", "error", "no_retry"):
+        outcome = replace(outcome, diverged=True)
+    if run.handled_failed_step is None:
+        return outcome
+    if outcome.event != JobEvent.DEAD:
+        return Outcome.raised_after_handled_step(error, run.handled_failed_step, run.job.id)
+    # The other errors have their own remedy, or are the application's message, which is stored as it is.
+    invites_retry = outcome.reason in ("signal", "message", "jobs", "no_retry")
+    return outcome.with_handled_step_note(run.handled_failed_step, run.job.id) if invites_retry else outcome
+
+
+def _apply_handler_rules(run: Run, outcome: Outcome, error: BaseException) -> Outcome:
+    """Apply the handler's `retry_on` rules to *outcome*. Exceptions that specify their own outcome are unaffected."""
+    rules = run.handler.retry_on if run.handler is not None else None
+    return apply_retry_rules(outcome, error, rules, run.job.attempt) if rules else outcome

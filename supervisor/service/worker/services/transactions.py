@@ -1,0 +1,336 @@
+"""The transactions that a handler opens through its `Job`. Each commits together with a final statement of ours.
+
+    job.transaction()        the handler's writes, and the completion of the job
+    batch.transaction()      the handler's writes, and the completion of all jobs in the batch
+    any of these in a step   the handler's writes, and the completion of the step
+
+Always true: if the run has lost its lease, the final statement detects it, and everything is rolled back (LeaseLost).
+Waits for a connection or a statement end at the run's deadline, so the process need not be killed. A wait for one of
+the worker's connections extends that deadline (timeouts.py).
+
+Elsewhere: the pools (db/connections/handler_pools.py); steps (workflows/calls/transaction.py).
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    ExitStack,
+    asynccontextmanager,
+    contextmanager,
+    nullcontext,
+)
+from dataclasses import dataclass, field, replace
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, NoReturn, Protocol
+
+from supervisor.core.adapters.psycopg import async_transaction
+from supervisor.core.db.connections.handler_pools import HandlerPools
+from supervisor.core.db.connections.pool_limits import PoolExhausted
+from supervisor.core.db.queries.last_statement import LastStatement, send_last, send_last_commits, send_last_sync
+from supervisor.core.db.queries.run_ends import Cost, ack_statement, store_rate_costs, store_rate_costs_sync
+from supervisor.core.model.run_services import LibraryTransactionFactory, MarkableTransaction
+from supervisor.errors import LeaseLost
+from supervisor.service.worker.services.timeouts import RunTimeouts
+from supervisor.service.worker.state.run import Run
+
+if TYPE_CHECKING:
+    from supervisor.workflows.calls.steps import WorkerSteps
+    from supervisor.workflows.queries.steps import StepNote
+
+
+class Connections(Protocol):
+    """Where the connections come from: HandlerPools in a worker, the caller's connection in a test."""
+
+    def connection(self) -> AbstractAsyncContextManager[Any]:
+        """Lend a connection to an async handler."""
+        ...
+
+    def sync_connection(self, deadline: float, on_connection: Callable[[Any], None], /) -> AbstractContextManager[Any]:
+        """Lend a connection to a handler in a thread."""
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class LibraryConnections:
+    """Lends the connection of a library such as Django, which begins and ends the transaction itself.
+
+    Attributes:
+        test_connections: In a test, the provider that lends the same connection inside the library's transaction.
+    """
+
+    lend: LibraryTransactionFactory
+    test_connections: Connections | None
+
+    def connection(self) -> NoReturn:
+        """Raise RuntimeError, because these transactions are synchronous."""
+        raise RuntimeError(
+            "this transaction is synchronous: enter it with `with`, and in an async handler do so through sync_to_async"
+        )
+
+    @contextmanager
+    def sync_connection(self, deadline: float, on_connection: Callable[[Any], None]) -> Iterator[Any]:
+        """Lend the connection to the thread that owns it."""
+        if self.test_connections is not None:
+            with self.lend(), self.test_connections.sync_connection(deadline, on_connection) as conn:
+                yield conn
+            return
+        with self.lend() as conn:
+            on_connection(conn)
+            try:
+                yield conn
+            finally:
+                on_connection(None)
+
+
+@dataclass(frozen=True, slots=True)
+class Transactions:
+    """The worker's resources that handler transactions need.
+
+    Attributes:
+        pools: Where connections are borrowed.
+        keep: How much the history keeps of done jobs.
+        session: Returns the worker's current session.
+        step_ended: Called when a transactional step finishes, with its run, its kind, and "done" or "failed".
+        limits: Pauses the timeouts of a run while it waits for a connection.
+    """
+
+    pools: Connections
+    schema: str
+    keep: int
+    session: Callable[[], int]
+    step_ended: Callable[[Run, str, str], None] = lambda *_: None
+    limits: RunTimeouts = field(default_factory=RunTimeouts)
+
+    def with_connection(self, lend: LibraryTransactionFactory | None) -> Transactions:
+        """Return a copy that uses the connection of *lend*, or this object if *lend* is None."""
+        if lend is None:
+            return self
+        return replace(
+            self, pools=LibraryConnections(lend, None if isinstance(self.pools, HandlerPools) else self.pools)
+        )
+
+
+@asynccontextmanager
+async def _in_transaction(connections: Connections) -> AsyncIterator[Any]:
+    async with connections.connection() as conn, async_transaction(conn):
+        yield conn
+
+
+class HandlerTransaction:
+    """A transaction on a pooled connection. After any error, all of it is rolled back."""
+
+    def __init__(self, run: Run, transactions: Transactions) -> None:
+        self._run = run
+        self._transactions = transactions
+        self._conn: Any = None
+        self._block: Any = None
+        self._stack: Any = None
+
+    async def __aenter__(self) -> Any:
+        pools = self._transactions.pools
+        self._block = pools.connection(self._run) if isinstance(pools, HandlerPools) else _in_transaction(pools)
+        try:
+            if self._run.deadline == math.inf:
+                self._conn = await self._block.__aenter__()
+            else:
+                with self._timeouts_paused():
+                    self._conn = await self._block.__aenter__()
+        except PoolExhausted as error:
+            error.held_only_by_others = self._run.conn is None
+            raise
+        self._run.use_connection(self._conn)
+        return self._conn
+
+    def _timeouts_paused(self) -> AbstractContextManager[None]:
+        transactions = self._transactions
+        if self._run.deadline == math.inf or not isinstance(transactions.pools, HandlerPools):
+            return nullcontext()
+        return transactions.limits.waiting_for_connection(self._run)
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> bool | None:
+        accepted = False
+        self._on_block_exit(error is None)
+        try:
+            if error is not None:
+                return bool(await self._block.__aexit__(kind, error, trace))
+            try:
+                transactions = self._transactions
+                statement = self._checked_last_statement()
+                if costs := self._costs():
+                    await store_rate_costs(self._conn, transactions.schema, transactions.session(), costs)
+                accepted = send_last_commits(self._conn)  # assume a commit until the reply arrives
+                accepted = await send_last(self._conn, transactions.schema, statement)
+                if not accepted:
+                    raise LeaseLost(self._run.job.id)
+            except BaseException as commit_error:
+                await self._block.__aexit__(type(commit_error), commit_error, commit_error.__traceback__)
+                raise
+            await self._block.__aexit__(None, None, None)
+            self._on_commit()
+        finally:
+            self._run.use_connection(None)
+            self._on_end(accepted)
+        return None
+
+    def __enter__(self) -> Any:
+        self._stack = ExitStack()
+        try:
+            run, pools = self._run, self._transactions.pools
+            if isinstance(pools, HandlerPools):
+                with self._timeouts_paused():
+                    self._conn = self._stack.enter_context(pools.sync_connection(run.deadline, run.use_connection, run))
+            else:
+                self._conn = self._stack.enter_context(pools.sync_connection(run.deadline, run.use_connection))
+                self._stack.enter_context(self._conn.transaction())
+        except BaseException as error:
+            if isinstance(error, PoolExhausted):
+                error.held_only_by_others = self._run.conn is None
+            if time.monotonic() >= self._run.deadline:
+                self._run.stop("timeout")  # the event loop's own timer is about to do the same
+            self._stack.close()
+            raise
+        return self._conn
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> bool | None:
+        accepted = False
+        self._on_block_exit(error is None)
+        try:
+            with self._stack.pop_all() as stack:
+                if error is not None:
+                    return bool(stack.__exit__(kind, error, trace))
+                transactions = self._transactions
+                statement = self._checked_last_statement()
+                if costs := self._costs():
+                    store_rate_costs_sync(self._conn, transactions.schema, transactions.session(), costs)
+                accepted = send_last_commits(self._conn)  # assume a commit until the reply arrives
+                accepted = send_last_sync(self._conn, transactions.schema, statement)
+                if not accepted:
+                    raise LeaseLost(self._run.job.id)
+            self._on_commit()
+        finally:
+            self._on_end(accepted)
+        return None
+
+    def _checked_last_statement(self) -> LastStatement:
+        if self._run.lost:
+            raise LeaseLost(self._run.job.id)
+        self._run.raise_if_subprocesses_killed()
+        return self._last_statement()
+
+    def _last_statement(self) -> LastStatement:
+        """The last statement. Raise if the transaction must not commit."""
+        raise NotImplementedError
+
+    def _costs(self) -> list[Cost]:
+        """The reported costs to store before the last statement."""
+        return []
+
+    def _on_block_exit(self, succeeded: bool) -> None:
+        """Called when the block exits. *succeeded* is false if it raised."""
+
+    def _on_commit(self) -> None:
+        """Called when the commit is confirmed."""
+
+    def _on_end(self, accepted: bool) -> None:
+        """Called last. *accepted* means that the commit was sent, and no reply has reported a lost lease."""
+
+
+class StepCommit(HandlerTransaction):
+    """A transaction whose last statement stores the step that *note* returns."""
+
+    was_sent = False
+
+    def __init__(self, run: Run, transactions: Transactions, note: Callable[[], StepNote]) -> None:
+        super().__init__(run, transactions)
+        self._make_note = note
+
+    def _last_statement(self) -> LastStatement:
+        self._step_note = self._make_note()
+        return LastStatement("store_steps", self._step_note.parameters(self._transactions.session()), 1)
+
+    def _on_commit(self) -> None:
+        if (step := self._step_note.step).state == "done":
+            self._transactions.step_ended(self._run, step.kind, "done")
+
+    def _on_end(self, accepted: bool) -> None:
+        self.was_sent = accepted
+
+
+class FinishingTransaction(HandlerTransaction, MarkableTransaction):
+    """A transaction whose last statement acknowledges the jobs of *runs*: a single run, or one batch."""
+
+    def __init__(self, runs: Sequence[Run], transactions: Transactions) -> None:
+        super().__init__(runs[0], transactions)
+        self._runs = runs
+
+    @property
+    def _steps(self) -> WorkerSteps | None:
+        root = self._run.root
+        return root.steps if root is not None and root.is_durable else None
+
+    async def __aenter__(self) -> Any:
+        if (steps := self._steps) is not None:
+            await steps.wait_for_other_branches()
+        self._run.finishing_conn = await super().__aenter__()
+        return self._conn
+
+    def __enter__(self) -> Any:
+        if (steps := self._steps) is not None:
+            steps.wait_for_other_branches_sync()
+        self._run.finishing_conn = super().__enter__()
+        return self._conn
+
+    def _last_statement(self) -> LastStatement:
+        if (steps := self._steps) is not None:
+            steps.check_can_finish()
+        for run in self._runs:
+            if run.finished:
+                raise RuntimeError(
+                    f"job {run.job.id} was already finished by an earlier transaction of its handler, so the writes of "
+                    "this one are rolled back. Put all writes into one job.transaction(), or use job.step_transaction "
+                    "for each part"
+                )
+        for run in self._runs:
+            if run.lost:
+                raise LeaseLost(self._run.job.id)
+            if run.is_result_in_doubt and run.returns is not None:  # the database would take this for its owed result
+                raise RuntimeError(
+                    f"an earlier transaction of its handler may have finished job {run.job.id}, because the reply to "
+                    "its commit was lost. The writes of this one are rolled back"
+                )
+        transactions = self._transactions
+        ends = [(run.ack(), *run.result_and_retention()) for run in self._runs]
+        return ack_statement(transactions.session(), ends, self._run.keep_level(transactions.keep))
+
+    def _costs(self) -> list[Cost]:
+        return [(*run.key, run.rate_cost) for run in self._runs if run.rate_cost is not None]
+
+    def _on_block_exit(self, succeeded: bool) -> None:
+        self._run.finishing_conn = None
+        for run in self._runs:
+            run.finishing = succeeded
+
+    def _on_commit(self) -> None:
+        self.mark_committed()
+
+    def mark_committed(self) -> None:
+        """Record that the commit has finished the jobs."""
+        for run in self._runs:
+            run.finished = True
+        if len(self._runs) == 1:
+            self._run.reached_at = 0
+
+    def _on_end(self, accepted: bool) -> None:
+        for run in self._runs:
+            run.finishing = False
+            run.must_store_result &= run.finished
+            run.is_result_in_doubt = (accepted or run.is_result_in_doubt) and not run.finished

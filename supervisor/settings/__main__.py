@@ -1,9 +1,0 @@
-"""Writes docs/reference/settings.md."""
-
-from pathlib import Path
-
-from supervisor.settings import document
-
-target = Path(__file__).resolve().parents[2] / "docs" / "reference/settings.md"
-target.write_text(document(), encoding="utf-8")
-print(f"wrote {target}")

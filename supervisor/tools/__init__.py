@@ -1,0 +1,1 @@
+"""The command line, and the diagnostics and trials behind its commands."""

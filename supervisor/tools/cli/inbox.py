@@ -1,0 +1,129 @@
+"""`supervisor inbox replay`: turn events that a consumer has parked into jobs."""
+
+from __future__ import annotations
+
+import os
+from collections import Counter
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from supervisor.core.runtime import exit_codes
+from supervisor.tools.cli.database_options import DatabaseOptions, with_database_options
+from supervisor.tools.cli.error_report import print_notice, usage_error
+from supervisor.tools.cli.options import DryRun, Json, Yes
+from supervisor.tools.cli.outbox import All, Ids
+
+if TYPE_CHECKING:
+    from supervisor.core.settings import Settings
+
+_MAX_SHOWN = 20
+_EVENTS_PER_NOTICE = 1000
+
+
+@dataclass
+class _Report:
+    topics: Counter[str] = field(default_factory=Counter)
+    out_of_order: int = 0
+    still_parked: int = 0
+    problems: dict[int, str] = field(default_factory=dict)
+    missing: list[int] = field(default_factory=list)
+
+
+@with_database_options
+def replay(
+    db: DatabaseOptions,
+    ids: Ids = None,
+    every: All = False,
+    topic: Annotated[str | None, typer.Option(help="Only events that arrived with this topic.")] = None,
+    yes: Yes = False,
+    dry_run: DryRun = False,
+    as_json: Json = False,
+) -> None:
+    """Enqueue the jobs of events that a consumer has parked, oldest first.
+
+    Run this with the consumer's SUPERVISOR_CONSUME* variables, which give its name and the kinds. The broker is not
+    contacted. An event that still cannot become a job stays parked, and the command then exits with 1.
+    """
+    import asyncio
+
+    from supervisor.core.db.configured_database import database
+    from supervisor.core.db.queries.operator import translate_database_errors
+    from supervisor.errors import SettingsInvalid
+    from supervisor.tools.cli import output
+
+    if every == bool(ids) or (topic is not None and not every):
+        raise usage_error("[ID]...", "or --all is required, but not both; --topic needs --all")
+    # The settings accept topics only together with a broker, which this command does not contact.
+    settings = db.load_settings(consume_url="unused://") if os.environ.get("SUPERVISOR_CONSUME") else db.load_settings()
+    if not settings.consume:
+        raise SettingsInvalid(["SUPERVISOR_CONSUME is not set: run this command with the settings of the consumer"])
+    # `connect` checks the database as for every command.
+    with db.connect(), database(settings) as url, translate_database_errors(db.schema):
+        run = partial(_replay, settings, url, frozenset(ids or ()), topic)
+        if every and not yes and not dry_run:
+            typer.echo(
+                output.clean(_summary(asyncio.run(run(dry_run=True)), settings.consumer, dry_run=True)), err=True
+            )
+            typer.confirm("Replay them?", abort=True, err=True)
+        report = asyncio.run(run(dry_run=dry_run))
+    if as_json:
+        output.print_json({"consumer": settings.consumer, "replayed": report.topics.total(), **vars(report)})
+    else:
+        lines = [
+            _summary(report, settings.consumer, dry_run=dry_run),
+            *(f"  {name}: {count:,}" for name, count in report.topics.most_common(_MAX_SHOWN)),
+            *(f"  event {parked_id} stays parked: {problem}" for parked_id, problem in report.problems.items()),
+            *(f"  event {parked_id} is not parked under this name" for parked_id in report.missing),
+        ]
+        for line in lines:
+            output.console().print(output.clean(line), markup=False, soft_wrap=True)
+    if report.missing or (report.still_parked and not dry_run):
+        raise typer.Exit(exit_codes.FAILED)
+
+
+async def _replay(settings: Settings, url: str, ids: frozenset[int], topic: str | None, *, dry_run: bool) -> _Report:
+    from supervisor.core.db.connections.link import Link
+    from supervisor.outbox.event_jobs import EventJobs
+    from supervisor.outbox.parked_events import ParkedEvents
+
+    parked = ParkedEvents(
+        settings.schema_, settings.consumer, EventJobs(settings.consume, in_order=settings.consume_in_order)
+    )
+    link = Link(
+        url,
+        name="pg-supervisor inbox",
+        statement_timeout_s=settings.statement_timeout_s,
+        connect_timeout_s=settings.connect_timeout_s,
+    )
+    report, missing = _Report(), set(ids)
+    try:
+        async for entry in parked.entries(link):
+            if (ids and entry.id not in ids) or topic not in (None, entry.topic):
+                continue
+            result = await link.call(partial(parked.replay, parked_id=entry.id, keep_order=False, dry_run=dry_run))
+            if result is None:
+                continue
+            missing.discard(entry.id)
+            if result.problem:
+                report.still_parked += 1
+                if len(report.problems) < _MAX_SHOWN:
+                    report.problems[entry.id] = result.problem
+            else:
+                report.topics[entry.topic] += 1
+                report.out_of_order += result.is_out_of_order
+            if (count := report.topics.total() + report.still_parked) % _EVENTS_PER_NOTICE == 0:
+                print_notice(f"{count:,} events {'checked' if dry_run else 'handled'} so far")
+    finally:
+        await link.close()
+    report.missing = sorted(missing)
+    return report
+
+
+def _summary(report: _Report, consumer: str, *, dry_run: bool) -> str:
+    text = f"consumer {consumer}: {report.topics.total():,} {'would be ' if dry_run else ''}replayed"
+    if report.out_of_order:
+        text += f", of which {report.out_of_order:,} may run after later events with the same key"
+    return f"{text}; {report.still_parked:,} still parked" if report.still_parked else text

@@ -1,0 +1,89 @@
+"""`supervisor needs list`, `close` and `open`: what jobs lack while a provider is unavailable (docs/retries.md)."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from supervisor.tools.cli.database_options import DatabaseOptions, with_database_options
+from supervisor.tools.cli.options import AuthorOption, DryRun, Json, user_name
+
+NeedArgument = Annotated[
+    str, typer.Argument(metavar="NAME", help="The dependency, as named in needs=.", show_default=False)
+]
+
+
+@with_database_options
+def list_(db: DatabaseOptions, as_json: Json = False) -> None:
+    """List the dependencies that are unavailable or have recently failed. All others are available."""
+    from supervisor.core.features.needs.api import needs
+    from supervisor.tools.cli import output
+
+    with db.connect() as conn:
+        dependencies = needs(conn, schema=db.schema)
+    if as_json:
+        output.print_json({"needs": [need._asdict() for need in dependencies]})
+        return
+    out = output.console()
+    if not dependencies:
+        out.print("no dependency is unavailable", style="dim")
+        return
+    table = output.table("", ("needs", "state", "since", "jobs wait", "why"), right=("jobs wait",), fold=("why",))
+    for need in dependencies:
+        reason = f"closed by {need.closed_by}" if need.closed_by else need.error
+        table.add_row(
+            output.cell(need.name, "bold"),
+            output.cell(need.state, "red" if need.state == "closed" else "yellow"),
+            output.ago(need.since),
+            output.count(need.waiting),
+            output.cell(reason),
+        )
+    out.print(table)
+
+
+@with_database_options
+def close(
+    db: DatabaseOptions,
+    name: NeedArgument,
+    for_: Annotated[
+        str,
+        typer.Option(
+            "--for", metavar="TIME", help="Duration, such as 30m, 2h or 3d. After that, jobs probe the dependency."
+        ),
+    ] = "1h",
+    by: AuthorOption = None,
+    dry_run: DryRun = False,
+    as_json: Json = False,
+) -> None:
+    """Mark a dependency as unavailable, so that the jobs that use it wait. Running jobs are not interrupted."""
+    from supervisor.core.features.needs.api import MAX_CLOSED_S, close_need
+    from supervisor.tools.cli import output
+    from supervisor.tools.cli.selection import parse_duration
+
+    for_s = parse_duration("--for", for_, MAX_CLOSED_S)
+    with db.connect(dry_run=dry_run) as conn:
+        changed = close_need(conn, name, for_=for_s, by=by or user_name(), schema=db.schema)
+    if as_json:
+        output.print_json({"need": name, "state": "closed", "changed": changed})
+    else:
+        text = f"{output.clean(name)} {'is' if changed else 'was closed already, and is'} closed for {for_}"
+        output.console().print(text, style="green" if changed else "yellow", markup=False)
+
+
+@with_database_options
+def open_(db: DatabaseOptions, name: NeedArgument, dry_run: DryRun = False, as_json: Json = False) -> None:
+    """Mark a dependency as available, so that the jobs that use it run.
+
+    If the jobs find that the dependency is still down, it is marked as unavailable again.
+    """
+    from supervisor.core.features.needs.api import open_need
+    from supervisor.tools.cli import output
+
+    with db.connect(dry_run=dry_run) as conn:
+        changed = open_need(conn, name, schema=db.schema)
+    if as_json:
+        output.print_json({"need": name, "state": "open", "changed": changed})
+    else:
+        text = f"{output.clean(name)} {'is open' if changed else 'was not closed'}"
+        output.console().print(text, style="green" if changed else "yellow", markup=False)

@@ -1,0 +1,411 @@
+"""The step API behind `Job`: steps, waits and idempotency keys. model/job.py documents it for users.
+
+Always true:
+* Whatever a call returns or raises has been recorded first. A value has also been decoded again, so the first run sees
+  exactly what a replay will see.
+* A handler sees no error that an uninterrupted run would not see, except InvalidStep and InDoubt. These fail the job
+  even if the handler catches them.
+
+Elsewhere: the scheduling of calls (branches/conductor.py); transactions (transaction.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import json
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from datetime import MAXYEAR, MINYEAR, UTC, datetime, timedelta
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Any, Final, NoReturn
+
+from supervisor.core.client.inheriting import with_inherited_headers
+from supervisor.core.model.backoff import Backoff, BackoffFunction
+from supervisor.core.model.items import Item
+from supervisor.core.model.job_options import MAX_DELAY_S, Seconds, check_int, check_seconds, check_timeout
+from supervisor.core.model.losses import PLAIN_DATA_HINT
+from supervisor.core.model.new_job import MAX_ATTEMPTS_LIMIT, NewJob
+from supervisor.core.model.options import MAX_TIMEOUT_S
+from supervisor.core.model.payload import check_key
+from supervisor.core.model.return_values import Unstorable
+from supervisor.core.model.steps import (
+    MAX_SIGNALS,
+    MAX_STEP_NAME_BYTES,
+    Afresh,
+    Signal,
+    StepName,
+    Waiting,
+    inside_step,
+)
+from supervisor.core.runtime.encryption import unseal
+from supervisor.errors import InvalidStep, JobsFailed, MessageTimeout, SignalTimeout, StepTimeout, SupervisorError
+from supervisor.workflows.calls import gather, undo
+from supervisor.workflows.calls.branching import Branching
+from supervisor.workflows.calls.chance import NOW_STEP_NAME, TimeAndRandom
+from supervisor.workflows.calls.library_errors import ErrorTranslations, failed_in_a_row, translate_library_error
+from supervisor.workflows.calls.step import StepFunction
+from supervisor.workflows.calls.stream import StreamPart
+from supervisor.workflows.journal.arguments import digest_of_data
+from supervisor.workflows.journal.call import Call, Procedure, label_of
+from supervisor.workflows.journal.child_jobs import set_job_digests
+from supervisor.workflows.journal.origin import positions_in
+from supervisor.workflows.journal.wordings import message_varies_by_release
+from supervisor.workflows.values.forms import ANYTHING, advice_for_uncallable, form_of
+from supervisor.workflows.values.mocks import wrap_mock
+
+if TYPE_CHECKING:
+    from supervisor.core.model.child_job import ChildRecord
+    from supervisor.core.model.ended import EndedStep, RecordedWork
+    from supervisor.workflows.calls.lost_calls import LostCalls
+
+_POLL_S: Final = 0.002
+
+
+class WorkerSteps(Branching, TimeAndRandom):
+    """The steps of one run."""
+
+    error_translations: ErrorTranslations = ()
+    final_error_translations: ErrorTranslations = ()
+    """These apply even if the next attempt would repeat the failed step."""
+    _compensated_steps: frozenset[str] = frozenset()
+    _lost_calls: LostCalls | None = None
+
+    # ---- what a handler calls
+
+    def step(
+        self,
+        name: str,
+        function: Callable[..., Any],
+        args: tuple[Any, ...],
+        find: Callable[..., Any] | None,
+        attempts: int,
+        backoff: Backoff | BackoffFunction | None,
+        find_after: Seconds,
+        timeout: Seconds | None,
+        item: Item | None = None,
+        *,
+        kind: str = "step",
+        prepare: Callable[[Call], Callable[[], Awaitable[None]]] | None = None,
+    ) -> Any:
+        """Run *function* once, or return its recorded outcome. *prepare* returns `StepFunction.before_attempts`."""
+        if not callable(function):
+            self.refuse(name, advice_for_uncallable(function, name))
+        if type(attempts) is not int or attempts != 1:
+            self._checked(name, check_int, "attempts", attempts, 1, MAX_ATTEMPTS_LIMIT)
+        try:
+            mocked = self.host.steps.in_test and wrap_mock(function, name, in_workflow=self.in_workflow)
+            step_function, codec = mocked or (function, form_of(function))
+        except Unstorable as error:
+            self.refuse(name, f"{error}. {PLAIN_DATA_HINT}")
+        limit_s = None if timeout is None else self._checked(name, check_timeout, "timeout", timeout, MAX_TIMEOUT_S)
+        call = self.new_call(name, kind, args, function, item)
+        handler = self.run.handler
+        has_failure_handler = handler is not None and handler.when_dead is not None
+        if handler is not None and handler.compensations:
+            call.compensation = next(filter(None, map(handler.compensations.get, self._keys.names_of(name))), None)
+            if call.compensation is not None:
+                self._compensated_steps |= {name}
+        if self.in_workflow and isinstance(function, partial):
+            call.bound_args = function.args, function.keywords
+            call.bound_args_digest = digest_of_data(self.run.job.id, call.bound_args, call.key)
+        call.records_start = find is not None or (has_failure_handler and kind == "step")
+        if find is not None:
+            call.find_after = self._checked(name, check_seconds, "find_after", find_after, MAX_DELAY_S, allow_zero=True)
+        if limit_s == 0:  # only a recorded or found result counts
+            step_function = partial(_time_out, call)
+            attempts = 1
+            limit_s = None
+        before_attempts = None if prepare is None else prepare(call)
+        return StepFunction(
+            self, call, codec, step_function, args, find, attempts, backoff, limit_s, before_attempts
+        ).execute()
+
+    def undo(self, finished: EndedStep, as_step: Callable[[str], Any]) -> Any:
+        """Compensate a step of the job for which this failure handler runs."""
+        return undo.undo(self, finished, as_step)
+
+    def note_reversal(self, name: str, work: str | None, item: str | None = None) -> None:
+        """Derive the key of the upcoming step *name* from the *work* of the failed job that it reverses."""
+        self._keys.note_reversal(name, item, work)
+
+    @cached_property
+    def recorded_work(self) -> RecordedWork:
+        """The work of the job for which this failure handler runs."""
+        return undo.recorded_work(self)
+
+    def outcome_of_child(self, job_id: int) -> Any:
+        """Read a child job of the workflow that is being compensated, as a step. Return the data of an `EndedJob`."""
+        return undo.outcome_of_child(self, job_id)
+
+    def ended_data(self) -> dict[str, Any]:
+        """Return the argument of this compensation job, with the fields that `Ended` lacks."""
+        return undo.ended_data(self)
+
+    def lost_calls(self) -> LostCalls:
+        """Return what runs this compensation job's steps for calls without a result."""
+        if self._lost_calls is None:
+            from supervisor.workflows.calls.lost_calls import LostCalls  # few jobs get here
+
+            self._lost_calls = LostCalls(self)
+        return self._lost_calls
+
+    def key_of_child(self, job_id: int, record: ChildRecord, name: str, item: int | str | None, number: int) -> str:
+        """Return an idempotency key of a child job of the workflow that is being compensated."""
+        return undo.key_of_child(self, job_id, record, name, item, number)
+
+    def refuse_block(self, name: str) -> NoReturn:
+        """Reject `step_transaction` without a function: a replay could only guess what else a block did."""
+        self.refuse(
+            name,
+            "step_transaction cannot be used as a `with` block. Pass a function: "
+            f"job.step_transaction({name!r}, function, *args)",
+        )
+
+    def sleep(self, name: str, duration: Seconds, item: Item | None = None) -> Any:
+        """Wait for *duration*."""
+        for_s = self._checked(name, check_timeout, "duration", duration, MAX_DELAY_S)
+        call = self.new_call(name, "sleep", item=item)
+        call.for_s = for_s
+        return self.execute(call, self._wait(call))
+
+    def sleep_until(self, name: str, when: datetime, item: Item | None = None) -> Any:
+        """Wait until *when*."""
+        offset = getattr(when, "utcoffset", None)
+        if offset is None or offset() is None:
+            self.refuse(name, "the time must be a datetime with a time zone, such as datetime.now(UTC)")
+        call = self.new_call(name, "sleep", item=item)
+        # PostgreSQL refuses an offset of 16 hours or more. In the first and the last year, UTC may be out of range.
+        call.until = when.astimezone(UTC) if MINYEAR < when.year < MAXYEAR else when
+        return self.execute(call, self._wait(call))
+
+    def wait_for(self, signal: str, timeout: Seconds | None, item: Item | None = None) -> Any:
+        """Wait for *signal*, and return its value."""
+        [call] = self._signal_calls([signal], timeout, item)
+        return self.execute(call, self._wait(call))
+
+    def wait_for_first(self, signals: Sequence[str], timeout: Seconds | None, item: Item | None = None) -> Any:
+        """Wait for the first of *signals*, and return its name and value."""
+        names = [] if isinstance(signals, str | bytes) else list(signals)
+        if not 0 < len(names) <= MAX_SIGNALS:
+            self.refuse("wait_for_first", f"pass a list of 1 to {MAX_SIGNALS} signal names")
+        calls = self._signal_calls(names, timeout, item)
+        return self.execute(calls[0], self._wait_for_first(calls))
+
+    def _signal_calls(self, names: list[str], timeout: Seconds | None, item: Item | None) -> list[Call]:
+        for_s = None if timeout is None else self._checked(names[0], check_timeout, "timeout", timeout, MAX_DELAY_S)
+        calls = [self.new_call(name, "signal", item=item) for name in names]
+        for call in calls:
+            call.signal, call.racing_waits = call.name, calls
+        calls[0].for_s = for_s
+        return calls
+
+    def receive(self, topic: str, timeout: Seconds | None, item: Item | None = None) -> Any:
+        """Receive the next message on *topic*, and return its value."""
+        call = self.new_call(topic, "message", item=item)
+        if timeout is not None:
+            call.for_s = self._checked(topic, check_timeout, "timeout", timeout, MAX_DELAY_S)
+        return self.execute(call, self._wait(call))
+
+    def receive_until(self, topic: str, condition: Any, timeout: Seconds | None, item: Item | None) -> Any:
+        """Receive messages on *topic* until *condition* is true of their values, and return the values."""
+        if not callable(condition) or inspect.iscoroutinefunction(condition):
+            self.refuse(topic, "the condition must be a synchronous function that takes the list of messages")
+        for_s = None if timeout is None else self._checked(topic, check_timeout, "timeout", timeout, MAX_DELAY_S)
+        start = self.new_call(NOW_STEP_NAME, "branch", item=item)
+        return self.execute(start, self._receive_until(start, topic, condition, for_s))
+
+    def gather(self, name: str, jobs: Sequence[NewJob], item: Item | None = None) -> Any:
+        """Run *jobs* as child jobs, and return their results."""
+        jobs = list(jobs)
+        try:
+            gather.check(self.run, name, jobs)
+        except InvalidStep as error:
+            self.refuse(name, error.reason)
+        jobs = list(self._checked(name, with_inherited_headers, jobs, self.run.job.headers))
+        call = self.new_call(name, "jobs", item=item)
+        call.jobs = jobs
+        set_job_digests(call, self.run.job.id)
+        if (handler := self.run.handler) is not None and handler.compensations:
+            from supervisor.core.model.sources import fixed_step_names
+
+            steps_only = fixed_step_names(handler.written) | self._compensated_steps  # as `names_of_steps` in SQL
+            names = (step_name for step_name in self._keys.names_of(name) if step_name not in steps_only)
+            call.compensation = next(filter(None, map(handler.compensations.get, names)), None)
+        return self.execute(call, self._gather(call))
+
+    def restart(self, arguments: Mapping[str, object]) -> NoReturn:
+        """Exit the handler. The job then discards its steps, and starts again with *arguments*."""
+        self._check_step_allowed("restart")
+        assert self.run.handler is not None
+        self.restart_payload = self._checked("restart", self.run.handler.from_payload, arguments).sealed().payload_json
+        raise Afresh
+
+    def stream(self, name: str) -> StreamPart:
+        """Return the writer for the stream *name* in the current step attempt."""
+        call = inside_step.get()
+        if not isinstance(call, Call) or call.kind != "step" or call.branch.tree is not self._tree:
+            remedy = (
+                "call job.stream() in the function of a job.step, so that a replay knows which chunks were already "
+                "written"
+            )
+            self.refuse(f"stream {str(name)[:100]}", remedy)
+        self._checked(call.label, check_key, "the name of a stream", name, MAX_STEP_NAME_BYTES)
+        return self.conductor.notes.get_or_create_streams().writer(call, name, self.refuse)
+
+    def version(self) -> int:
+        """Return the version of the handler that started the job."""
+        assert self.run.handler is not None
+        handler_version = self.run.handler.version or 1
+        if handler_version > 1 and not self.conductor.loaded:
+            self.refuse("version", "job.version was read before the handler started. Read it inside the handler")
+        return self.conductor.begun_by or handler_version
+
+    # ---- for libraries that run steps
+
+    async def retract_stream_output(self, step: StepName) -> None:
+        """Retract the stream output of a recorded step. Idempotent."""
+        streams = self.conductor.notes.get_or_create_streams()
+        streams.retract_output(step.name, step.number)
+        try:
+            await streams.flush()
+        except SupervisorError as error:  # the library would never see this error without the engine
+            self.conductor.halt(error)
+
+    def calls_to_forget(self, retried: list[Call]) -> list[Call]:
+        """Return the calls of a library that have failed in a row."""
+        return failed_in_a_row(self.conductor, [call for call in retried if call.only_asks and call.delivered])
+
+    def explained(self, error: BaseException, *, by_handler: bool) -> BaseException:
+        """Return the exception that the run fails with, which may be a library's verdict on *error*."""
+        error = super().explained(error, by_handler=by_handler)
+        for library_error, final_verdict in self.final_error_translations:
+            if by_handler and library_error is error:
+                final_verdict.__cause__, self.run.diverged = error, True
+                return final_verdict
+        if (
+            not (self.error_translations and by_handler)
+            or (verdict := translate_library_error(error, self.error_translations, self.conductor)) is error
+        ):
+            return error
+        if self.run.diverged and self.in_workflow:  # a Cancel would start the compensations
+            reason = (
+                "the replay fails at a point that an earlier run has passed. Was the agent changed? Or has a validator "
+                f"changed its verdict? {error}"
+            )
+            verdict = InvalidStep(self.run.job.kind, "run_agent", reason)
+        self.run.diverged |= isinstance(verdict, InvalidStep)
+        return verdict
+
+    # ---- finishing the job in the handler's own transaction
+
+    async def wait_for_other_branches(self) -> None:
+        """Wait until no other branch is running a step or is about to start one."""
+        while self._other_branches_are_busy() and self.conductor.halted is None:  # noqa: ASYNC110 - they may be in threads
+            await asyncio.sleep(_POLL_S)
+
+    def wait_for_other_branches_sync(self) -> None:
+        """Do what `wait_for_other_branches` does, in a thread."""
+        if not self._tree.alone and not self.is_on_loop():
+            self.conductor.finish(self.wait_for_other_branches())
+
+    def _other_branches_are_busy(self) -> bool:
+        conductor = self.conductor
+        if conductor.running or conductor.pending.fresh:
+            return True
+        pending = conductor.pending
+        has_pending_steps = any(
+            call.is_action for call in (*pending.awaiting_lookup, *pending.loose, *pending.ready, *pending.ended)
+        )
+        return has_pending_steps and not (conductor.loaded and conductor.journal.wanted)
+
+    def check_can_finish(self) -> None:
+        """Raise unless the job is allowed to finish now."""
+        conductor = self.conductor
+        if conductor.halted is not None and self.run.stop_reason is None:
+            raise asyncio.CancelledError if self.is_on_loop() and not self._tree.alone else Waiting
+        if (missing_await := self.unawaited.error(at_the_end=True)) is not None:
+            self.refuse(missing_await.step, missing_await.reason)
+        self._check_branches_ended()
+        if not conductor.loaded:
+            return
+        unfinished = next(iter([*conductor.running, *conductor.waits.paused]), None)
+        if unfinished is not None and unfinished is not inside_step.get():
+            self.refuse(
+                unfinished.label,
+                "job.transaction() would finish the job while this step is still in progress. Wait for the step first",
+            )
+        left_out = conductor.journal.first_unreached_step()
+        if left_out is not None:
+            self.refuse(
+                label_of(left_out),
+                "the job recorded this step, but the replay reached job.transaction() without calling it. Keep the "
+                "step for jobs that are in progress",
+            )
+
+    # ---- the procedures
+
+    def _wait(self, call: Call) -> Procedure:
+        yield from self.ask(call)
+        return self._outcome(call)
+
+    def _receive_until(
+        self, start: Call, topic: str, condition: Callable[[list[Any]], object], for_s: float | None
+    ) -> Procedure:
+        deadline = None if for_s is None else (yield from self._time(start)) + timedelta(seconds=for_s)
+        received: list[Any] = []
+        while not condition(received[:]):
+            call = self.new_call(topic, "message", item=start.item)
+            call.receiver, call.until, call.for_s = start.receiver, deadline, for_s
+            try:
+                received.append((yield from self._wait(call)))
+            except MessageTimeout as timeout_error:
+                timeout_error.received = received
+                raise
+            if for_s is not None and "retried" in (identity := call.stored.identity or {}):
+                deadline = datetime.fromtimestamp(identity["at"] + for_s, UTC)
+        return received
+
+    def _wait_for_first(self, calls: list[Call]) -> Procedure:
+        for call in calls:
+            call.receiver = calls[0].receiver
+        first = yield self.conductor.ask(*calls)
+        return Signal(first.name, self._outcome(first))
+
+    def _outcome(self, call: Call) -> Any:
+        if call.stored.state == "failed":
+            names = " or ".join(rival.name for rival in call.racing_waits)
+            call.error = MessageTimeout(call.name) if call.kind == "message" else SignalTimeout(names)
+            raise call.error
+        return ANYTHING.decode(call.stored.value or "null")
+
+    def _gather(self, call: Call) -> Procedure:
+        yield from self.ask(call)
+        step, run = call.stored, self.run
+        try:
+            text = yield gather.inline_results(self.host.steps, run, step.name, step.number, step.value or "")
+        except Exception as error:
+            yield self.conductor.stop_at(call, error)
+        places = positions_in((step.identity or {}).get("jobs", ()), call.job_digests)
+        try:
+            results = gather.decode_results(run, call.label, step.state, text, self.host.handlers)
+            if call.compensation is not None and self.host.steps.in_test:
+                for _, result in json.loads(text):
+                    call.compensation.bind(None, json.loads(unseal(run.job.payload)), result, call.item)
+            return results if places is None else [results[place] for place in places]
+        except InvalidStep as error:
+            yield self.conductor.stop_at(call, error)
+        except Exception as error:
+            call.error = error
+            if isinstance(error, JobsFailed) and call.compensation is not None:
+                error._is_compensated = True
+            if places is not None and isinstance(error, JobsFailed):
+                error.results = {
+                    index: error.results[place] for index, place in enumerate(places) if place in error.results
+                }
+            if message_varies_by_release(error):
+                self.conductor.journal.has_release_dependent_error = True
+            raise
+
+
+def _time_out(call: Call, *args: object) -> NoReturn:
+    raise StepTimeout(call.label, 0.0)

@@ -1,0 +1,136 @@
+"""Defines which step arguments a replay compares with the recorded call.
+
+Always true: only data is compared. Any other object, such as a client, may differ, and none of its code is run.
+
+A digest covers every field of a dataclass, and is the same in all releases. A step also records its `Fields`, so that
+a deploy or a rollback can add or remove a field that has a default.
+
+Elsewhere: the fields of our own models (own_fields.py).
+"""
+
+from collections.abc import Callable
+from dataclasses import MISSING
+from datetime import date, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from pathlib import PurePath
+from typing import Any, Final, TypeAlias
+from uuid import UUID
+
+from pydantic import BaseModel
+
+from supervisor.core.model.job import Job
+from supervisor.core.model.new_job import NewJob
+from supervisor.workflows.journal.origin import part_of
+from supervisor.workflows.journal.own_fields import DIGESTED_FIELDS, OwnFields, digested_headers
+
+_PLAIN_TYPES: Final = frozenset({str, int, float, bool, bytes})
+_SCALARS: Final = (str, int, float, bytes, Decimal, UUID, date, time, timedelta, PurePath, Enum)
+_MAX_DEPTH: Final = 8
+_REQUIRED_DATA_KEY: Final = ""
+_NOT_DATA: Final = object()
+
+Fields: TypeAlias = dict[str, str]
+"""A digest for each dataclass field that has a default, by "Class.field", and one for all other data."""
+_Defaults: TypeAlias = dict[str, list[str]]
+
+
+class Digest(str):
+    """A digest that may have been different in release 0.7.0."""
+
+    in_0_7: str | None = None
+
+
+class DigestWithFields(Digest):
+    """The digest of arguments that contain a dataclass field with a default."""
+
+    fields: Fields
+
+
+def digest_of_data(salt: int, args: tuple[Any, ...], key: str | None) -> str:
+    """The digest of the scalars, collections, pydantic models and frozen dataclasses among *args*."""
+    if _PLAIN_TYPES.issuperset(map(type, args)):
+        return f"{part_of(salt, repr(args) if args else '', key)}.."
+    return digest_for_all_releases(lambda own: _digest(salt, args, key, own))
+
+
+def with_job_moved(args: tuple[Any, ...]) -> list[tuple[Any, ...]]:
+    """Return what *args* may have been before `job` was added, moved or removed. It is no data, but has a position."""
+    data = tuple(argument for argument in args if not isinstance(argument, Job))
+    return [data, *((*data[:position], _NOT_DATA, *data[position:]) for position in range(len(data) + 1))]
+
+
+def with_job_keyword_moved(keywords: dict[str, Any]) -> list[dict[str, Any]]:
+    """Do what `with_job_moved` does, for the keyword arguments of a `functools.partial`."""
+    data = {name: value for name, value in keywords.items() if not isinstance(value, Job)}
+    return [data, {"job": _NOT_DATA} | data]
+
+
+def digest_for_all_releases(compute: Callable[[OwnFields], str]) -> str:
+    """Return the digest from *compute*, along with that of release 0.7.0 if it differs."""
+    own = OwnFields()
+    digest = compute(own)
+    if own.differs_in_0_7:
+        own.as_0_7 = True
+        digest = digest if isinstance(digest, Digest) else Digest(digest)
+        digest.in_0_7 = compute(own)
+    return digest
+
+
+def _digest(salt: int, args: tuple[Any, ...], key: str | None, own: OwnFields) -> str:
+    defaults: _Defaults = {}
+    text = f"{part_of(salt, repr(_comparable_data(args, 0, defaults, own, whole=True)), key)}.."
+    if not defaults:
+        return text
+    digest, defaults = DigestWithFields(text), {}
+    digest.fields = {
+        _REQUIRED_DATA_KEY: f"{part_of(salt, repr(_comparable_data(args, 0, defaults, own, whole=False)), key)}.."
+    }
+    digest.fields |= {name: part_of(salt, repr(sorted(values)), key) for name, values in defaults.items()}
+    return digest
+
+
+def as_recorded(digest: str, recorded: str, fields: Fields | None) -> str:
+    """Return *recorded* if *digest* differs from it only by added or removed fields with defaults, or else *digest*."""
+    if isinstance(digest, Digest) and digest.in_0_7 and as_recorded(digest.in_0_7, recorded, fields) == recorded:
+        return recorded
+    old = fields or {_REQUIRED_DATA_KEY: recorded}
+    new = digest.fields if isinstance(digest, DigestWithFields) else {_REQUIRED_DATA_KEY: digest}
+    removed, added = (
+        {name.partition(".")[0] for name in first.keys() - second} for first, second in ((old, new), (new, old))
+    )
+    is_other_class = removed and added and removed.isdisjoint(added)
+    is_same = (removed or added) and not is_other_class and all(old[name] == new[name] for name in old.keys() & new)
+    return recorded if is_same else digest
+
+
+def _comparable_data(value: Any, depth: int, defaults: _Defaults, own: OwnFields, *, whole: bool) -> Any:
+    """Return the data in *value*. Unless *whole*, the fields that have a default are moved into *defaults*."""
+    value_type = type(value)
+    if value_type in _PLAIN_TYPES:
+        return value
+    if issubclass(value_type, _SCALARS):
+        return str(value)
+    if depth > _MAX_DEPTH:
+        return None
+    if issubclass(value_type, tuple) or value_type is list:
+        return tuple([_comparable_data(member, depth + 1, defaults, own, whole=whole) for member in value])
+    if value_type in (set, frozenset, dict):
+        members = list(value.items() if value_type is dict else value)
+        return sorted(repr(_comparable_data(member, depth + 1, defaults, own, whole=whole)) for member in members)
+    if issubclass(value_type, BaseModel):  # only fields that were set: a default, such as the time, may differ per run
+        field_values = {name: vars(value).get(name) for name in value.model_fields_set}
+        if value_type in DIGESTED_FIELDS:
+            field_values = own.select(value_type, field_values)
+        return _comparable_data(field_values, depth, defaults, own, whole=whole)
+    if getattr(getattr(value_type, "__dataclass_params__", None), "frozen", False):
+        field_values = {name: getattr(value, name, None) for name in value_type.__dataclass_fields__}
+        if value_type is NewJob:
+            field_values["headers_json"] = digested_headers(value)
+        for name, field in value_type.__dataclass_fields__.items():
+            if field.default is not MISSING or field.default_factory is not MISSING:
+                values = defaults.setdefault(f"{value_type.__name__}.{name}", [])
+                if not whole:
+                    values.append(repr(_comparable_data(field_values.pop(name), depth + 2, defaults, own, whole=False)))
+        return _comparable_data(field_values, depth, defaults, own, whole=whole)
+    return None

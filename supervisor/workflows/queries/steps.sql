@@ -1,0 +1,39 @@
+-- store_steps: store what running jobs have begun, ended or seen. See workflows/sql/journal.sql.
+--
+-- Params   session. The others are arrays with one entry for each step.
+-- Returns  the positions in the arrays (from 1) that were stored. If one is missing, the run has lost its job.
+select * from {schema}.store_steps(
+    %(session)s, %(ids)s::bigint[], %(claims)s::bigint[], %(names)s::text[], %(numbers)s::integer[], %(places)s::integer[],
+    %(kinds)s::text[], %(states)s::text[], %(vals)s::text[], %(failures)s::integer[], %(errors)s::text[], %(ran_s)s::float8[],
+    %(origins)s::text[], %(seens)s::integer[], %(agains)s::text[], %(pauses_s)s::float8[],
+    %(identities)s::text[], %(items)s::text[])
+
+
+-- journal_of: the steps that jobs have begun, for each job in their order. See workflows/sql/journal.sql.
+--
+-- Params   ids: ascending.
+-- Returns  also a row of the kind `inferred` for each job that a supervisor with inferred replay may have run.
+select id, name, number, place, kind, state, value, failures, origin, seen, again, took_s, left_s, ends, ago_s, last_error, identity
+  from {schema}.read_journals(%(ids)s::bigint[])
+ where state <> '0.2'  -- only release 0.10 reads that row
+ union all
+select x.id, '', 0, 0, 'inferred', '', null, 0, null, null, null, null, null, null, null, null, null
+  from unnest(%(ids)s::bigint[]) as i (id)
+ cross join lateral (select j.id, j.created_at, j.errors from {schema}.job j where j.id = i.id offset 0) x
+  join {schema}.past_release p on p.release = '0.10'
+ where {may_be_inferred}
+
+
+-- await_steps: say in which steps running jobs wait, and learn which waits are over. See workflows/sql/journal.sql.
+--
+-- Returns  no row for a run that has lost its job. Otherwise an empty row, and then one for each wait, in their order.
+select id, ends, value, ago_s, left_s from {schema}.await_steps(
+    %(session)s, %(ids)s::bigint[], %(claims)s::bigint[], %(jobs)s::bigint[],
+    %(names)s::text[], %(numbers)s::integer[], %(places)s::integer[], %(kinds)s::text[],
+    %(origins)s::text[], %(signals)s::text[], %(untils)s::timestamptz[], %(fors_s)s::float8[],
+    %(identities)s::text[], %(items)s::text[])
+ order by nth
+
+
+-- gathered: how jobs have ended. One row per id, in any order. status is null if the record of a job is gone.
+select id, status, value, reason, last_error, attempts from {schema}.await_results(null, %(ids)s::bigint[], 0)

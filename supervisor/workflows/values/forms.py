@@ -1,0 +1,75 @@
+"""Chooses the codec ("form") for a step's result from the return annotation of its function."""
+
+from collections.abc import Callable
+from functools import lru_cache, partial
+from types import FunctionType
+from typing import Any, Final
+
+from supervisor.core.model.annotations import inspect_signature
+from supervisor.core.model.return_values import ReturnCodec
+
+
+def _anything() -> Any: ...
+
+
+ANYTHING: Final = ReturnCodec(_anything)
+"""The codec for plain JSON."""
+
+
+@lru_cache(1024)
+def _cached_form(function: Callable[..., Any]) -> ReturnCodec:
+    return ReturnCodec(function)
+
+
+def form_of(function: Callable[..., Any]) -> ReturnCodec:
+    """Return the codec for the results of *function*. Raises Unstorable."""
+    while type(function) is partial:  # each call has a new one
+        function = function.func
+    try:
+        if "return" not in function.__annotations__:
+            return ANYTHING
+    except AttributeError:
+        pass  # an object that can be called, or a function written in C
+    except NameError:
+        pass  # Python 3.14 evaluates all annotations here. `ReturnCodec` reads only the one that is needed
+    try:
+        return _cached_form(function)
+    except TypeError:  # an object that cannot be hashed
+        return ReturnCodec(function)
+
+
+def _takes_session(function: Callable[..., Any]) -> bool:
+    return "Session" in str([*inspect_signature(function).parameters.values()][:1])
+
+
+_cached_takes_session: Final = lru_cache(1024)(_takes_session)
+
+
+def _is_module_level(function: Callable[..., Any]) -> bool:
+    """Whether *function* is defined outside any function. Others may be new in each job, and refer to its data."""
+    return type(function) is FunctionType and "<locals>" not in function.__code__.co_qualname
+
+
+def advice_for_uncallable(value: object, name: str) -> str:
+    """Return what to write instead of passing *value*, which cannot be called, as the function of a step."""
+    if hasattr(type(value), "aenqueue"):  # a Django task, whichever package has declared it
+        return (
+            "a Django task is not a function. To start it, pass a function that calls task.enqueue(...) inside "
+            f"job_atomic(job). To wait for its result in a workflow, write job.gather({name!r}, [task.new_job(...)])"
+        )
+    return "pass the function and its arguments, without calling it: step(name, function, *args)"
+
+
+def describe_misuse(function: Callable[..., Any], name: str, kind: str) -> str | None:
+    """Return why *function* cannot be a workflow step and what to write instead, or None if it can be."""
+    if getattr(function, "__name__", None) == "<lambda>":
+        return (
+            "a lambda has no return type, so its result could not be restored in a replay. Pass the function itself. "
+            f"For keyword arguments, write job.step({name!r}, functools.partial(function, key=value))"
+        )
+    if kind == "transaction" and (_cached_takes_session if _is_module_level(function) else _takes_session)(function):
+        return (
+            f"step_transaction passes a psycopg connection, not a session. Write job.step({name!r}, function, job), "
+            "and open job_session(job) in the function"
+        )
+    return None

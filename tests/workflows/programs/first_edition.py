@@ -1,0 +1,16 @@
+"""The functions of the handlers."""
+
+from supervisor import Job
+from tests.workflows.programs.start import started
+
+
+async def run_async(
+    job: Job, source: str, trial: str, short_s: float, find_after_s: float | None, round: int = 0, x: int = 0
+) -> int:
+    return await started(job, round, x, source=source, trial=trial, short_s=short_s, find_after_s=find_after_s)
+
+
+def run_plain(
+    job: Job, source: str, trial: str, short_s: float, find_after_s: float | None, round: int = 0, x: int = 0
+) -> int:
+    return started(job, round, x, source=source, trial=trial, short_s=short_s, find_after_s=find_after_s)
