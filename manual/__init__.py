@@ -9,6 +9,6 @@
     site/         builds the site
     words.py      counts the words
 
-Elsewhere: the pages of settings and metrics (supervisor/core/settings/document.py, supervisor/core/metrics/__main__.py); the
+Elsewhere: the pages of settings and metrics (settings/document.py, metrics/__main__.py); the
 tests (tests/manual/).
 """

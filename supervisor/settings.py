@@ -1,4 +1,7 @@
-"""The public import path of the settings. The code is in core/settings/."""
+"""A supervisor's settings, which are read and validated at startup and do not change while it runs.
+
+This is the public import path. The code is in core/settings/.
+"""
 
 from supervisor.core.settings.document import document
 from supervisor.core.settings.environment import variable

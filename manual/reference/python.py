@@ -37,18 +37,18 @@ _WITHOUT_MEMBERS: Final = ("Settings", "AsyncJob", "SyncJob")
 
 #: What public calls take or return, although no public module exports it.
 _TYPES: Final = {
-    "model.connections": "UserConn",
-    "attached.application": "ApplicationService",
-    "control.correction": "Corrected",
-    "control.jobs": "Deleted Rescheduled",
-    "control.reading": "ErrorInfo StepInfo",
-    "control.selection": "JobFilter",
-    "model.bound_handler": "BoundHandler",
-    "model.forecast": "Range",
-    "model.run_services": "JobTransaction",
-    "model.options": "DeclaredOptions EnqueueOptions JobOptions",
-    "features.stacks.model": "Stack StackFrame",
-    "model.streams": "StreamWriter",
+    "core.model.connections": "UserConn",
+    "service.attached.application": "ApplicationService",
+    "core.control.correction": "Corrected",
+    "core.control.jobs": "Deleted Rescheduled",
+    "core.control.reading": "ErrorInfo StepInfo",
+    "core.control.selection": "JobFilter",
+    "core.model.bound_handler": "BoundHandler",
+    "core.model.forecast": "Range",
+    "core.model.run_services": "JobTransaction",
+    "core.model.options": "DeclaredOptions EnqueueOptions JobOptions",
+    "core.features.stacks.model": "Stack StackFrame",
+    "core.model.streams": "StreamWriter",
 }
 #: Members that only this package or a framework uses. The page names them, and says no more.
 _NOT_FOR_PROGRAMS: Final = {
@@ -69,7 +69,9 @@ _NOT_FOR_PROGRAMS: Final = {
     "SupervisorIntegration": "identifier setup_once",
 }
 #: Classes whose attributes are described in another one.
-_DESCRIBED_IN: Final = dict.fromkeys(("DeclaredOptions", "ScheduledOptions", "JobFields"), "model.options.JobOptions")
+_DESCRIBED_IN: Final = dict.fromkeys(
+    ("DeclaredOptions", "ScheduledOptions", "JobFields"), "core.model.options.JobOptions"
+)
 
 
 @cache

@@ -21,6 +21,7 @@ from kombu.utils.encoding import bytes_to_str
 from supervisor.celery import database, internals, store, waits
 from supervisor.celery.redis_client import OWN_CLIENT_HINT
 from supervisor.core.db.connections.link import is_outage
+from supervisor.core.model.stored_names import real_name, stored_name
 from supervisor.errors import DatabaseUnavailable
 
 _MIN_CHORD_TTL_S: Final = 90 * 86_400.0
@@ -198,6 +199,14 @@ class Backend(KeyValueStoreBackend):
 
         database.run_atomically(count)
 
+    def prepare_exception(self, exc: BaseException, serializer: str | None = None) -> Any:
+        """The form in which a task's error is stored."""
+        return _with_module(super().prepare_exception(exc, serializer), stored_name)
+
+    def exception_to_python(self, exc: Any) -> Any:
+        """The inverse of `prepare_exception`."""
+        return super().exception_to_python(_with_module(exc, real_name))
+
     def _chord_arguments(self, group_id: str) -> dict[str, Any]:
         keep_s = max(self.expires, _MIN_CHORD_TTL_S) if self.expires else None
         return {"key": self.get_key_for_chord(group_id).decode(), "keep_s": keep_s}
@@ -223,3 +232,8 @@ class Backend(KeyValueStoreBackend):
             self.chord_error_from_stack(body, exceptions.ChordError(f"Callback error: {error!r}"))
         else:
             store.delete(key)
+
+
+def _with_module(error: Any, rename: Callable[[str], str]) -> Any:
+    module = error.get("exc_module") if isinstance(error, dict) else None
+    return {**error, "exc_module": rename(module)} if module else error

@@ -13,6 +13,7 @@ import asyncio
 from dataclasses import dataclass
 from typing import Any, Final
 
+from supervisor import rehearsal
 from supervisor.core.control.canary import POLL_INTERVAL_S, Canary
 from supervisor.core.control.job_commands import RetryJobs
 from supervisor.core.control.paging import BatchCursor
@@ -22,7 +23,6 @@ from supervisor.core.settings import Settings
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.errors import SupervisorError
-from supervisor.tools import rehearsal
 
 REHEARSAL_SAMPLE_SIZE: Final = 20
 _CANARY_SHARE: Final = 0.01

@@ -33,6 +33,7 @@ from supervisor import errors
 from supervisor.core.model.outcome import CLASS_PREFIX, RECEIVER_FAILED_NOTE, TIMEOUT_PREFIX, TRACEBACK_HEADER
 from supervisor.core.model.result_ids import ResultId
 from supervisor.core.model.steps import WAIT_STEP_KINDS
+from supervisor.core.model.stored_names import real_name
 from supervisor.core.patches.django_internals import set_return_value
 from supervisor.core.runtime.tracebacks import KEPT_START_CHARS
 from supervisor.django import result_class
@@ -212,7 +213,7 @@ def _class_path(name: str, head: str) -> str:
     """The import path of an error's class. A failure without an exception, such as a crash, is a RuntimeError."""
     match = _CLASS.search(head)
     if match:
-        return match[1]
+        return real_name(match[1])
     if name == "InvalidResult":  # Django raises this for a value without a JSON form
         return "builtins.TypeError"
     if name == TIMEOUT_PREFIX.removesuffix(":"):

@@ -190,7 +190,7 @@ def test_without_a_provider_nothing_is_carried(db: Database) -> None:
 
 
 def test_a_producer_that_does_not_trace_does_not_import_opentelemetry() -> None:
-    code = "import supervisor, supervisor.core.client, sys; print([m for m in sys.modules if m.startswith('opentelemetry')])"
+    code = "import supervisor, supervisor.core.client, sys; print([m for m in sys.modules if 'opentelemetry' in m])"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert done.stdout.strip() == "[]"
 

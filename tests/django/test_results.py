@@ -10,10 +10,11 @@ import pytest
 from asgiref.sync import async_to_sync
 from django.db import transaction
 from django.utils import timezone
+from django.utils.module_loading import import_string
 from psycopg.conninfo import conninfo_to_dict
 
 import supervisor.django.handlers  # noqa: F401  # as a worker does
-from supervisor import result_of
+from supervisor import Reject, result_of
 from supervisor.core.model.result_ids import job_id_of
 from supervisor.core.runtime import encryption
 from supervisor.django import interface, job_atomic
@@ -286,3 +287,9 @@ def test_commands_accept_the_id_of_a_result(site, db, tmp_path):
 def test_the_traceback_of_a_timeout_shows_where_the_task_was():
     text = 'Timeout: 1 s\nThe handler (most recent call last):\n  File "tasks.py", line 3, in slow\n    sleep(9)'
     assert as_error(text).traceback == f"{text}\n"
+
+
+def test_the_stored_name_of_one_of_our_exceptions_is_given_as_a_path_that_django_can_import():
+    from supervisor.django.results import _class_path
+
+    assert import_string(_class_path("Reject", "Reject: no\n  class: supervisor.model.outcome.Reject")) is Reject

@@ -220,7 +220,7 @@ def test_a_worker_warns_if_its_files_differ_from_those_of_the_first(service: Sta
 @pytest.mark.slow
 def test_the_metrics_include_process_statistics(tmp_path: Path) -> None:
     code = (
-        "import os, sys; from supervisor import metrics; held = [os.pipe() for _ in range(50)];"
+        "import os, sys; from supervisor.core import metrics; held = [os.pipe() for _ in range(50)];"
         "print(metrics.render(sys.argv[1]).decode())"
     )
     said = subprocess.run([*launcher(), sys.executable, "-c", code, tmp_path], capture_output=True, text=True)

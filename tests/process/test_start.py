@@ -173,6 +173,7 @@ def imported_by(code: str) -> set[str]:
 
 
 LIBRARIES = {"asyncio", "psycopg", "pydantic", "pydantic_core", "structlog", "typer", "prometheus_client"}
+FOLDERS = {"supervisor.core", "supervisor.service", "supervisor.tools"}  # these have no code of their own
 NEVER = {
     "supervisor.workflows.host",
     "supervisor.dashboard",
@@ -195,7 +196,7 @@ NEVER = {
         (
             "import supervisor.service.worker.starting.preload",
             331,
-            {"typer", "supervisor.parent", "supervisor.tools.cli"},
+            {"typer", "supervisor.service.parent", "supervisor.tools.cli"},
         ),
     ],
     ids=["entry point", "parent", "plain worker"],
@@ -205,7 +206,7 @@ def test_the_imports_before_the_first_job_stay_within_their_budget(code, budget,
     modules = imported_by(code)
 
     assert not modules & (unwanted | NEVER)
-    assert len([name for name in modules if name.startswith("supervisor.")]) <= budget
+    assert len([name for name in modules if name.startswith("supervisor.") and name not in FOLDERS]) <= budget
 
 
 def test_a_supervisor_that_has_run_leaves_no_socket_directory(db, tmp_path):

@@ -2,6 +2,7 @@
 
 import os
 import re
+import tomllib
 from collections.abc import Iterator
 from fnmatch import fnmatch
 from pathlib import Path
@@ -81,7 +82,7 @@ def test_each_path_in_an_elsewhere_note_exists(known: set[str]) -> None:
 
 def test_each_test_that_the_guide_names_exists() -> None:
     behaviours, file = read(TESTS / "behaviours.md"), ""
-    for found, test in re.findall(r"`(\w+/test_\w+\.py|)(?:::(test_\w+))?`", behaviours):
+    for found, test in re.findall(r"`([\w/]+/test_\w+\.py|)(?:::(test_\w+))?`", behaviours):
         file = found or file
         assert not test or f"def {test}(" in read(TESTS / file), f"{file}::{test}"
 
@@ -95,15 +96,28 @@ def test_each_test_file_is_in_a_listed_directory_and_says_what_it_covers() -> No
 
 def test_the_tests_of_each_feature_are_found_by_its_name() -> None:
     features = {file.parent.name for file in (ROOT / "supervisor/core/features").glob("*/__init__.py")}
-    without_a_directory = {name for name in features if not any(TESTS.glob(f"{name}/test_*.py"))}
+    without_a_directory = {name for name in features if not any(TESTS.glob(f"features/{name}/test_*.py"))}
     assert without_a_directory == {"after"}  # shares its files with keys
-    assert any(TESTS.glob("keys/test_*_after_*.py"))
+    assert any(TESTS.glob("features/keys/test_*_after_*.py"))
 
 
 def test_the_design_notes_list_each_package_and_feature() -> None:
-    packages = [
-        *(ROOT / "supervisor").glob("*/__init__.py"),
-        *(ROOT / "supervisor/core/features").glob("*/__init__.py"),
-    ]
+    patterns = ("*", "core/*", "core/features/*", "service/*", "tools/*")
+    packages = [file for pattern in patterns for file in (ROOT / "supervisor").glob(f"{pattern}/__init__.py")]
     layout = read(ROOT / "supervisor/README.md").split("## Layout")[1].split("\n## ")[0]
     assert [file.parent.name for file in packages if f"{file.parent.name}/`" not in layout] == []
+
+
+def test_each_private_folder_has_its_place_among_the_layers():
+    [contract, *_] = tomllib.loads(read(ROOT / "pyproject.toml"))["tool"]["importlinter"]["contracts"]
+    placed = {name for layer in contract["layers"] for name in layer.split(" | ")}
+    package, groups = ROOT / "supervisor", ("core", "service", "tools")
+    folders = [
+        file.parent
+        for pattern in ("*", *(f"{group}/*" for group in groups))
+        for file in package.glob(f"{pattern}/__init__.py")
+    ]
+    names = {
+        ".".join(path.relative_to(package).with_suffix("").parts) for path in (*folders, *package.glob("[a-z]*.py"))
+    }
+    assert names - placed == {*groups, "core.features"}

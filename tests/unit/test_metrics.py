@@ -296,7 +296,8 @@ def test_the_page_has_metrics_of_the_parent_process(directory: Path) -> None:
 def test_each_service_begins_with_a_fresh_directory_and_removes_what_dead_ones_left(tmp_path: Path) -> None:
     mine = metrics.make_directory(tmp_path / "run")
     left = python(
-        "import sys, pathlib; from supervisor import metrics; print(metrics.make_directory(pathlib.Path(sys.argv[1])))",
+        "import sys, pathlib; from supervisor.core import metrics\n"
+        "print(metrics.make_directory(pathlib.Path(sys.argv[1])))",
         tmp_path / "run",
     ).strip()
     assert Path(left).exists()
@@ -321,7 +322,7 @@ def test_real_fork_server_hands_users_metrics_to_the_writer(directory: Path) -> 
     """As the service does it: the parent's setup names the directory, the preload takes it from there."""
     (directory / "numbers").mkdir()
     (directory / "shop_preload.py").write_text(
-        "from supervisor import metrics\n"
+        "from supervisor.core import metrics\n"
         "import os\n"
         "metrics.setup(os.environ['PROMETHEUS_MULTIPROC_DIR'], metrics.FORK_SERVER)\n"
         "import prometheus_client\n"
@@ -332,7 +333,7 @@ def test_real_fork_server_hands_users_metrics_to_the_writer(directory: Path) -> 
     )
     (directory / "shop_main.py").write_text(
         "import sys, multiprocessing as mp\n"
-        "from supervisor import metrics\n"
+        "from supervisor.core import metrics\n"
         "import shop_work\n"
         "if __name__ == '__main__':\n"
         "    numbers = sys.argv[1] + '/numbers'\n"

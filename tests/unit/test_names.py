@@ -18,5 +18,5 @@ def test_no_two_classes_have_the_same_name():
             for name in re.findall(r"^class ([A-Z]\w*)", file.read_text(encoding="utf-8"), re.MULTILINE):
                 places[name].add(place)
 
-    assert places["Parent"] == {"parent/service.py"}
+    assert places["Parent"] == {"service/parent/service.py"}
     assert {name: found for name, found in places.items() if len(found) > 1} == {}

@@ -17,7 +17,7 @@ from supervisor.core.patches.sync_to_async import with_wrapped_function
 from supervisor.errors import SettingsInvalid
 from supervisor.settings import Settings
 
-PACKAGE = Path(patches.__file__).parents[1]
+PACKAGE = Path(patches.__file__).parents[2]
 LOOKS = {
     *("_getframe", "_current_frames", "currentframe", "walk_stack", "extract_stack", "getouterframes", "get_stack"),
     *("f_back", "f_locals", "f_globals", "f_lasti", "cr_frame", "gi_frame", "ag_frame", "settrace", "setprofile"),
@@ -78,7 +78,7 @@ def test_no_other_code_changes_a_package_or_looks_at_frames():
     found = [
         f"{path.relative_to(PACKAGE)}:{line}: {path.read_text().splitlines()[line - 1].strip()}"
         for path in sorted(PACKAGE.rglob("*.py"))
-        if not path.is_relative_to(PACKAGE / "patches")
+        if not path.is_relative_to(PACKAGE / "core/patches")
         for line in reaches(path.read_text())
     ]
     assert not found, "use a public interface, or declare a patch:\n" + "\n".join(found)

@@ -24,7 +24,7 @@ from tests.support.waiting import wait_until
 from tests.support.without_linux.names import ONLY_LINUX
 
 PACKAGE: Final = Path(supervisor.__path__[0])
-PLATFORM: Final = PACKAGE / "runtime" / "platform"
+PLATFORM: Final = PACKAGE / "core/runtime/platform"
 NAMES: Final = re.compile("|".join([*ONLY_LINUX.values(), "SOCK_SEQPACKET", "prctl", "syscall", "CDLL", "ru_maxrss"]))
 PATHS: Final = re.compile(r"(^|\s)/(proc|sys|dev/shm)\b")
 

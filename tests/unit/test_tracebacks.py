@@ -21,7 +21,7 @@ def frame(file: str, function: str = "run") -> str:
     return f'  File "{file}", line 7, in {function}\n    call()\n    ^^^^^^\n'
 
 
-OURS = frame(f"{PACKAGES}/supervisor/service/worker/invoke.py")
+OURS = frame(f"{PACKAGES}/supervisor/service/main.py")
 THREAD = frame("/usr/lib/python3.12/concurrent/futures/thread.py")
 LIBRARY = frame(f"{PACKAGES}/httpx/_api.py")
 APP = frame("/srv/supervisor/shop.py", "weigh")

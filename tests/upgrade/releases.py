@@ -55,7 +55,7 @@ SCHEMAS = {
 }
 *_, (LAST, PUBLISHED) = COMMITS.items()
 MIGRATIONS = "supervisor/core/db/schema/migrations"
-MIGRATIONS_OF_0_1 = "supervisor/core/db/migrations"
+EARLIER_MIGRATIONS = ("supervisor/db/migrations", "supervisor/db/schema/migrations")
 _MIGRATION = """\
 alter table {schema}.job add column tenant text;
 alter table {schema}.job add column hurry integer not null default 0;
@@ -74,7 +74,7 @@ class Release:
     @property
     def schema_version(self) -> int:
         """The newest schema version that it knows."""
-        folders = (self.root / MIGRATIONS, self.root / MIGRATIONS_OF_0_1)
+        folders = [self.root / folder for folder in (MIGRATIONS, *EARLIER_MIGRATIONS)]
         return max(int(file.name[:4]) for folder in folders for file in folder.glob("*.sql"))
 
     def command(self, db: Database, *words: str) -> subprocess.CompletedProcess[str]:
@@ -189,7 +189,9 @@ def _copy(version: str, root: Path) -> None:
 
 def _edited_migrations(commit: str) -> list[str]:
     """The migrations of *commit* that are not here as they were there."""
-    listed = _git("ls-tree", "--name-only", commit, f"{MIGRATIONS}/", f"{MIGRATIONS_OF_0_1}/") or b""
+    listed = (
+        _git("ls-tree", "--name-only", commit, *(f"{folder}/" for folder in (MIGRATIONS, *EARLIER_MIGRATIONS))) or b""
+    )
     released = {Path(name).name: name for name in listed.decode().split() if name.endswith(".sql")}
     assert released, f"where are the migrations of {commit}?"
     here = {file.name: file.read_bytes() for file in (ROOT / MIGRATIONS).glob("*.sql")}

@@ -45,7 +45,7 @@ def seen_by_0_10(db):
     """The release that the code of 0.10.0 expects, whether 0.6 was skipped, and what its Celery producers are told."""
     code = """if True:
         import os, psycopg
-        from supervisor.core.db.schema.expected_release import read, skipped_0_6
+        from supervisor.db.schema.expected_release import read, skipped_0_6
         with psycopg.connect(os.environ["SUPERVISOR_DATABASE_URL"]) as conn:
             [for_celery] = conn.execute("select supervisor.celery_expected_release()").fetchone()
             print(read(conn, "supervisor"), skipped_0_6(conn, "supervisor"), for_celery)

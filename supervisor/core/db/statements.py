@@ -38,10 +38,9 @@ from supervisor.errors import InvalidJob, SettingsInvalid
 DEFAULT_SCHEMA: Final = "supervisor"
 
 _STATEMENT_FOLDERS: Final = (
-    *("db/queries", "workflows/queries", "outbox/queries", "celery"),
-    "features/causes",
-    *("features/cron", "features/forecast", "features/job_logs", "features/needs", "features/queue_limits"),
-    *("features/follow_ups", "features/keys", "features/paused_kinds", "features/stacks"),
+    *("core/db/queries", "workflows/queries", "outbox/queries", "celery"),
+    *(f"core/features/{name}" for name in ("causes", "cron", "forecast", "job_logs", "needs", "queue_limits")),
+    *(f"core/features/{name}" for name in ("follow_ups", "keys", "paused_kinds", "stacks")),
 )
 """The folders below supervisor/ whose SQL files have named statements."""
 
@@ -160,4 +159,4 @@ def scripts(folder: str) -> list[tuple[str, str]]:
             for subfolder in _STATEMENT_FOLDERS
             for name, text in function_files.read(subfolder).items()
         ]
-    return list(function_files.read(f"db/{folder}").items())
+    return list(function_files.read(f"core/db/{folder}").items())

@@ -45,6 +45,7 @@ from typing import Final
 
 from supervisor.core.model.backoff import Backoff, BackoffFunction
 from supervisor.core.model.steps import Waiting
+from supervisor.core.model.stored_names import stored_name
 from supervisor.core.model.transitions import JobEvent
 from supervisor.core.runtime.causes import cause_or_context, is_debugger_quit, leaf_errors, with_causes
 from supervisor.core.runtime.secrets import mask, mask_error
@@ -477,7 +478,7 @@ def _error_text(exc: BaseException) -> str:
     parts = [_headline(exc)]
     error_type = type(exc)
     if error_type.__module__ != "builtins":  # several libraries may have a class of this name
-        parts.append(f"{CLASS_PREFIX}{error_type.__module__}.{error_type.__qualname__}")
+        parts.append(f"{CLASS_PREFIX}{stored_name(error_type.__module__)}.{error_type.__qualname__}")
     try:
         parts += _notes(exc) + _describe_causes(exc)
         if isinstance(exc, BaseExceptionGroup):

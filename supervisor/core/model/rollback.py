@@ -3,7 +3,7 @@
 Always true: a finished or interrupted step or child job that has a compensation is never skipped silently. A gather is
 marked as compensated only after its successful child jobs have been reversed.
 
-Elsewhere: calling one compensation (compensation.py); what it means for a retry (workflows/calls/undo.py); waiting for a
+Elsewhere: calling one compensation (compensation.py); what it means for a retry (calls/undo.py); waiting for a
 call that has no result (workflows/calls/lost_calls.py); successful child sagas (child_sagas.py).
 """
 

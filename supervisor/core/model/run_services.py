@@ -63,7 +63,7 @@ class TransactionInStep(MarkableTransaction):
 
 
 class LostCallSteps(Protocol):
-    """The steps of a compensation job for calls without a result. workflows/calls/lost_calls.py describes the method."""
+    """The steps of a compensation job for calls without a result. calls/lost_calls.py describes the method."""
 
     def step(self, name: str, lost: LostCall, function: Callable[..., Any], *args: Any) -> Any: ...
 

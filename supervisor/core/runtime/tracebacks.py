@@ -88,7 +88,7 @@ def is_own_file(file: str) -> bool:
     relative_path = (
         path.removeprefix(_PACKAGE) if path.startswith(_PACKAGE) else path.partition("-packages/supervisor/")[2]
     )
-    return bool(relative_path) and not relative_path.startswith("demo/")
+    return bool(relative_path) and not relative_path.startswith("tools/demo/")
 
 
 def is_application_file(file: str) -> bool:

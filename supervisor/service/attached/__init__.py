@@ -4,7 +4,7 @@
                  |                                       |
                keeper.py  starts it, watches it, and starts it again
                  |
-               service_process.py --settings--> `python -m supervisor.tools.cli.attached`, the usual parent with its workers
+               service_process.py --settings--> `python -m supervisor.tools.cli.attached`, a parent with its workers
                           <--ready, or why not--
 
 Always true: the service is a process of its own, in a Unix session of its own. So no signal handler of the application

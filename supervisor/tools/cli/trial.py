@@ -46,10 +46,10 @@ def _ids(adapter: PsycopgAdapter, schema: str, jobs: Selection | list[int]) -> l
 
 def rehearse(settings: Settings, jobs: Selection | list[int], count: int, *, as_json: bool) -> None:
     """Run a sample of the jobs in transactions that are rolled back, and print how they would end."""
+    from supervisor import rehearsal
     from supervisor.core.adapters.psycopg import PsycopgAdapter
     from supervisor.core.db.configured_database import database
     from supervisor.core.db.queries import failures
-    from supervisor.tools import rehearsal
     from supervisor.tools.cli import output
     from supervisor.tools.cli.common import connection
 

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from supervisor.core.model.outcome import CAUSE_PREFIX, CLASS_PREFIX, TRACEBACK_HEADER, UNPRINTABLE
 from supervisor.core.model.steps import FROM_TEXT
+from supervisor.core.model.stored_names import stored_name
 from supervisor.core.runtime.secrets import HIDDEN
 from supervisor.workflows.values.stand_ins import Refuse, not_kept
 from supervisor.workflows.values.stored_classes import MADE_UP, blank, find_class, newest_first
@@ -119,7 +120,7 @@ def _vague(kind: type, name: str, message: str, refuse: Refuse) -> BaseException
         "__str__": text,
         "__repr__": lambda error: f"{name}({message!r})",
         MADE_UP: True,
-        FROM_TEXT: f"{name}: {message}\n{CLASS_PREFIX}{kind.__module__}.{kind.__qualname__}",
+        FROM_TEXT: f"{name}: {message}\n{CLASS_PREFIX}{stored_name(kind.__module__)}.{kind.__qualname__}",
     }
     error: BaseException = blank(type(name, (kind,), names))
     return error

@@ -15,6 +15,7 @@ from contextlib import suppress
 from types import BuiltinFunctionType, MemberDescriptorType
 from typing import Any, Final
 
+from supervisor.core.model.stored_names import real_name, stored_name
 from supervisor.workflows.values import lazy_imports
 
 MADE_UP: Final = "_supervisor_stand_in"
@@ -26,7 +27,7 @@ _IGNORED_MEMBERS: Final = frozenset({"__dict__", "__weakref__", "__suppress_cont
 
 def full_name(cls: type) -> str:
     """Return ``module:qualified.name``."""
-    return f"{cls.__module__}:{cls.__qualname__}"
+    return stored_name(f"{cls.__module__}:{cls.__qualname__}")
 
 
 def find_class(name: str, root: type = object, bases: Sequence[str] | None = None) -> type | None:
@@ -45,7 +46,7 @@ def find_class(name: str, root: type = object, bases: Sequence[str] | None = Non
 
 def _candidates(name: str, root: type) -> Iterator[Any]:
     """Yield the candidates for the class, most likely first."""
-    module, _, path = name.partition(":")
+    module, _, path = real_name(name).partition(":")
     lazy_imports.load(module)
     if "<locals>" not in path and (target := sys.modules.get(module)) is not None:
         # Django creates this class on first access, which may be the `except` clause that should catch the error.

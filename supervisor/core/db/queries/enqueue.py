@@ -9,7 +9,7 @@
 Prerequisite jobs (`after`) are checked first, in a separate statement. Only the database knows whether they exist, and
 an error in the enqueue itself would abort the caller's transaction.
 
-Elsewhere: other checks (supervisor/core/model/new_job.py); the caller of this module (supervisor/core/client/enqueueing.py);
+Elsewhere: other checks (model/new_job.py); the caller of this module (client/enqueueing.py);
 sending (supervisor/core/adapters); the SQL functions (functions/030_enqueue.sql, 031_enqueue_many.sql).
 """
 

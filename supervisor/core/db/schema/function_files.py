@@ -22,20 +22,20 @@ from typing import Final, cast
 
 from supervisor.core.db.schema import inline_blocks
 
-CORE: Final = "db/schema/functions"
+CORE: Final = "core/db/schema/functions"
 FEATURES: Final = {
-    "queue_limits": "features/queue_limits/sql",
-    "keys": "features/keys/sql",
-    "after": "features/after/sql",
-    "deadlines": "features/deadlines/sql",
-    "needs": "features/needs/sql",
-    "paused_kinds": "features/paused_kinds/sql",
-    "follow_ups": "features/follow_ups/sql",
-    "causes": "features/causes/sql",
-    "results": "features/results/sql",
-    "cron": "features/cron/sql",
-    "stacks": "features/stacks/sql",
-    "job_logs": "features/job_logs/sql",
+    "queue_limits": "core/features/queue_limits/sql",
+    "keys": "core/features/keys/sql",
+    "after": "core/features/after/sql",
+    "deadlines": "core/features/deadlines/sql",
+    "needs": "core/features/needs/sql",
+    "paused_kinds": "core/features/paused_kinds/sql",
+    "follow_ups": "core/features/follow_ups/sql",
+    "causes": "core/features/causes/sql",
+    "results": "core/features/results/sql",
+    "cron": "core/features/cron/sql",
+    "stacks": "core/features/stacks/sql",
+    "job_logs": "core/features/job_logs/sql",
     "durable": "workflows/sql",
     "outbox": "outbox/sql",
     "celery": "celery/sql",
@@ -76,4 +76,4 @@ def read(folder: str) -> dict[str, str]:
 def path_of(folder: str) -> Path:
     """Where *folder* below supervisor/ is installed."""
     # Avoid the name `supervisor` itself, which may resolve to supervisord's package (patches/namesake.py).
-    return cast(Path, files("supervisor.core.db")).parent.joinpath(*folder.split("/"))
+    return cast(Path, files("supervisor.core")).parent.joinpath(*folder.split("/"))

@@ -112,7 +112,7 @@ def _has_application_code(stacks: Iterable[tuple[str, Sequence[Position]]]) -> b
 
 
 def _is_supervisor_file(file: str) -> bool:
-    return file.startswith(_PACKAGE) and not file.startswith(_PACKAGE + "demo")
+    return file.startswith(_PACKAGE) and not file.startswith(_PACKAGE + os.path.join("tools", "demo"))
 
 
 def _is_library_file(file: str) -> bool:

@@ -36,11 +36,11 @@ if TYPE_CHECKING:
 _PACKAGE: Final = Path(__file__).parents[3]
 _ENGINE: Final = (
     "workflows/**/*.py",
-    "worker/services/job_services.py",
-    "adapters/step_writes.py",
-    "model/items.py",
-    "db/connections/cancelling.py",
-    "features/follow_ups/queries.py",
+    "service/worker/services/job_services.py",
+    "core/adapters/step_writes.py",
+    "core/model/items.py",
+    "core/db/connections/cancelling.py",
+    "core/features/follow_ups/queries.py",
 )
 
 
@@ -75,8 +75,8 @@ def load() -> None:
     global _loaded
     if not _loaded:
         _refuse_replaced_files()
-        import supervisor.service.worker.services.job_services  # noqa: F401
-        import supervisor.workflows.worker.step_store
+        import supervisor.service.worker.services.job_services
+        import supervisor.workflows.worker.step_store  # noqa: F401
     _loaded = True
 
 
