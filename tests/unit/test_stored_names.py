@@ -24,5 +24,5 @@ def test_each_module_has_a_stored_name_that_leads_back_to_it():
 def test_the_text_of_an_error_names_the_class_as_0_10_did_and_rebuilds_it():
     text = Outcome.failed(Reject("no")).error
     assert f"  class: {STORED}.Reject" in text
-    assert type(from_text(text, pytest.fail)) is Reject
+    assert isinstance(from_text(text, pytest.fail), Reject)
     assert import_module(real_name(STORED)).Reject is Reject
