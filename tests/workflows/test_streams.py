@@ -23,7 +23,6 @@ from supervisor import (
     Results,
     StreamEnd,
     TakenBack,
-    adapters,
     delete_jobs,
     enqueue,
     event_response,
@@ -32,6 +31,7 @@ from supervisor import (
     stream_of,
     workflow,
 )  # fmt: skip
+from supervisor.core import adapters
 from supervisor.core.db.queries.streams import StreamChange, write_streams
 from supervisor.core.model.streams import MAX_CHUNK_BYTES
 from supervisor.core.runtime import encryption
