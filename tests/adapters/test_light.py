@@ -13,7 +13,7 @@ try:
 except InvalidJob as error:
     print(error)
 print(sorted(name for name in sys.modules if name.split(".")[0] in ("django", "sqlalchemy", "asyncpg", "greenlet")))
-print(sorted(name.split(".")[2] for name in sys.modules if name.startswith("supervisor.core.adapters.")))
+print(sorted(name.split(".")[3] for name in sys.modules if name.startswith("supervisor.core.adapters.")))
 import sqlalchemy
 try:
     enqueue(sqlalchemy.create_engine("sqlite://").connect(), "adapters.mail", {})

@@ -16,11 +16,8 @@ from collections import defaultdict
 from pathlib import Path
 from typing import Final
 
+from supervisor.core.runtime import exit_codes
 from tests.support.database import Database
-from tests.support.either_release import private_module
-
-exit_codes = private_module("core.runtime.exit_codes")
-
 
 CELLS_PER_SUPERVISOR: Final = 1000
 DEADLINE_S: Final = 600

@@ -25,11 +25,8 @@ from django.conf import settings as django_settings
 from manual.pages import ROOT
 from manual.reference.commands import commands
 from manual.reference.python import _TYPES
+from supervisor.core import patches
 from supervisor.settings import Settings
-from tests.support.either_release import private_module
-
-patches = private_module("core.patches")
-
 
 _MODULES = {
     "supervisor",
@@ -56,7 +53,9 @@ def python() -> Iterator[str]:
             yield from _object(f"py {name}.{member}", getattr(module, member))
     for name, types in _TYPES.items():
         for member in types.split():
-            yield from _object(f"py type {member}", getattr(private_module(name), member, None))
+            yield from _object(
+                f"py type {member}", getattr(importlib.import_module(f"supervisor.{name}"), member, None)
+            )
 
 
 def _object(item: str, value: Any) -> Iterator[str]:

@@ -1,11 +1,8 @@
 """Workflows that pass the message of an error to a step, and then wait. They run on every release since 0.4.0."""
 
 from supervisor import Job, NewJob, handler
+from supervisor.core.runtime.version import VERSION
 from supervisor.errors import BranchCancelled, JobsFailed, MessageRefused
-from tests.support.either_release import private_module
-
-VERSION = private_module("core.runtime.version").VERSION
-
 
 STRICT = {"result_for": 3600} | ({"replay": "strict"} if VERSION.startswith(("0.4.", "0.5.")) else {})
 

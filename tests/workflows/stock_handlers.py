@@ -38,7 +38,7 @@ async def without_steps(job: Job) -> list[str]:
 
 def _note(frame, event, called):
     if called in (sys._getframe, sys._current_frames):
-        entered.update([frame.f_code.co_qualname] * ("/durable/" in frame.f_code.co_filename))
+        entered.update([frame.f_code.co_qualname] * ("/supervisor/workflows/" in frame.f_code.co_filename))
 
 
 @handler("stock.steps", result_for=60)

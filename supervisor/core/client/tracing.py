@@ -20,6 +20,7 @@ from collections.abc import Callable, Mapping, Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final
 
+from supervisor.core.model.stored_names import stored_name
 from supervisor.core.runtime.version import VERSION
 
 if TYPE_CHECKING:
@@ -193,5 +194,5 @@ def error_type_name(error: BaseException) -> str:
     return (
         error_class.__qualname__
         if error_class.__module__ == "builtins"
-        else f"{error_class.__module__}.{error_class.__qualname__}"
+        else stored_name(f"{error_class.__module__}.{error_class.__qualname__}")
     )

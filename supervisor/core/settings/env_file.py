@@ -67,8 +67,8 @@ def _variable(binding: Binding, scope: Mapping[str, str]) -> dict[str, str]:
     if re.match(r"[^=]*=\s+#", binding.original.string):  # before 1.2.4, python-dotenv takes the comment as the value
         return {name: ""}
     written = binding.original.string.partition("=")[2].lstrip()
-    if written.startswith("'"):
-        return {name: written[1 : written.index("'", 1)] if "'" not in value else value}  # the parser halves \\
+    if written.startswith("'"):  # the parser halves two backslashes, also here
+        return {name: re.split(r"(?<!\\)'|(?<=\\\\)'", written)[1].replace("\\'", "'")}
     if written.startswith(("\u201c", "\u201e", "\u2018")):
         raise ValueError(f"{name} has typographic quotes: write plain ones")
     if _UNCLEAR_ESCAPE.search(value):

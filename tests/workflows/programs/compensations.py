@@ -8,11 +8,8 @@ from collections import Counter, defaultdict
 from itertools import pairwise
 
 from supervisor import Job
-from tests.support.either_release import private_module
+from supervisor.core.model.steps import current_step
 from tests.workflows.programs.world import World, ledger_of, mix
-
-current_step = private_module("core.model.steps").current_step
-
 
 REVERSED = "reversal of "
 _INSERT = "insert into program_effect values (%s, %s, 0)"

@@ -7,12 +7,9 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar, copy_context
 
-from tests.support.either_release import private_module
+from supervisor.core.model.handler import registry
 from tests.workflows.programs.tree import ways_of
 from tests.workflows.programs.world import World, function_of, ledger_of
-
-registry = private_module("core.model.handler").registry
-
 
 _is_wrapped = ContextVar("is_wrapped", default=False)
 

@@ -19,12 +19,9 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from supervisor import Cancel, EndedStep, NewJob, Reject
+from supervisor.core.model.steps import inside_step
 from supervisor.errors import JobsFailed, SignalTimeout
-from tests.support.either_release import private_module
 from tests.workflows.programs.tree import ALWAYS, ways_of
-
-inside_step = private_module("core.model.steps").inside_step
-
 
 TABLE = "create table program_effect (trial text not null, label text not null, x bigint not null)"
 LATE_SIGNALS = ("late", "later")

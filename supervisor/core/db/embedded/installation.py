@@ -26,7 +26,7 @@ from supervisor.core.runtime.log import get_logger
 from supervisor.core.runtime.package import install_extra_command
 from supervisor.errors import DatabaseUnavailable, SettingsInvalid
 
-log = get_logger(__name__)
+log = get_logger("supervisor.db.embedded.installation")
 
 SYSTEM_USER: Final = "pgserver"
 SYSTEM_STATE: Final = Path("/var/lib/pg-supervisor")

@@ -47,7 +47,7 @@ from supervisor.errors import DatabaseUnavailable, SettingsInvalid
 if not is_windows():
     import fcntl
 
-log = get_logger(__name__)
+log = get_logger("supervisor.db.embedded.server")
 
 DEFAULT_VERSION: Final = 18
 _SOCKET_PATH_BYTES: Final = 103  # the limit on macOS, the smallest of all supported platforms
