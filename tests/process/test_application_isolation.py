@@ -332,7 +332,7 @@ def test_the_level_of_the_service_applies_unless_the_application_sets_one(look, 
     assert seen == expected
 
 
-def test_a_changed_directory_lasts_until_the_worker_runs_no_job(db, service, tmp_path):
+def test_a_later_directory_lasts_as_long_as_the_jobs_that_chose_it(db, service, tmp_path):
     code = """
         import os, time
         from os import chdir, fchdir
@@ -358,6 +358,6 @@ def test_a_changed_directory_lasts_until_the_worker_runs_no_job(db, service, tmp
         until(db, job_id, "done")
         return (tmp_path / name).read_text()
 
-    first, second = begin("first", "path"), begin("second", "descriptor")
-    ended_first, third = end(*first), begin("third", "path")  # this one changes nothing, but needs the directory too
-    assert [ended_first, end(*second), end(*third), end(*begin("later"))] == [*[str(tmp_path)] * 3, str(ROOT)]
+    end(*begin("alone", "path"))
+    bystander, first, second = begin("bystander"), begin("first", "path"), begin("second", "descriptor")
+    assert [end(*first), end(*second), end(*bystander)] == [str(tmp_path), str(tmp_path), str(ROOT)]

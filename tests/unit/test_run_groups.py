@@ -4,6 +4,7 @@ import asyncio
 import contextvars
 import os
 import random
+import sys
 import threading
 from pathlib import Path
 from typing import Any
@@ -109,6 +110,7 @@ async def test_a_task_factory_may_delay_the_handler(board: Scoreboard) -> None:
     assert sink.events() == [(1, "done"), (2, "failed")]
 
 
+audit_hooks: list[Any] = []
 directories: list[str] = []
 
 
@@ -116,19 +118,23 @@ directories: list[str] = []
 async def directory(go_to: str = "") -> None:
     directories.append(str(Path.cwd()))
     if go_to:
+        for hook in audit_hooks:
+            hook("os.chdir", (go_to,))
         os.chdir(go_to)
 
 
-async def test_a_changed_directory_is_restored_before_the_next_job_starts(
+async def test_a_changed_directory_is_restored_before_the_next_job_of_the_group(
     board: Scoreboard, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     home, payload = str(Path.cwd()), f'{{"go_to": "{tmp_path}"}}'
     monkeypatch.chdir(home)
+    monkeypatch.setattr(sys, "addaudithook", audit_hooks.append)  # a real hook could not be removed
     slots = executor(board, Returned())
-    for job in (claimed(1, "g.directory", payload=payload), claimed(2, "g.directory")):
-        slots.take([job])
-        await wait_until_async(lambda: not slots.running)
-    assert directories == [home] * 2
+    slots.take([claimed(1, "g.directory", payload=payload)])  # the first change installs the hook
+    await wait_until_async(lambda: not slots.running)
+    slots.take([claimed(2, "g.directory", payload=payload), claimed(3, "g.directory")])
+    await wait_until_async(lambda: not slots.running)
+    assert directories == [home] * 3
 
 
 def failing_once(real: Any) -> Any:

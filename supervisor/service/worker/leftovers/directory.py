@@ -1,16 +1,23 @@
-"""Restores the worker's working directory after a job has changed it.
+"""Restores the worker's working directory after the jobs that changed it have finished.
 
-A worker looks at its directory when runs have ended, so it cannot tell which of its jobs made a change.
+The audit event `os.chdir` identifies the job that changes it. But an audit hook cannot be removed and is called for
+every event, including each `id()`, which makes `copy.deepcopy` up to twice as slow. So a worker at first only checks
+its directory when runs have ended. It attributes the first change to all running jobs, and only then installs the hook.
 
-Always true: the directory is not restored while any job is running.
+Always true: the directory is not restored while a job that changed it is still running.
 """
 
+import contextvars
 import os
+import sys
+import threading
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from typing import Any
 
 from supervisor.core.runtime.log import LogThrottle, get_logger
+from supervisor.service.worker.leftovers import forks
+from supervisor.service.worker.leftovers.subprocesses import calling_run
 
 log = get_logger("worker")
 
@@ -20,7 +27,11 @@ class WorkingDirectoryRestorer:
 
     def __init__(self) -> None:
         self.save_current()
+        self.dependent_runs: set[object] = set()
+        """The runs that may need a changed directory. Empty unless a change has been noticed."""
+        self._has_audit_hook = False
         self._removed_identity: tuple[int, int] | None = None
+        self._lock = threading.RLock()
         self._log_throttle = LogThrottle(60.0)
 
     def save_current(self) -> None:
@@ -29,18 +40,22 @@ class WorkingDirectoryRestorer:
         self._identity = _identity()
 
     def runs_ended(self, ended: Sequence[Any], running: Collection[Any]) -> None:
-        """Restore the directory unless jobs are *running*. Call it before another run starts."""
-        if (directory := _current_directory()) == self._home:
+        """Restore the directory unless a run in *running* may need the new one. Call it before another run starts."""
+        if not self._has_audit_hook and _current_directory() != self._home:
+            if _identity() == self._identity:
+                self._follow_removal()
+            else:
+                self._note_change([*ended, *running], _current_directory())
+                self._install_audit_hook()
+        if not self.dependent_runs:
             return
-        if _identity() == self._identity:
-            self._follow_removal()
-            return
-        self._report_change([*ended, *running], directory)
-        if not running:
-            try:
-                os.chdir(self._home)
-            except OSError as error:
-                log.error("directory.not_restored", **ended[0].log_fields(), reason=repr(error))
+        with self._lock:
+            self.dependent_runs.intersection_update(running)
+            if not self.dependent_runs:
+                try:
+                    contextvars.Context().run(os.chdir, self._home)  # not attributed to any job
+                except OSError as error:
+                    log.error("directory.not_restored", **ended[0].log_fields(), reason=repr(error))
 
     def _follow_removal(self) -> None:
         """No job has left the directory: it has lost its path. Enter its successor as soon as there is one."""
@@ -56,14 +71,36 @@ class WorkingDirectoryRestorer:
             os.chdir(self._home)
             self.save_current()
 
-    def _report_change(self, runs: list[Any], directory: str) -> None:
+    def _install_audit_hook(self) -> None:
+        def audit_hook(event: str, arguments: tuple[Any, ...]) -> None:  # Python calls a function faster than a method
+            if event == "os.chdir" and not forks.in_fork and (run := calling_run()) is not None:
+                self._will_change(run, arguments[0])
+
+        self._has_audit_hook = True
+        sys.addaudithook(audit_hook)
+
+    def _will_change(self, run: object, target: str | bytes | int) -> None:
+        with self._lock:
+            if not self.dependent_runs:
+                self.save_current()
+            if run not in self.dependent_runs and os.path.isdir(target):
+                path = (
+                    f"descriptor {target}"
+                    if isinstance(target, int)
+                    else os.path.join(_current_directory(), os.fsdecode(target))
+                )
+                self._note_change([run], os.path.normpath(path))
+
+    def _note_change(self, runs: list[Any], directory: str) -> None:
+        self.dependent_runs.update(runs)
         self._log_throttle.emit(
             log.warning,
             "job.changed_directory",
             **(runs[0].log_fields() if len(runs) == 1 else {"job_ids": [run.job.id for run in runs]}),
             directory=directory,
             reason="all jobs of a worker share one working directory, so this change affects the other jobs too",
-            did="the directory is restored as soon as this worker runs no job",
+            did="the directory is restored when the listed jobs have finished",
+            costs="this worker now has an audit hook, with which code such as copy.deepcopy takes up to twice as long",
             remedy="use absolute paths, and start subprocesses with cwd=",
         )
 

@@ -156,6 +156,10 @@ class HandlerCalls:
             await call_batch(self.invoker, run.batch_runs, handler)
             if ORM_MODULE in sys.modules:
                 await frameworks.after_async()
+        if self.directory.dependent_runs:  # restore it before the next task of this turn runs
+            self.directory.runs_ended(
+                [run], [running for running in self._jobs.running.values() if running.outcome is None]
+            )
         task, ends = run.task, self.ends
         if run.has_done_callback and task is not None:
             is_only_run = len(self._jobs.running) == 1
