@@ -1,6 +1,7 @@
-"""The tests: each shows one promise on real servers and real processes."""
+"""The tests: each shows one promise on real servers and real processes.
 
-"""Some test code also runs inside an earlier release. There, today's private module names lead to the old modules."""
+Some test code also runs inside an earlier release. There, today's private module names lead to the old modules.
+"""
 
 import os
 import sys

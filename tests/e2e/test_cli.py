@@ -601,7 +601,7 @@ def test_a_closed_output_pipe_is_no_error(cli: Cli, db: Database) -> None:
 
 
 def test_light_commands_load_nothing_of_the_service(bare: Cli) -> None:
-    heavy = {"uvloop", "psycopg_pool", "supervisor.service.parent.service", "supervisor.settings", "rich.live"}
+    heavy = {"uvloop", "psycopg_pool", "supervisor.service.parent.service", "supervisor.core.settings", "rich.live"}
     asked = f"import sys, supervisor.tools.cli.app; print(sorted({heavy!r} & set(sys.modules)))"
     done = subprocess.run([sys.executable, "-c", asked], cwd=ROOT, env=bare.env, capture_output=True, text=True)
     assert done.stdout.strip() == "[]", done.stderr

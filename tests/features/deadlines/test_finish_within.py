@@ -159,7 +159,7 @@ def test_a_transaction_that_takes_too_long_is_rolled_back(stage, in_handler, han
 
         for limit in limits:
             with pytest.raises(StepTimeout) as caught:
-                await job.step_transaction("book", hang, timeout=limit)
+                await job.step_transaction(f"book in {limit}", hang, timeout=limit)
             if await job.step("began", began, limit):
                 break
         await job.step_transaction("book", book, timeout=600)
@@ -177,7 +177,7 @@ def test_a_transaction_that_takes_too_long_is_rolled_back(stage, in_handler, han
 
         for limit in limits:
             with pytest.raises(StepTimeout) as caught:
-                job.step_transaction("book", hang, timeout=limit)
+                job.step_transaction(f"book in {limit}", hang, timeout=limit)
             if job.step("began", began, limit):
                 break
         job.step_transaction("book", book, timeout=600)
@@ -185,7 +185,7 @@ def test_a_transaction_that_takes_too_long_is_rolled_back(stage, in_handler, han
         return [str(caught.value), job.cancelled]
 
     stage.play(order if in_handler == "async" else plainly)
-    assert stage.result == [f"step 'book' took longer than its timeout of {tried[-1]} s", False]
+    assert stage.result == [f"step 'book in {tried[-1]}' took longer than its timeout of {tried[-1]} s", False]
     assert (stage.effects, stage.conn.execute("select n from booked").fetchall()) == (["began"], [(2,)])
 
 

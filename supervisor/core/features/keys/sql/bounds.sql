@@ -27,7 +27,8 @@ $fn$;
 -- holds_key: whether a job at the gate p_at holds its key of the gate p_gate. Internal; inlined.
 create or replace function {schema}.holds_key(p_gate integer, p_at smallint, p_ordering_hold boolean) returns boolean
 language sql immutable as $fn$
-    select p_at is null or p_at > p_gate and p_at <= {rate_gate} or p_gate = {order_gate} and p_at = {dead_gate} and p_ordering_hold
+    select p_at is null or p_gate = {concurrency_gate} and p_at in ({after_concurrency_gate})
+        or p_gate = {order_gate} and (p_at in ({after_order_gate}) or p_at = {dead_gate} and p_ordering_hold)
 $fn$;
 
 -- store_bounds: the trigger that stores the bounds of the rows that a statement has written. Internal.
