@@ -404,7 +404,7 @@ create index job_after_child on job_after (child);
 -- A row is where some waiting jobs of a key begin, or which jobs hold it.
 create table key_bound (
     gate       smallint not null,
-    key        text not null,
+    key        bytea not null,
     made_by    xid8 not null default pg_current_xact_id(),
     id         uuid not null default gen_random_uuid(),
     priority   smallint,
@@ -432,7 +432,7 @@ create index key_hold_job on key_hold (job_id);
 -- A row is the snapshot in which the bounds of a busy key were read; unlogged.
 create unlogged table key_mark (
     gate         smallint not null,
-    key          text not null,
+    key          bytea not null,
     server_start timestamptz not null default pg_postmaster_start_time(),
     made_by      xid8 not null default pg_current_xact_id(),
     seen         pg_snapshot not null default pg_current_snapshot(),

@@ -5,7 +5,8 @@
 -- Unlogged, because a key without a mark is only slower.
 create unlogged table {schema}.key_mark (
     gate         smallint    not null,
-    key          text        not null,
+    -- In both tables, this is the SHA-256 of the key. They outlast the jobs, and a key may name a person.
+    key          bytea       not null,
     -- Transaction ids mean nothing on another server, such as one that a dump is restored to.
     server_start timestamptz not null default pg_postmaster_start_time(),
     made_by      xid8        not null default pg_current_xact_id(),
@@ -16,7 +17,7 @@ create unlogged table {schema}.key_mark (
 
 create table {schema}.key_bound (
     gate       smallint not null,
-    key        text     not null,
+    key        bytea    not null,
     made_by    xid8     not null default pg_current_xact_id(),
     id         uuid     not null default gen_random_uuid(),
     -- Of jobs that wait at the gate. The pair `undealt` is of those that have a fair_key and no turn yet.

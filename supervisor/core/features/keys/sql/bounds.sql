@@ -49,12 +49,12 @@ begin
         end if;
     end if;
     if tg_table_name = 'rate' then
-        insert into {schema}.key_bound (gate, key, start_id) select {rate_gate}, w.key, min(w.id) from written w group by w.key;
+        insert into {schema}.key_bound (gate, key, start_id) select {rate_gate}, sha256(convert_to(w.key, 'UTF8')), min(w.id) from written w group by w.key;
     elsif tg_table_name = 'rate_owed' then
-        insert into {schema}.key_bound (gate, key, debts) select {rate_gate}, w.key, array_agg(w.id) from written w group by w.key;
+        insert into {schema}.key_bound (gate, key, debts) select {rate_gate}, sha256(convert_to(w.key, 'UTF8')), array_agg(w.id) from written w group by w.key;
     else
         insert into {schema}.key_bound (gate, key, priority, due_at, job_id, turn, undealt_at, undealt_id, holders)
-        select k.gate, k.key, case when k.waits then w.priority end, min(w.due_at) filter (where k.waits),
+        select k.gate, sha256(convert_to(k.key, 'UTF8')), case when k.waits then w.priority end, min(w.due_at) filter (where k.waits),
                min(w.job_id) filter (where k.waits), min(w.turn) filter (where k.waits), min(w.due_at) filter (where k.undealt),
                min(w.job_id) filter (where k.undealt), array_agg(w.job_id) filter (where k.holds)
           from written w
@@ -135,7 +135,7 @@ language sql stable as $fn$
       from (select) one
       left join (select r.*
                    from (select m from {schema}.key_mark m
-                          where m.gate = p_gate and m.key = p_key and m.server_start = pg_postmaster_start_time()
+                          where m.gate = p_gate and m.key = sha256(convert_to(p_key, 'UTF8')) and m.server_start = pg_postmaster_start_time()
                             and m.made_by is distinct from pg_current_xact_id_if_assigned()
                           order by m.made_by desc limit 1) as latest (mark)
                   cross join lateral {schema}.read_mark(latest.mark, p_level) r offset 0) b on true

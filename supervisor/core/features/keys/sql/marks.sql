@@ -45,10 +45,12 @@ language plpgsql {pinned_joins} set enable_sort = off as $fn$
 declare
     c_range constant bigint := {schema}.turns_per_priority();
 begin
-    with marked as (insert into {schema}.key_mark (gate, key) select p_gate, unnest(p_keys) on conflict do nothing returning key)
+    with marked as (insert into {schema}.key_mark (gate, key)
+                    select p_gate, sha256(convert_to(k, 'UTF8')) from unnest(p_keys) k on conflict do nothing returning key)
     insert into {schema}.key_bound (gate, key, priority, due_at, job_id, turn, undealt_at, undealt_id, holders, start_id, debts)
-    select p_gate, k.key, x.*
-      from marked k
+    select p_gate, k.digest, x.*
+      from (select distinct u.key, sha256(convert_to(u.key, 'UTF8')) as digest from unnest(p_keys) as u (key)
+             where sha256(convert_to(u.key, 'UTF8')) = any (array(select m.key from marked m))) k
      cross join lateral {schema}.key_bounds(p_gate, k.key, null) b
      cross join lateral (
            select null::smallint, null::timestamptz,
