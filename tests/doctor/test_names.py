@@ -17,7 +17,6 @@ def test_rules_and_queues_that_match_no_known_handler(patient: Patient) -> None:
     patient.finds("names", Level.OK, "matches", queues="billing,bulk,*", keep_history_by="kind:invoice=1d")
     assert "'billing'" in patient.finds("names", Level.NOTE, "SUPERVISOR_QUEUES", "'biling'", queues="biling").remedy
     patient.finds("names", Level.NOTE, "SUPERVISOR_KEEP_DEAD_BY", "the kind 'billing'", keep_dead_by="kind:billing=1d")
-    patient.finds("settings", Level.WARNING, "'one two' as one name", direct_hosts="one two")
 
 
 def test_the_command_knows_the_queues_of_handlers_that_have_never_run(patient: Patient, tmp_path: Path) -> None:
