@@ -31,7 +31,7 @@ _RQ: Final = Peer("rq", "python", "rq_side", packages=("rq",))
 _PICKUPS: Final = 20
 _RATE: Final = "jobs a second"
 _TITLE: Final = "Empty jobs, each in a new process"
-_TARGETS: Final = (("supervisor", "isolated jobs a second", 1), ("reuse", "jobs a second in reused processes", 2))
+_TARGETS: Final = (("supervisor", "isolated jobs a second", 1), ("reuse", "jobs a second in reused processes", 4))
 _Enqueue = Callable[[Path, int], None]
 
 
