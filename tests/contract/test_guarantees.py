@@ -248,7 +248,11 @@ def test_a_run_that_returns_because_it_must_stop_was_interrupted(db, cell):
     [jobs] = cell.enqueue(cell.calls(1, "give_up"))
     cell.wait_started(jobs)
 
-    service.stop()
+    service.send(signal.SIGTERM)
+    if cell.differs("no_job"):  # such a task cannot be repeated, so the stop waits for it
+        service.wait_event("drain.waiting", DEADLINE_S)
+        service.hurry()
+    service.wait_exit()
 
     assert ends_of(db, jobs) == {("dead", "crashes") if cell.differs("no_job") else ("queued", None)}
     assert db.rows("select name from supervisor.step where state = 'done'") == []
