@@ -66,7 +66,8 @@ class ClaimLoop:
         marks: LaneMarks,
         reports: ClaimReports,
     ) -> None:
-        settings, handlers, board, counts, link, session, _ = common
+        settings, link, session = common.settings, common.link, common.session
+        board, counts = common.board, common.counts
         self._link = link
         self._session = session
         self._schema = settings.schema_
@@ -88,7 +89,7 @@ class ClaimLoop:
         self.plan = self._claimer.plan
         self.wake = self._claimer.wake
         self.note_offer_changed = self._claimer.note_offer_changed
-        self._floods = UnknownKindFloods(link, marks, settings, handlers.keys())
+        self._floods = UnknownKindFloods(link, marks, settings, common.handlers.keys())
         self._round_began_at = 0.0
         self._closing = False
         self._wants_record = False
