@@ -40,6 +40,7 @@ from supervisor.celery.allow_list.settings import (
 )
 from supervisor.celery.allow_list.tasks import SIGNALS, TASK_OPTIONS
 from supervisor.celery.transport import larger_priority_runs_first
+from supervisor.core.runtime.formatting import first_few
 from supervisor.core.settings import Settings
 
 _MAX_NAMES: Final = 5
@@ -75,7 +76,7 @@ def check_application(
     )
     for (entry, feature), users in _group_uses((*uses, *check_queues.uses(app))).items():
         if entry.rule is not None and entry.unless_set not in settings.model_fields_set:
-            subject = f"{feature} of {_format_names(users)}" if feature else ", ".join(users)
+            subject = f"{feature} of {first_few(users, _MAX_NAMES)}" if feature else ", ".join(users)
             yield entry.rule, f"{subject}: {entry.text}"
     yield from check_choices(app, settings)
     yield from check_guesses.check_other_applications(app, is_guessed=is_guessed)
@@ -105,11 +106,6 @@ def _group_uses(uses: Iterable[FeatureUse]) -> dict[tuple[AllowListEntry, str], 
     for use in dict.fromkeys(uses):
         groups.setdefault((use.entry, use.feature), []).append(use.used_by)
     return groups
-
-
-def _format_names(names: list[str]) -> str:
-    suffix = f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else ""
-    return ", ".join(names[:_MAX_NAMES]) + suffix
 
 
 def _check_settings(app: Any) -> Iterator[FeatureUse]:

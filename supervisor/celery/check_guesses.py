@@ -16,9 +16,9 @@ from celery.schedules import maybe_schedule
 
 from supervisor.celery import beat, internals
 from supervisor.celery.allow_list.entry import NOTE
+from supervisor.core.runtime.formatting import first_few
 
 _GUESS_RULE: Final = "guess"
-_MAX_NAMES: Final = 10
 _SET_SCHEDULER: Final = (
     "Set `{setting}` to the class that you pass to `celery beat --scheduler`, or to `{stored}` for Celery's default."
 )
@@ -42,7 +42,7 @@ def check_scheduler(app: Any) -> Iterator[tuple[str, str]]:
             name for name, entry in entries if type(maybe_schedule(entry.get("schedule"))) not in storable_types
         ]:
             cause = "Supervisors assume django-celery-beat's scheduler, which cannot store the schedule of"
-            yield _GUESS_RULE, f"beat_scheduler: {cause} {_format_names(lost_entries)}. {remedy}"
+            yield _GUESS_RULE, f"beat_scheduler: {cause} {first_few(lost_entries)}. {remedy}"
     if unused_settings := [name for name in _OTHER_SCHEDULER_SETTINGS if app.conf.get(name)]:
         yield (
             _GUESS_RULE,
@@ -66,15 +66,10 @@ def check_other_applications(app: Any, *, is_guessed: bool) -> Iterator[tuple[st
             *(f"the schedule {name}" for name in schedules if name not in app.conf.beat_schedule),
         ]
         if unserved:
-            cause = f"This supervisor runs the application {app.main!r}, which lacks {_format_names(unserved)}."
+            cause = f"This supervisor runs the application {app.main!r}, which lacks {first_few(unserved)}."
             remedy = "Choose the application with `SUPERVISOR_CELERY`, and run a supervisor for each one that you need."
             if not is_guessed:
                 remedy = "If you need that too, run another supervisor whose `SUPERVISOR_CELERY` names its application."
             if schedules and other_app.main == app.main:
                 remedy += " Give it a name of its own, because only one beat runs for each name."
             yield _GUESS_RULE if is_guessed else NOTE, f"the application {other_app.main!r}: {cause} {remedy}"
-
-
-def _format_names(names: list[str]) -> str:
-    suffix = f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else ""
-    return ", ".join(names[:_MAX_NAMES]) + suffix

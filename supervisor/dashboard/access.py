@@ -33,9 +33,9 @@ class AccessGuard:
     """Decides, from the settings, which requests are answered."""
 
     def __init__(self, settings: Settings, database_url: str, *, guarded_elsewhere: bool) -> None:
-        self._token = _secret_text(settings.dashboard_token)
+        self._token = None if settings.dashboard_token is None else settings.dashboard_token.get_secret_value()
         self._user = settings.dashboard_user
-        self._password = _secret_text(settings.dashboard_password)
+        self._password = None if settings.dashboard_password is None else settings.dashboard_password.get_secret_value()
         self._hosts = {host.lower() for host in (*settings.dashboard_allowed_hosts, settings.dashboard_host)}
         self._guarded_elsewhere = guarded_elsewhere
         # Made from the secrets, so that every process of the dashboard has the same key, also after a restart.
@@ -124,8 +124,3 @@ class AccessGuard:
 def _secrets_equal(candidate: str, expected: str) -> bool:
     """Whether two secrets are equal. The time this takes does not depend on how many characters are."""
     return hmac.compare_digest(hashlib.sha256(candidate.encode()).digest(), hashlib.sha256(expected.encode()).digest())
-
-
-def _secret_text(secret: object) -> str | None:
-    get_value = getattr(secret, "get_secret_value", None)
-    return str(get_value()) if get_value is not None else None

@@ -18,6 +18,7 @@ from supervisor.core.control.commands import JobCommand
 from supervisor.core.db.connections.dashboard_pool import Conn
 from supervisor.core.model.payload import parse_json
 from supervisor.core.runtime.durations import SECONDS_PER_UNIT
+from supervisor.core.runtime.formatting import first_few
 from supervisor.dashboard import parameters, versions
 from supervisor.dashboard.correction import correct
 from supervisor.dashboard.error_pages import RequestRefused
@@ -28,7 +29,6 @@ from supervisor.errors import InvalidJob, MessageRefused
 
 COMMANDS: Final = (*JOB_COMMANDS, "force", "answer", "signal", "send", "correct")
 _MAX_IDS: Final = 200
-_MAX_NAMED_IDS: Final = 10
 _MAX_DELAY_S: Final = 10 * 366 * 86400.0
 _RECORDED_OPTIONS: Final = ("from_step", "from_start", "new_keys", "dependent")
 
@@ -95,8 +95,7 @@ def _apply(
 
 def named(ids: Sequence[object], noun: str = "job") -> str:
     """The first of *ids*, as in "jobs 7, 8"."""
-    others = f" and {len(ids) - _MAX_NAMED_IDS} more" if len(ids) > _MAX_NAMED_IDS else ""
-    return f"{noun}{'s' * (len(ids) > 1)} {', '.join(map(str, ids[:_MAX_NAMED_IDS]))}{others}"
+    return f"{noun}{'s' * (len(ids) > 1)} {first_few(ids)}"
 
 
 def retry_command(fields: Mapping[str, str]) -> JobCommand:

@@ -112,61 +112,29 @@ def routes(dashboard: DashboardProtocol, views: Mapping[str | None, DatabaseView
 
 def _database_routes(dashboard: DashboardProtocol, view: DatabaseView) -> list[BaseRoute]:
     answers, settings = view.answers, view.settings
-    pages: list[tuple[str, str, str, PageEndpoint]] = [
-        ("overview", "/", "/overview.json", lambda _: overview.page(answers)),
-        ("charts", "/charts", "/charts.json", lambda request: charts.page(answers, request.query_params)),
-        (
-            "jobs",
-            "/jobs/all",
-            "/jobs/all.json",
-            lambda request: all_jobs.confirmation_page(answers, request.query_params),
-        ),
-        (
-            "queues",
-            "/queues/all",
-            "/queues/all.json",
-            lambda request: all_queues.confirmation_page(answers, request.query_params),
-        ),
-        (
-            "jobs",
-            "/jobs",
-            "/jobs.json",
-            lambda request: jobs.page(answers, request.query_params, data_only=wants_json(request)),
-        ),
-        ("jobs", "/jobs/{id:int}", "/jobs/{id:int}.json", lambda request: job.page(answers, request.path_params["id"])),
+    pages: list[tuple[str, str, PageEndpoint]] = [
+        ("overview", "/", lambda _: overview.page(answers)),
+        ("charts", "/charts", lambda request: charts.page(answers, request.query_params)),
+        ("jobs", "/jobs/all", lambda request: all_jobs.confirmation_page(answers, request.query_params)),
+        ("queues", "/queues/all", lambda request: all_queues.confirmation_page(answers, request.query_params)),
+        ("jobs", "/jobs", lambda request: jobs.page(answers, request.query_params, data_only=wants_json(request))),
+        ("jobs", "/jobs/{id:int}", lambda request: job.page(answers, request.path_params["id"])),
         (
             "jobs",
             "/jobs/{id:int}/retry",
-            "/jobs/{id:int}/retry.json",
             lambda request: retry.page(answers, request.path_params["id"], request.query_params),
         ),
-        (
-            "failures",
-            "/failures",
-            "/failures.json",
-            lambda request: failures.page(answers, view.trials, request.query_params),
-        ),
-        ("queues", "/queues", "/queues.json", lambda request: queues.queues(answers, request.query_params)),
+        ("failures", "/failures", lambda request: failures.page(answers, view.trials, request.query_params)),
+        ("queues", "/queues", lambda request: queues.queues(answers, request.query_params)),
         (
             "schedules",
             "/schedules",
-            "/schedules.json",
             lambda request: schedules.page(answers, request.query_params, is_exact=wants_json(request)),
         ),
-        (
-            "schedules",
-            "/schedules/edit",
-            "/schedules/edit.json",
-            lambda request: schedule.page(answers, request.query_params),
-        ),
-        (
-            "schedules",
-            "/schedules/backfill",
-            "/schedules/backfill.json",
-            lambda request: backfill.page(answers, request.query_params),
-        ),
-        ("outbox", "/outbox", "/outbox.json", lambda request: outbox.page(answers, request.query_params)),
-        ("health", "/health", "/health.json", lambda _: database_health.page(answers, settings)),
+        ("schedules", "/schedules/edit", lambda request: schedule.page(answers, request.query_params)),
+        ("schedules", "/schedules/backfill", lambda request: backfill.page(answers, request.query_params)),
+        ("outbox", "/outbox", lambda request: outbox.page(answers, request.query_params)),
+        ("health", "/health", lambda _: database_health.page(answers, settings)),
     ]
     database_routes: list[BaseRoute] = [
         Route("/jobs/open", dashboard.with_error_page(partial(_open_job, dashboard)), methods=["GET"]),
@@ -175,7 +143,8 @@ def _database_routes(dashboard: DashboardProtocol, view: DatabaseView) -> list[B
             for path, action in ACTIONS.items()
         ),
     ]
-    for name, path, json_path, build_page in pages:
+    for name, path, build_page in pages:
+        json_path = "/overview.json" if path == "/" else f"{path}.json"
         endpoint = dashboard.with_error_page(_page_endpoint(dashboard, name, build_page, view))
         database_routes += [Route(json_path, endpoint, methods=["GET"]), Route(path, endpoint, methods=["GET"])]
     return database_routes

@@ -5,6 +5,7 @@ Elsewhere: tables and colours of the command line (cli/output.py), pages (dashbo
 
 import itertools
 import unicodedata
+from collections.abc import Iterable
 from datetime import UTC, datetime
 
 PERIODS = {1.0: "s", 60.0: "min", 3600.0: "h", 86400.0: "d"}
@@ -86,6 +87,12 @@ def first_line(text: str | None, max_chars: int = 200) -> str | None:
 def count_with_noun(number: int, singular: str, plural: str) -> str:
     """*number* followed by the singular or the plural phrase, such as "1 job is" or "2 jobs are"."""
     return f"{number:,} {singular if number == 1 else plural}"
+
+
+def first_few(items: Iterable[object], limit: int = 10) -> str:
+    """The first *limit* of *items* and the number of the others, as in "a, b and 3 more"."""
+    texts = list(map(str, items))
+    return ", ".join(texts[:limit]) + (f" and {len(texts) - limit:,} more" if len(texts) > limit else "")
 
 
 def with_article(noun: str) -> str:

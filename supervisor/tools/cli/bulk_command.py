@@ -26,7 +26,8 @@ from supervisor.core.control.commands import JobCommand
 from supervisor.core.control.job_commands import DeleteJobs
 from supervisor.core.control.selection import CONDITIONS, Selection
 from supervisor.core.runtime import exit_codes
-from supervisor.tools.cli import plan
+from supervisor.core.runtime.formatting import first_few
+from supervisor.tools.cli import output, plan
 from supervisor.tools.cli.error_report import print_notice, usage_error
 from supervisor.tools.cli.job_commands import FORMS, CommandForm
 from supervisor.tools.cli.matching_jobs import (
@@ -39,7 +40,6 @@ from supervisor.tools.cli.matching_jobs import (
 from supervisor.tools.cli.options import DatabaseUrl, DryRun, Json, Plan, Schema, Yes, check_ids, parse_job_id
 from supervisor.tools.cli.selection import as_usage_error, filter_options, option_of, selection_from_options
 
-_MAX_IDS_SHOWN = 10
 _IDS = Annotated[
     list[int] | None,
     typer.Argument(
@@ -80,7 +80,7 @@ def build_bulk_command(command_class: type[JobCommand]) -> Callable[..., None]:
 
     ids = Parameter("ids", Parameter.POSITIONAL_OR_KEYWORD, default=None, annotation=_IDS)
     own_parameters = _parameters(form).values() if form else ()
-    run.__doc__ = command_class.__doc__
+    run.__name__, run.__doc__ = command_class.name, command_class.__doc__
     vars(run)["__signature__"] = Signature(
         [ids, *own_parameters, *filter_options(command_class.statuses), *_parameters(BulkOptions).values()]
     )
@@ -114,7 +114,6 @@ def _selected_jobs(command_class: type[JobCommand], options: Mapping[str, Any]) 
 
 
 def _run_command(form: CommandForm, jobs: Selection | list[int], run_options: BulkOptions) -> None:
-    from supervisor.tools.cli import output
     from supervisor.tools.cli.common import DRY_RUN_NOTICE, load_settings
 
     unplanned_ids = set[int]()
@@ -179,5 +178,4 @@ def _run_command(form: CommandForm, jobs: Selection | list[int], run_options: Bu
 
 def _format_ids(ids: list[int]) -> str:
     """The first of *ids* as text."""
-    suffix = f" and {len(ids) - _MAX_IDS_SHOWN} more" if len(ids) > _MAX_IDS_SHOWN else ""
-    return ("job " if len(ids) == 1 else "jobs ") + ", ".join(map(str, ids[:_MAX_IDS_SHOWN])) + suffix
+    return ("job " if len(ids) == 1 else "jobs ") + first_few(ids)

@@ -7,8 +7,12 @@ import threading
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
+from rich.text import Text
 
+from supervisor.core.runtime import exit_codes
 from supervisor.core.runtime.formatting import count_with_noun
+from supervisor.errors import SchemaMissing
+from supervisor.tools.cli import output
 from supervisor.tools.cli.doctor import STYLES, FailOn
 from supervisor.tools.cli.options import CeleryApp, DatabaseUrl, Json, Schema, SkipDown
 
@@ -124,9 +128,6 @@ def check(
     """
     from supervisor.core.db.configured_database import database
     from supervisor.core.db.queries.preflight import JobSelection
-    from supervisor.core.runtime import exit_codes
-    from supervisor.errors import SchemaMissing
-    from supervisor.tools.cli import output
     from supervisor.tools.cli.common import load_settings
     from supervisor.tools.cli.each_database import MultiDatabaseCommand, database_timeout_s
     from supervisor.tools.preflight import caller
@@ -186,19 +187,11 @@ def check(
 
 
 def _show(findings: Findings) -> None:
-    from rich.text import Text
-
-    from supervisor.tools.cli import output
 
     out = output.console()
 
     def print_line(label: tuple[str, str], text: str) -> None:
-        text = output.as_typed(text)
-        text = (
-            output.wrap_with_hanging_indent(output.clean(text), 9, out.width)
-            if output.has_width_limit()
-            else output.clean(text)
-        )
+        text = output.fit_column(text, 9, out.width)
         out.print(Text.assemble((f"{label[0]:<9}", label[1]), text), soft_wrap=True)
 
     for group in findings.groups:

@@ -7,6 +7,7 @@ Elsewhere: finding the database (db/configured_database.py).
 
 from __future__ import annotations
 
+import multiprocessing.util
 import os
 import sys
 import tempfile
@@ -18,7 +19,9 @@ from typing import TYPE_CHECKING, Any, Final
 from supervisor.core.db.configured_database import database
 from supervisor.core.runtime import log, stop_budget
 from supervisor.core.runtime.callbacks import Callbacks
+from supervisor.errors import SchemaTooNew
 from supervisor.tools.cli import env_files
+from supervisor.tools.cli.error_report import print_notice
 
 if TYPE_CHECKING:
     from supervisor.core.model.connections import SyncConn
@@ -73,7 +76,6 @@ def connection(settings: Settings, *, dry_run: bool = False, quiet: bool = False
         quiet: Leave it to the caller to say that this was a dry run.
     """
     from supervisor.core.db.queries import operator as operator_sql
-    from supervisor.tools.cli.error_report import print_notice
 
     with (
         database(settings) as url,
@@ -99,7 +101,6 @@ def serve(settings: Settings, *, migrate_first: bool = False, reload: bool = Fal
     from supervisor.core.db.queries.operator import translate_database_errors
     from supervisor.core.db.schema.migrate import migrate
     from supervisor.core.runtime.systemd import Systemd
-    from supervisor.errors import SchemaTooNew
 
     systemd = Systemd.take_from_environment()
     if reload and systemd.address:
@@ -172,7 +173,6 @@ def exit_now(code: int) -> None:
 
 def _remove_socket_directory() -> None:
     """Remove the directory of the fork server's socket, as an exit function of `multiprocessing` would."""
-    import multiprocessing.util
     import shutil
 
     if multiprocessing.parent_process() is None:  # a child shares the directory with its parent

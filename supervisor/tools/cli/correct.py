@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Annotated
 
 import typer
 
+from supervisor.core import adapters
+from supervisor.core.control.job_commands import RetryJobs
+from supervisor.core.model.payload import parse_json
 from supervisor.tools.cli.database_options import DatabaseOptions, with_database_options
+from supervisor.tools.cli.enqueue import payload_text
 from supervisor.tools.cli.error_report import print_notice
+from supervisor.tools.cli.matching_jobs import print_consequences
 from supervisor.tools.cli.options import AuthorOption, DryRun, JobId, Json, user_name
 
 
@@ -35,16 +41,10 @@ def correct(
     Arguments that you do not mention keep their values. If this command can import SUPERVISOR_HANDLERS, it validates
     the new arguments against the job's handler. Otherwise it checks only their names and basic types.
     """
-    from functools import partial
 
-    from supervisor.core import adapters
     from supervisor.core.control.correction import Corrected, Correction
-    from supervisor.core.control.job_commands import RetryJobs
     from supervisor.core.db.queries.correction import queue_names_sync
-    from supervisor.core.model.payload import parse_json
     from supervisor.tools.cli import kinds, output
-    from supervisor.tools.cli.enqueue import payload_text
-    from supervisor.tools.cli.matching_jobs import print_consequences
 
     new_arguments = parse_json(payload_text(arguments), "arguments")
     correction = Correction(

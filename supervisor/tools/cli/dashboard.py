@@ -46,8 +46,4 @@ def dashboard(
         schema=schema,
     )
     with nullcontext() if settings.database_names else database(settings) as url:
-        run_on_fast_loop(serve(settings, url, on_serving=_print_address))
-
-
-def _print_address(address: str) -> None:
-    typer.echo(address)
+        run_on_fast_loop(serve(settings, url, on_serving=typer.echo))

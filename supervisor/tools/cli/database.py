@@ -6,6 +6,8 @@ from typing import Annotated
 
 import typer
 
+from supervisor.core.runtime.secrets import parse
+from supervisor.tools.cli import output
 from supervisor.tools.cli.options import DatabaseUrl, Json
 
 
@@ -21,8 +23,6 @@ def database(
     """
     from supervisor.core.db.configured_database import database as open_database
     from supervisor.core.db.embedded.psql import open_psql
-    from supervisor.core.runtime.secrets import parse
-    from supervisor.tools.cli import output
     from supervisor.tools.cli.common import load_settings
 
     settings = load_settings(database_url=database_url)

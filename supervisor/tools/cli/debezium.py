@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import json
 from enum import StrEnum
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
 
 import typer
 
+from supervisor.core.runtime.formatting import format_duration, size
+from supervisor.outbox.queries import debezium as debezium_sql
+from supervisor.outbox.queries.debezium import DebeziumState
+from supervisor.tools.cli import output
 from supervisor.tools.cli.database_options import DatabaseOptions, with_database_options
+from supervisor.tools.cli.error_report import print_notice, usage_error
 from supervisor.tools.cli.options import DatabaseUrl, Json, Schema
-
-if TYPE_CHECKING:
-    from supervisor.outbox.queries.debezium import DebeziumState
 
 _DEFAULT_MAX_BYTES: Final = 1_000_000
 """Just below what a Kafka server accepts by default."""
@@ -48,9 +50,7 @@ def debezium(
     """
     from supervisor.core.model.new_event import HEADER_NAME, HEADER_NAME_RULE
     from supervisor.outbox.debezium import NAME_PATTERN, ROUTER_HEADER, configuration, default_name
-    from supervisor.outbox.queries import debezium as debezium_sql
     from supervisor.tools.cli.common import connection, load_settings
-    from supervisor.tools.cli.error_report import print_notice, usage_error
 
     if sql and as_json:
         raise usage_error("--sql", "and --json cannot be used together")
@@ -115,9 +115,6 @@ def switch(
     time. Switching to Debezium moves pending events to the write-ahead log, in order. A running relay may also publish
     some of those events, with the same ids.
     """
-    from supervisor.outbox.queries import debezium as debezium_sql
-    from supervisor.tools.cli import output
-    from supervisor.tools.cli.error_report import usage_error
 
     if mode is Mode.RELAY and max_bytes is not None:
         raise usage_error("--max-bytes", "is only for debezium")
@@ -147,7 +144,6 @@ def document(state: DebeziumState | None) -> dict[str, object]:
 
 def summary(state: DebeziumState | None) -> str:
     """One line that says which way events take."""
-    from supervisor.core.runtime.formatting import format_duration, size
 
     if state and state.handing_over:
         return (

@@ -8,6 +8,7 @@ from typing import Final
 import typer
 
 from supervisor.core.runtime.platform.windows import refuse_on_windows
+from supervisor.tools.cli import output
 from supervisor.tools.cli.options import DatabaseUrl, Json
 
 _NEXT_STEPS: Final = """
@@ -23,7 +24,6 @@ def demo(database_url: DatabaseUrl = None, as_json: Json = False) -> None:
     from supervisor.core.db.configured_database import database
     from supervisor.core.db.queries.demo import without_disk_waits
     from supervisor.core.runtime import exit_codes, log
-    from supervisor.tools.cli import output
     from supervisor.tools.cli.common import load_settings
     from supervisor.tools.demo.main import run_demo_stages
 
@@ -39,4 +39,4 @@ def demo(database_url: DatabaseUrl = None, as_json: Json = False) -> None:
         raise typer.Exit(exit_codes.FAILED)
     log.flush(1.0)  # lines are written in the background, and would follow the advice
     program = sys.argv[0] if Path(sys.argv[0]).stem in ("supervisor", "pg-supervisor") else "supervisor"
-    console.print(_NEXT_STEPS.format(supervisor=shlex.quote(program)), markup=False, highlight=False, soft_wrap=True)
+    console.print(_NEXT_STEPS.format(supervisor=shlex.quote(program)), soft_wrap=True)

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable
 from enum import StrEnum
 from functools import partial
 from typing import TYPE_CHECKING, Annotated
 
 import typer
+from rich.text import Text
 
+from supervisor.core.runtime import exit_codes
+from supervisor.core.runtime.formatting import count_with_noun
+from supervisor.errors import DatabaseUnavailable, SettingsInvalid
+from supervisor.tools.cli import env_files, output
 from supervisor.tools.cli.options import DatabaseUrl, Json, Schema
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from supervisor.core.settings import Settings
     from supervisor.tools.cli.kinds import Declarations
     from supervisor.tools.doctor import Level, Report
@@ -71,8 +75,6 @@ def doctor(
     A pooler that numbers its sessions from 1, such as Supavisor, is occasionally mistaken for a direct connection. To
     avoid this, connect directly to the server, or use the pooler's session mode and list it in SUPERVISOR_DIRECT_HOSTS.
     """
-    from supervisor.errors import SettingsInvalid
-    from supervisor.tools.cli import output
     from supervisor.tools.doctor import Finding, Level, Report
 
     show = partial(_show, quiet=quiet, count_passed=sys.stdout.isatty() and not verbose)
@@ -95,7 +97,6 @@ def doctor(
 
 
 def _exit_if_severe(worst: Level, fail_on: FailOn) -> None:
-    from supervisor.core.runtime import exit_codes
     from supervisor.tools.doctor import Level
 
     if fail_on is not FailOn.NEVER and worst.rank >= Level(fail_on.value).rank:
@@ -106,7 +107,6 @@ def _examine_each(
     settings: Settings, examine: Callable[[Settings], Report], show: Callable[[Report], None], *, as_json: bool
 ) -> Level:
     """Print the report of each database, and return the worst level. One that cannot be examined is a problem."""
-    from supervisor.tools.cli import output
     from supervisor.tools.cli.each_database import MultiDatabaseCommand
     from supervisor.tools.doctor import Level, Report
 
@@ -127,7 +127,6 @@ def _examine_each(
 def _load_settings(database_url: str | None, schema: str | None) -> Settings:
     from supervisor.core.runtime import log
     from supervisor.core.settings import Settings
-    from supervisor.tools.cli import env_files
 
     settings = Settings.load(database_url=database_url, schema=schema)
     log.configure(settings.log_format, settings.log_level)
@@ -140,7 +139,7 @@ def _examiner(settings: Settings, role: Purpose, long_s: float) -> Callable[[Set
     from supervisor.core.db.configured_database import database
     from supervisor.core.runtime.platform.loops import runner
     from supervisor.tools.cli.kinds import Declarations, load_declarations
-    from supervisor.tools.doctor import Finding, Level, Report, Thresholds
+    from supervisor.tools.doctor import Finding, Level, Report
 
     declared = load_declarations(settings.modules) if role is Purpose.WORKER else Declarations()
     problem = f"the handlers ({', '.join(settings.modules)}) cannot be imported here: {declared.error}"
@@ -149,11 +148,7 @@ def _examiner(settings: Settings, role: Purpose, long_s: float) -> Callable[[Set
 
     def examine(db_settings: Settings) -> Report:
         with database(db_settings) as url, runner() as loop_runner:
-            report = loop_runner.run(
-                _connect_and_examine(
-                    db_settings, url, role, Thresholds(long_s=long_s, very_long_s=12 * long_s), declared
-                )
-            )
+            report = loop_runner.run(_connect_and_examine(db_settings, url, role, long_s, declared))
         if not declared.error:
             return report
         return Report((Finding("handlers", Level.WARNING, problem, remedy), *report.findings), report.skipped)
@@ -162,13 +157,12 @@ def _examiner(settings: Settings, role: Purpose, long_s: float) -> Callable[[Set
 
 
 async def _connect_and_examine(
-    settings: Settings, url: str, role: Purpose, thresholds: object, declared: Declarations
+    settings: Settings, url: str, role: Purpose, long_s: float, declared: Declarations
 ) -> Report:
     from supervisor.core.db.queries.doctor import asking
-    from supervisor.errors import DatabaseUnavailable
     from supervisor.tools.doctor import Thresholds, examine
 
-    assert isinstance(thresholds, Thresholds)
+    thresholds = Thresholds(long_s=long_s, very_long_s=12 * long_s)
     known_kinds = None if declared.kinds is None else frozenset(declared.kinds)
     direct_url = settings.listen_database_url
     listen_url = (direct_url.get_secret_value() if direct_url else url) if role is Purpose.WORKER else None
@@ -195,20 +189,10 @@ async def _connect_and_examine(
 
 
 def _show(report: Report, *, quiet: bool, count_passed: bool) -> None:
-    from rich.text import Text
 
-    from supervisor.core.runtime.formatting import count_with_noun
-    from supervisor.tools.cli import output
     from supervisor.tools.doctor import Level
 
     out = output.console()
-
-    def wrap(text: str, indent: int) -> str:
-        return (
-            output.wrap_with_hanging_indent(output.clean(text), indent, out.width)
-            if output.has_width_limit()
-            else output.clean(text)
-        )
 
     for finding in report.findings:
         if (quiet or count_passed) and finding.level is Level.OK:
@@ -216,13 +200,12 @@ def _show(report: Report, *, quiet: bool, count_passed: bool) -> None:
         line = Text.assemble(
             (f"{finding.level:<8}", STYLES[finding.level]),
             (f" {finding.check:<13} ", "dim"),
-            wrap(output.as_typed(finding.what), 23),
+            output.fit_column(finding.what, 23, out.width),
         )
         out.print(line, soft_wrap=True)
         if finding.remedy:
-            out.print(
-                Text.assemble(" " * 23, ("do: ", "bold"), wrap(output.as_typed(finding.remedy), 27)), soft_wrap=True
-            )
+            remedy = output.fit_column(finding.remedy, 27, out.width)
+            out.print(Text.assemble(" " * 23, ("do: ", "bold"), remedy), soft_wrap=True)
     if count_passed and not quiet:
         failed = {finding.check for finding in report.findings if finding.level is not Level.OK}
         passed = {finding.check for finding in report.findings} - failed

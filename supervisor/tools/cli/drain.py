@@ -9,6 +9,7 @@ same pid later. If several services run here, `--pid` or `--database` must name 
 """
 
 import os
+import signal
 import time
 from collections.abc import Mapping
 from contextlib import nullcontext
@@ -18,6 +19,7 @@ from typing import Annotated, Any
 import typer
 
 from supervisor.core.runtime.platform.windows import refuse_on_windows
+from supervisor.tools.cli.error_report import CommandFailed
 from supervisor.tools.cli.options import Json, RunDir
 
 _POLL_INTERVAL_S = 0.05
@@ -37,11 +39,9 @@ def drain(
 
     The supervisor keeps running after it has drained. Send SIGTERM to make it exit.
     """
-    import signal
 
     from supervisor.tools.cli import early_drain, output
     from supervisor.tools.cli.common import load_settings
-    from supervisor.tools.cli.error_report import CommandFailed
 
     refuse_on_windows("a supervisor", "run this command in the WSL or the container where it runs")
     settings = load_settings(several=True, run_dir=run_dir)
@@ -82,7 +82,6 @@ def drain(
 
 def _find_run_file(run_dir: Path, pid: int | None, database: str | None) -> dict[str, Any]:
     from supervisor.tools.cli.early_drain import matching_run_files
-    from supervisor.tools.cli.error_report import CommandFailed
 
     run_files = matching_run_files(run_dir, pid, database)
     if not run_files:

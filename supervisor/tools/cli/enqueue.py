@@ -5,18 +5,19 @@ import inspect
 import sys
 from collections.abc import Callable, Collection
 from datetime import datetime
-from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, cast
+from typing import Annotated, Any, Final, Literal, cast
 
 import typer
 
+from supervisor.core.model.new_job import NewJob
 from supervisor.core.model.options import KEYS, OPTIONS, OnConflict, Option, OptionScope
+from supervisor.core.model.payload import MAX_PAYLOAD_BYTES, NOT_AN_OBJECT, json_text
 from supervisor.core.runtime.durations import parse_seconds
+from supervisor.errors import InvalidJob
+from supervisor.tools.cli import output
 from supervisor.tools.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.tools.cli.error_report import read_option, usage_error
 from supervisor.tools.cli.options import Json
-
-if TYPE_CHECKING:
-    from supervisor.core.model.new_job import NewJob
 
 
 def parse_datetime(text: str) -> datetime:
@@ -116,10 +117,6 @@ def enqueue(
     Give the arguments of a Django or Celery task by name, or as `args` and `kwargs`. Names need `manage.py supervisor`
     for a Django task, or else a supervisor that has already started with the task.
     """
-    from supervisor.core.model.new_job import NewJob
-    from supervisor.core.model.payload import NOT_AN_OBJECT
-    from supervisor.errors import InvalidJob
-    from supervisor.tools.cli import output
 
     on_conflict = job_options.pop("on_conflict")
     options = {
@@ -154,8 +151,6 @@ def _enqueue_one(
     """Enqueue *job*, and print the result. Return the kinds of the running supervisors."""
     from supervisor.core.client.enqueueing import enqueue_many
     from supervisor.core.db.queries.kinds import options_and_served_kinds
-    from supervisor.errors import InvalidJob
-    from supervisor.tools.cli import output
     from supervisor.tools.cli.task_payloads import as_task_job, needs_conversion, warn_of_unknown_arguments
 
     with db.connect() as conn, conn.transaction():
@@ -184,8 +179,6 @@ def _enqueue_one(
 
 def payload_text(argument: str) -> str:
     """The payload that an argument gives: itself, or for - the standard input."""
-    from supervisor.core.model.payload import MAX_PAYLOAD_BYTES, json_text
-    from supervisor.errors import InvalidJob
 
     if argument != "-":
         return argument

@@ -24,6 +24,7 @@ import typer
 from typer.core import TyperCommand, TyperGroup
 
 from supervisor.core.runtime.advice import redirected
+from supervisor.core.runtime.formatting import first_few
 from supervisor.errors import SettingsInvalid
 from supervisor.tools.cli import help_page
 from supervisor.tools.cli.error_report import print_notice
@@ -207,12 +208,11 @@ def warn() -> None:
     from supervisor.core.runtime.log import get_logger
 
     if _overruled:
-        reason = (
-            f"the environment or an option sets {_format_names(_overruled)} too, which takes precedence over {OPTION}"
-        )
+        overruled = first_few(_overruled, _MAX_NAMES_SHOWN)
+        reason = f"the environment or an option sets {overruled} too, which takes precedence over {OPTION}"
         get_logger("settings").warning("env_file.overruled", reason=reason)
     elif _overruled is None and (names := _unread_dotenv_settings()):
-        reason = f"{_DOTENV} sets {_format_names(names)}, but is not read: add {OPTION} {_DOTENV}"
+        reason = f"{_DOTENV} sets {first_few(names, _MAX_NAMES_SHOWN)}, but is not read: add {OPTION} {_DOTENV}"
         get_logger("settings").warning("env_file.unread", reason=reason)
 
 
@@ -233,9 +233,3 @@ def _unread_dotenv_settings() -> list[str]:
     if missing := [name for name in names if _canonical_name(name) not in environment_names]:
         return missing
     return [] if any(os.environ.get(name) == values.get(name) for name in names) else names
-
-
-def _format_names(names: Sequence[str]) -> str:
-    return ", ".join(names[:_MAX_NAMES_SHOWN]) + (
-        f" and {len(names) - _MAX_NAMES_SHOWN} more" if len(names) > _MAX_NAMES_SHOWN else ""
-    )

@@ -9,6 +9,8 @@ from typing import Annotated, Final
 
 import typer
 
+from supervisor.core.db.queries import failures as failures_sql
+from supervisor.tools.cli import output
 from supervisor.tools.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.tools.cli.options import Json
 
@@ -28,8 +30,6 @@ def failures(
     The count of dead jobs is capped at 10,000. The `last hour` column counts the jobs that last failed within the past
     hour, and shows the trend compared with the hour before.
     """
-    from supervisor.core.db.queries import failures as failures_sql
-    from supervisor.tools.cli import output
 
     with db.connect() as conn:
         failure_groups = failures_sql.failures(conn, db.schema, limit=limit)

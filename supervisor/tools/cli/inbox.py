@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections import Counter
 from dataclasses import dataclass, field
@@ -10,7 +11,10 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from supervisor.core.db.connections.link import Link
 from supervisor.core.runtime import exit_codes
+from supervisor.errors import SettingsInvalid
+from supervisor.tools.cli import output
 from supervisor.tools.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.tools.cli.error_report import print_notice, usage_error
 from supervisor.tools.cli.options import DryRun, Json, Yes
@@ -47,12 +51,8 @@ def replay(
     Run this with the consumer's SUPERVISOR_CONSUME* variables, which give its name and the kinds. The broker is not
     contacted. An event that still cannot become a job stays parked, and the command then exits with 1.
     """
-    import asyncio
 
     from supervisor.core.db.configured_database import database
-    from supervisor.core.db.queries.operator import translate_database_errors
-    from supervisor.errors import SettingsInvalid
-    from supervisor.tools.cli import output
 
     if every == bool(ids) or (topic is not None and not every):
         raise usage_error("[ID]...", "or --all is required, but not both; --topic needs --all")
@@ -61,7 +61,7 @@ def replay(
     if not settings.consume:
         raise SettingsInvalid(["SUPERVISOR_CONSUME is not set: run this command with the settings of the consumer"])
     # `connect` checks the database as for every command.
-    with db.connect(), database(settings) as url, translate_database_errors(db.schema):
+    with db.connect(), database(settings) as url:
         run = partial(_replay, settings, url, frozenset(ids or ()), topic)
         if every and not yes and not dry_run:
             typer.echo(
@@ -79,13 +79,12 @@ def replay(
             *(f"  event {parked_id} is not parked under this name" for parked_id in report.missing),
         ]
         for line in lines:
-            output.console().print(output.clean(line), markup=False, soft_wrap=True)
+            output.console().print(output.clean(line), soft_wrap=True)
     if report.missing or (report.still_parked and not dry_run):
         raise typer.Exit(exit_codes.FAILED)
 
 
 async def _replay(settings: Settings, url: str, ids: frozenset[int], topic: str | None, *, dry_run: bool) -> _Report:
-    from supervisor.core.db.connections.link import Link
     from supervisor.outbox.event_jobs import EventJobs
     from supervisor.outbox.parked_events import ParkedEvents
 

@@ -12,8 +12,13 @@ from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
+from rich.console import Console
 
+from supervisor.core.adapters.operation import sqlstate
+from supervisor.core.adapters.psycopg import PsycopgAdapter
 from supervisor.core.control import retry_preview
+from supervisor.core.control.commands import JobCommand, JobCommandResult
+from supervisor.core.control.consequences import Preview
 from supervisor.core.control.job_commands import (
     DEPENDENT_WORK_CHOICES,
     CancelJobs,
@@ -23,20 +28,18 @@ from supervisor.core.control.job_commands import (
     RetryJobs,
 )
 from supervisor.core.control.jobs import GRACE_S, MAX_GRACE_S
+from supervisor.core.control.selection import Selection
+from supervisor.core.runtime.durations import parse_seconds
 from supervisor.core.runtime.formatting import ago, clean, count, format_duration
 from supervisor.core.runtime.suggestions import quoted
 from supervisor.tools.cli import trial
+from supervisor.tools.cli.enqueue import parse_datetime
 from supervisor.tools.cli.error_report import print_notice, read_option, usage_error
 from supervisor.tools.cli.matching_jobs import NOT_PERMITTED, confirm_and_run
 from supervisor.tools.cli.selection import parse_duration
 from supervisor.tools.cli.trial import MAX_REHEARSED, parse_canary_share
 
 if TYPE_CHECKING:
-    from rich.console import Console
-
-    from supervisor.core.control.commands import JobCommand, JobCommandResult
-    from supervisor.core.control.consequences import Preview
-    from supervisor.core.control.selection import Selection
     from supervisor.core.settings import Settings
 
 _MAX_DELAY_S = 10 * 366 * 86400.0
@@ -189,8 +192,6 @@ class _RetryForm(CommandForm):
 
     def prepare(self, settings: Settings, jobs: Selection | list[int]) -> None:
         """Find the steps that run again, if a few jobs are given by id."""
-        from supervisor.core.adapters.operation import sqlstate
-        from supervisor.core.adapters.psycopg import PsycopgAdapter
         from supervisor.tools.cli.common import connection
 
         if not isinstance(jobs, list) and isinstance(self.command, RetryJobs) and self.command.from_start:
@@ -376,8 +377,6 @@ class _RescheduleForm(CommandForm):
             str | None, typer.Option(metavar="TIME", help="Date and time, such as 2030-01-31T09:00:00+01:00.")
         ] = None,
     ) -> None:
-        from supervisor.core.runtime.durations import parse_seconds
-        from supervisor.tools.cli.enqueue import parse_datetime
 
         if in_ is not None and at is not None:
             raise usage_error("--in", "and --at: give one of the two")

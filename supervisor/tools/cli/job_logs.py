@@ -5,13 +5,17 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
+from rich.console import Console
+from rich.text import Text
 
+from supervisor.core.db.queries import operator as operator_sql
+from supervisor.core.runtime.formatting import clean, count
+from supervisor.tools.cli import output
 from supervisor.tools.cli.database_options import DatabaseOptions, with_database_options
+from supervisor.tools.cli.jobs import no_such_job
 from supervisor.tools.cli.options import Decrypt, JobId, Json
 
 if TYPE_CHECKING:
-    from rich.console import Console
-
     from supervisor.core.features.job_logs.queries import RunLog
 
 _STYLES: Final = {"debug": "dim", "warning": "yellow", "error": "bold red", "critical": "bold red"}
@@ -37,10 +41,7 @@ def logs(
     blocks the event loop delays them. If lines cannot be stored, each worker buffers up to 16 MiB and then drops the
     oldest.
     """
-    from supervisor.core.db.queries import operator as operator_sql
     from supervisor.core.features.job_logs.queries import MAX_LOGGED_RUNS, job_logs
-    from supervisor.tools.cli import output
-    from supervisor.tools.cli.jobs import no_such_job
 
     with db.connect() as conn:
         run_logs = job_logs(conn, db.schema, job_id, decrypt=decrypt)[-(runs or MAX_LOGGED_RUNS) :]
@@ -60,9 +61,6 @@ def logs(
 
 
 def _show(out: Console, run: RunLog) -> None:
-    from rich.text import Text
-
-    from supervisor.core.runtime.formatting import clean, count
 
     out.print(Text(f"attempt {run.attempt} on {clean(run.worker)}", style="bold"))
     if run.key_id is not None:

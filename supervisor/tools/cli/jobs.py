@@ -5,13 +5,26 @@ Elsewhere: a job's history (story.py); commands that change jobs (job_commands.p
 
 from __future__ import annotations
 
+import json
 from dataclasses import asdict
 from datetime import UTC, datetime
+from shlex import quote
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
+from rich.console import Console
+from rich.table import Table
+from rich.text import Text
 
+from supervisor.core.adapters.operation import Rows
+from supervisor.core.adapters.psycopg import PsycopgAdapter
+from supervisor.core.control import missed_tasks, paging
+from supervisor.core.control.handler_steps import HandlerStep, step_error, steps_of
+from supervisor.core.control.selection import select
+from supervisor.core.db.queries.operator import read_json
 from supervisor.core.db.schema.job_columns import added_column_texts
+from supervisor.core.features.needs import queries as needs_sql
+from supervisor.core.model.hidden_arguments import remove_hidden
 from supervisor.core.model.steps import (
     COMPENSATED_STEPS_HEADER,
     DEPENDENT_WORK_HEADER,
@@ -19,23 +32,22 @@ from supervisor.core.model.steps import (
     FOLLOW_UP_HEADER,
     SEED_HEADER,
 )
+from supervisor.core.runtime.encryption import key_id_of, unseal
+from supervisor.core.runtime.id_ranges import explain_foreign_id
+from supervisor.core.runtime.tracebacks import shorten_traceback, with_full_errors
+from supervisor.tools.cli import output
 from supervisor.tools.cli.database_options import DatabaseOptions, with_database_options
+from supervisor.tools.cli.error_report import CommandFailed, print_notice
 from supervisor.tools.cli.options import Decrypt, JobId, Json, check_ids
 from supervisor.tools.cli.selection import selection_from_options, with_filter_options
 
 if TYPE_CHECKING:
-    from rich.console import Console
-    from rich.table import Table
-
-    from supervisor.core.adapters.operation import Rows
     from supervisor.core.control.describe import JobDescription
     from supervisor.core.control.family_notices import NoticeLine
-    from supervisor.core.control.handler_steps import HandlerStep
     from supervisor.core.db.queries.gates import JobGate
     from supervisor.core.db.queries.messages import Mailbox
     from supervisor.core.db.queries.set_aside import SetAsideItem
     from supervisor.core.model.forecast import Forecast
-    from supervisor.tools.cli.error_report import CommandFailed
 
 
 @with_filter_options
@@ -56,12 +68,7 @@ def list_(
     **filters: Any,
 ) -> None:
     """List jobs, newest first."""
-    from supervisor.core.adapters.psycopg import PsycopgAdapter
-    from supervisor.core.control import missed_tasks, paging
-    from supervisor.core.control.selection import select
     from supervisor.core.control.story import display_status
-    from supervisor.tools.cli import output
-    from supervisor.tools.cli.error_report import print_notice
 
     selection = selection_from_options(filters, select)
     with db.connect() as conn:
@@ -107,8 +114,6 @@ def list_(
 
 def no_such_job(job_id: int, db: DatabaseOptions) -> CommandFailed:
     """The error for an id that the schema does not have."""
-    from supervisor.core.runtime.id_ranges import explain_foreign_id
-    from supervisor.tools.cli.error_report import CommandFailed
 
     if elsewhere := explain_foreign_id(job_id, db.load_settings().database_name):
         return CommandFailed(f"job {job_id} is not in this database: {elsewhere}. Select that one with --database")
@@ -121,18 +126,13 @@ def no_such_job(job_id: int, db: DatabaseOptions) -> CommandFailed:
 @with_database_options
 def show(db: DatabaseOptions, job_id: JobId, decrypt: Decrypt = False, as_json: Json = False) -> None:
     """Show a job's details, including its payload, timestamps, steps and errors."""
-    from dataclasses import asdict
 
-    from supervisor.core.adapters.psycopg import PsycopgAdapter
     from supervisor.core.control import lost_calls
     from supervisor.core.control.describe import describe
-    from supervisor.core.control.handler_steps import step_error
     from supervisor.core.db.queries import gates as gates_sql
     from supervisor.core.db.queries import set_aside as set_aside_sql
     from supervisor.core.features.follow_ups.queries import child_counts
     from supervisor.core.features.forecast import queries as forecast_sql
-    from supervisor.core.features.needs import queries as needs_sql
-    from supervisor.tools.cli import output
     from supervisor.tools.cli.lineage import show_descendants
 
     with db.connect() as conn:
@@ -176,10 +176,6 @@ def show(db: DatabaseOptions, job_id: JobId, decrypt: Decrypt = False, as_json: 
 
 def _decrypt(row: dict[str, Any], steps: list[dict[str, Any]], mailbox: Mailbox) -> None:
     """Decrypt the values of a job. Raises CannotDecrypt."""
-    import json
-
-    from supervisor.core.model.hidden_arguments import remove_hidden
-    from supervisor.core.runtime.encryption import key_id_of, unseal
 
     for name in ("payload", "result"):
         if key_id_of(row[name]) is not None:
@@ -192,7 +188,6 @@ def _decrypt(row: dict[str, Any], steps: list[dict[str, Any]], mailbox: Mailbox)
 
 def _document(step: dict[str, Any]) -> dict[str, Any]:
     """A step or a message as JSON data, with its value as such."""
-    from supervisor.core.db.queries.operator import read_json
 
     internal_fields = ("cut", "jobs_all", "failed", "steps_all")
     value = None if step["value"] is None else read_json(step["value"])
@@ -206,7 +201,6 @@ def _format_local_time(at: datetime) -> str:
 
 def _steps_table(steps: list[HandlerStep]) -> Table:
     """The steps of a durable job."""
-    from supervisor.tools.cli import output
 
     columns = ("began", "step", "state", "took", "failures", "value")
     table = output.table("Steps", columns, right=("took", "failures"), fold=("value",))
@@ -224,7 +218,6 @@ def _steps_table(steps: list[HandlerStep]) -> Table:
 
 def _messages_table(mailbox: Mailbox) -> Table:
     """The messages that a job has not received."""
-    from supervisor.tools.cli import output
 
     prefix = f"the first {len(mailbox.first)} of " if mailbox.total > len(mailbox.first) else ""
     title = f"Messages not received: {prefix}{output.count(mailbox.total)}"
@@ -236,9 +229,6 @@ def _messages_table(mailbox: Mailbox) -> Table:
 
 def _answer_commands(job_id: int, step: HandlerStep) -> str:
     """The commands that answer for a step."""
-    from shlex import quote
-
-    from supervisor.tools.cli import output
 
     command = f"{output.as_typed('supervisor jobs')} answer {job_id} {quote(output.clean(step.name))}"
     if step.state == "in doubt":
@@ -257,9 +247,6 @@ def _child_count(state: str, jobs: int, first_id: int) -> str:
 
 def _json_lines(value: Any) -> list[str]:
     """A payload or a result as lines of JSON, or what to do if it is encrypted."""
-    import json
-
-    from supervisor.core.runtime.encryption import key_id_of
 
     if (key_id := key_id_of(value)) is not None:
         return [f"encrypted with key {key_id} (--decrypt shows it)"]
@@ -268,7 +255,6 @@ def _json_lines(value: Any) -> list[str]:
 
 def _celery_call(kind: str, payload: Any) -> str | None:
     """The payload of a Celery task as a call with JSON values. None for any other payload."""
-    import json
 
     match payload:
         case {"args": [], "kwargs": dict(kwargs), "celery": str(text)} if not kwargs and '"bytes": ' in text:
@@ -309,16 +295,11 @@ def _show(
     set_aside: list[SetAsideItem],
     notices: list[NoticeLine],
 ) -> None:
-    from rich.table import Table
-    from rich.text import Text
 
     from supervisor.core.control.family_notices import lines_of
-    from supervisor.core.control.handler_steps import steps_of
     from supervisor.core.control.lost_calls import shows_wait
     from supervisor.core.control.story import display_status, time_of
     from supervisor.core.features.forecast.estimate import format_forecast
-    from supervisor.core.runtime.tracebacks import shorten_traceback, with_full_errors
-    from supervisor.tools.cli import output
 
     row, steps = job.row, steps_of(job.row_with_steps)
     grid = Table.grid(padding=(0, 2))

@@ -11,14 +11,15 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Final
 
+from supervisor.core.runtime.encryption import VARIABLE, Keyring, keyring
 from supervisor.errors import SettingsInvalid
+from supervisor.tools.cli import output
 from supervisor.tools.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.tools.cli.error_report import CommandFailed
 from supervisor.tools.cli.options import Json
 
 if TYPE_CHECKING:
     from supervisor.core.db.queries.encryption_keys import Usage
-    from supervisor.core.runtime.encryption import Keyring
 
 _MAX_PASSES: Final = 5
 """Jobs move between tables during a walk, so one is not always enough."""
@@ -32,8 +33,6 @@ def list_(db: DatabaseOptions, as_json: Json = False) -> None:
     running supervisor has.
     """
     from supervisor.core.db.queries import encryption_keys as keys_sql
-    from supervisor.core.runtime.encryption import keyring
-    from supervisor.tools.cli import output
 
     db.load_settings()
     ring = keyring()
@@ -79,8 +78,6 @@ def reencrypt(db: DatabaseOptions, as_json: Json = False) -> None:
     unencrypted.
     """
     from supervisor.core.db.queries import encryption_keys as keys_sql
-    from supervisor.core.runtime.encryption import VARIABLE, keyring
-    from supervisor.tools.cli import output
 
     db.load_settings()
     ring = keyring()

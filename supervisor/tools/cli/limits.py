@@ -7,7 +7,11 @@ from typing import Annotated, Final
 
 import typer
 
+from supervisor.core.features.queue_limits.api import read_rate
+from supervisor.errors import InvalidJob
+from supervisor.tools.cli import output
 from supervisor.tools.cli.database_options import DatabaseOptions, with_database_options
+from supervisor.tools.cli.error_report import CommandFailed, print_notice, usage_error
 from supervisor.tools.cli.options import DryRun, Json
 
 _OPTIONS: Final = {
@@ -37,10 +41,6 @@ def set_(
     is safe to interrupt the command and run it again.
     """
     from supervisor.core.features.keys.api import set_key_limit
-    from supervisor.core.features.queue_limits.api import read_rate
-    from supervisor.errors import InvalidJob
-    from supervisor.tools.cli import output
-    from supervisor.tools.cli.error_report import CommandFailed, print_notice, usage_error
 
     if (concurrency is None) == (rate is None):
         raise usage_error("--concurrency", "or --rate is required, but not both")
@@ -66,6 +66,6 @@ def set_(
             if change.jobs
             else f"no job has {key_text}"
         )
-        output.console().print(output.clean(text), style="green" if change.changed else "yellow", markup=False)
+        output.console().print(output.clean(text), style="green" if change.changed else "yellow")
     if change.locked:
         raise CommandFailed(f"other transactions have locked {change.locked:,} of the jobs: run this command again")

@@ -24,15 +24,15 @@ import typer
 from supervisor.core.adapters.operation import sqlstate
 from supervisor.core.adapters.psycopg import PsycopgAdapter
 from supervisor.core.control import consequences, missed_tasks, paging
+from supervisor.core.control.commands import JobCommand, JobCommandResult
 from supervisor.core.control.job_commands import DeleteJobs, RetryJobs
+from supervisor.core.control.selection import Selection
 from supervisor.core.runtime import exit_codes
 from supervisor.core.runtime.formatting import clean, count, count_with_noun
-from supervisor.tools.cli import plan
+from supervisor.tools.cli import output, plan
 from supervisor.tools.cli.error_report import CommandFailed, print_notice
 
 if TYPE_CHECKING:
-    from supervisor.core.control.commands import JobCommand, JobCommandResult
-    from supervisor.core.control.selection import Selection
     from supervisor.core.settings import Settings
 
 MAX_COUNTED = 100_000
@@ -135,7 +135,6 @@ def confirm_and_run(
     """Apply *command* to *jobs*. For a filter, ask the user first, unless *yes*. A *dry_run* is rolled back."""
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 
-    from supervisor.tools.cli import output
     from supervisor.tools.cli.common import connection
 
     schema = settings.schema_

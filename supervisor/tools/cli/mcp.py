@@ -29,7 +29,9 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple
 
 import typer
 
+from supervisor.core.runtime.package import install_extra_command
 from supervisor.core.runtime.platform.windows import is_windows
+from supervisor.errors import SettingsInvalid
 from supervisor.tools.cli.options import DatabaseUrl, Schema, user_name
 
 if TYPE_CHECKING:
@@ -77,8 +79,6 @@ def mcp_command(app: typer.Typer) -> Callable[..., None]:
         An invalid argument is reported as a tool error, and an unknown tool as a protocol error. Changes to queues and
         schedules are recorded with the author `an assistant of USER`.
         """
-        from supervisor.core.runtime.package import install_extra_command
-        from supervisor.errors import SettingsInvalid
         from supervisor.tools.cli.common import load_settings
 
         if find_spec("mcp") is None:

@@ -8,6 +8,12 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from supervisor.core.db.queries.operator import translate_database_errors
+from supervisor.core.db.schema.naming import EARLIER_IDS_MESSAGE, EARLIER_IDS_REMEDY
+from supervisor.core.runtime.id_ranges import id_range_of
+from supervisor.errors import SchemaTooNew
+from supervisor.tools.cli import error_report, output
+from supervisor.tools.cli.error_report import usage_error
 from supervisor.tools.cli.options import DatabaseUrl, Json, Schema, SkipDown
 
 if TYPE_CHECKING:
@@ -68,16 +74,12 @@ def migrate(
     `shard_1` do not collide.
     """
     from supervisor.core.db.configured_database import database
-    from supervisor.core.db.queries.operator import translate_database_errors
     from supervisor.core.db.schema.migrate import MigrationReport, known_version
     from supervisor.core.db.schema.migrate import migrate as apply
     from supervisor.core.db.schema.roles import script as role_script
     from supervisor.core.db.schema.script import script as schema_script
-    from supervisor.errors import SchemaTooNew
-    from supervisor.tools.cli import error_report, output
     from supervisor.tools.cli.common import load_settings
     from supervisor.tools.cli.each_database import MultiDatabaseCommand
-    from supervisor.tools.cli.error_report import usage_error
 
     if (role_prefix is not None or print_only) and not roles:
         raise usage_error("--print" if print_only else "--role-prefix", "needs --roles")
@@ -142,9 +144,6 @@ def _document(report: MigrationReport) -> dict[str, Any]:
 
 def _show(report: MigrationReport) -> None:
     from supervisor.core.db.schema.migrate import known_version
-    from supervisor.core.db.schema.naming import EARLIER_IDS_MESSAGE, EARLIER_IDS_REMEDY
-    from supervisor.core.runtime.id_ranges import id_range_of
-    from supervisor.tools.cli import output
 
     out = output.console()
     for script in report.applied:

@@ -6,8 +6,11 @@ from typing import Annotated
 
 import typer
 
+from supervisor.core.features.needs.api import MAX_CLOSED_S, close_need, needs, open_need
+from supervisor.tools.cli import output
 from supervisor.tools.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.tools.cli.options import AuthorOption, DryRun, Json, user_name
+from supervisor.tools.cli.selection import parse_duration
 
 NeedArgument = Annotated[
     str, typer.Argument(metavar="NAME", help="The dependency, as named in needs=.", show_default=False)
@@ -17,8 +20,6 @@ NeedArgument = Annotated[
 @with_database_options
 def list_(db: DatabaseOptions, as_json: Json = False) -> None:
     """List the dependencies that are unavailable or have recently failed. All others are available."""
-    from supervisor.core.features.needs.api import needs
-    from supervisor.tools.cli import output
 
     with db.connect() as conn:
         dependencies = needs(conn, schema=db.schema)
@@ -57,18 +58,12 @@ def close(
     as_json: Json = False,
 ) -> None:
     """Mark a dependency as unavailable, so that the jobs that use it wait. Running jobs are not interrupted."""
-    from supervisor.core.features.needs.api import MAX_CLOSED_S, close_need
-    from supervisor.tools.cli import output
-    from supervisor.tools.cli.selection import parse_duration
 
     for_s = parse_duration("--for", for_, MAX_CLOSED_S)
     with db.connect(dry_run=dry_run) as conn:
         changed = close_need(conn, name, for_=for_s, by=by or user_name(), schema=db.schema)
-    if as_json:
-        output.print_json({"need": name, "state": "closed", "changed": changed})
-    else:
-        text = f"{output.clean(name)} {'is' if changed else 'was closed already, and is'} closed for {for_}"
-        output.console().print(text, style="green" if changed else "yellow", markup=False)
+    text = f"{output.clean(name)} {'is' if changed else 'was closed already, and is'} closed for {for_}"
+    output.print_outcome({"need": name, "state": "closed", "changed": changed}, text, as_json=as_json, changed=changed)
 
 
 @with_database_options
@@ -77,13 +72,8 @@ def open_(db: DatabaseOptions, name: NeedArgument, dry_run: DryRun = False, as_j
 
     If the jobs find that the dependency is still down, it is marked as unavailable again.
     """
-    from supervisor.core.features.needs.api import open_need
-    from supervisor.tools.cli import output
 
     with db.connect(dry_run=dry_run) as conn:
         changed = open_need(conn, name, schema=db.schema)
-    if as_json:
-        output.print_json({"need": name, "state": "open", "changed": changed})
-    else:
-        text = f"{output.clean(name)} {'is open' if changed else 'was not closed'}"
-        output.console().print(text, style="green" if changed else "yellow", markup=False)
+    text = f"{output.clean(name)} {'is open' if changed else 'was not closed'}"
+    output.print_outcome({"need": name, "state": "open", "changed": changed}, text, as_json=as_json, changed=changed)

@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated, Any
+from collections.abc import Callable
+from typing import Annotated, Any
 
 import typer
 
+from supervisor.core.model.connections import SyncConn
 from supervisor.core.runtime import exit_codes
+from supervisor.outbox.queries import debezium as debezium_sql
+from supervisor.outbox.queries import operator as outbox_sql
+from supervisor.tools.cli import debezium, output, plan
 from supervisor.tools.cli.database_options import DatabaseOptions, with_database_options
+from supervisor.tools.cli.error_report import print_notice, usage_error
 from supervisor.tools.cli.options import DryRun, Json, Plan, Yes, check_ids
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from supervisor.core.model.connections import SyncConn
 
 Topic = Annotated[str | None, typer.Option("--topic", help="Only events of this topic.", show_default=False)]
 Ids = Annotated[
@@ -27,12 +28,8 @@ _BATCH_SIZE = 500
 @with_database_options
 def status(db: DatabaseOptions, as_json: Json = False) -> None:
     """Show the number of pending and parked events, and the state of the relays or of Debezium."""
-    from supervisor.core.db.queries.operator import translate_database_errors
-    from supervisor.outbox.queries import debezium as debezium_sql
-    from supervisor.outbox.queries import operator as outbox_sql
-    from supervisor.tools.cli import debezium, output
 
-    with db.connect() as conn, translate_database_errors(db.schema):
+    with db.connect() as conn:
         state, relays = outbox_sql.state(conn, db.schema), outbox_sql.relays(conn, db.schema)
         connector = debezium_sql.state(conn, db.schema)
     if as_json:
@@ -79,15 +76,11 @@ def list_(
 
     Use --pending or --sent to list unpublished or published events instead.
     """
-    from supervisor.core.db.queries.operator import translate_database_errors
-    from supervisor.outbox.queries import operator as outbox_sql
-    from supervisor.tools.cli import output
-    from supervisor.tools.cli.error_report import usage_error
 
     if sent and pending:
         raise usage_error("--sent", "and --pending cannot be used together")
     place = "sent" if sent else "pending" if pending else "parked"
-    with db.connect() as conn, translate_database_errors(db.schema):
+    with db.connect() as conn:
         events = outbox_sql.events(conn, db.schema, place, topic=topic, after=after, limit=limit)
     if as_json:
         output.print_json({"place": place, "events": events})
@@ -160,10 +153,6 @@ def _change_parked_events(
     plan_file: str | None,
     as_json: bool,
 ) -> None:
-    from supervisor.core.db.queries.operator import translate_database_errors
-    from supervisor.outbox.queries import operator as outbox_sql
-    from supervisor.tools.cli import output, plan
-    from supervisor.tools.cli.error_report import print_notice, usage_error
 
     if select_all == bool(ids) or (topic is not None and not select_all):
         raise usage_error("[ID]...", "or --all is required, but not both; --topic needs --all")
@@ -176,7 +165,7 @@ def _change_parked_events(
 
     changed_ids: list[int] = []
     missing: list[int] = []
-    with db.connect(dry_run=dry_run) as conn, translate_database_errors(db.schema):
+    with db.connect(dry_run=dry_run) as conn:
         if ids:
             changed_ids = action(conn, db.schema, only_planned(ids))
             missing = sorted(set(ids) - set(changed_ids))

@@ -25,23 +25,8 @@ from supervisor.core.runtime.formatting import ago, clean, count, first_line, fo
 from supervisor.core.runtime.suggestions import as_typed
 from supervisor.tools.cli.fitted_table import FittedTable
 
-__all__ = [
-    "ago",
-    "as_typed",
-    "cell",
-    "clean",
-    "console",
-    "count",
-    "exit_on_broken_pipe",
-    "first_line",
-    "format_duration",
-    "has_width_limit",
-    "print_json",
-    "rate",
-    "status_cell",
-    "table",
-    "wrap_with_hanging_indent",
-]
+# Commands use these functions of other modules through this one.
+__all__ = ["ago", "as_typed", "clean", "count", "first_line", "format_duration", "rate"]
 
 STYLES = {
     "queued": "cyan",
@@ -89,6 +74,12 @@ def has_width_limit(*, stderr: bool = False) -> bool:
     return (sys.stderr if stderr else sys.stdout).isatty() or bool(os.environ.get("COLUMNS"))
 
 
+def fit_column(text: str, indent: int, width: int) -> str:
+    """*text* for a column that begins at *indent*. It is wrapped only if lines must fit a screen."""
+    text = clean(as_typed(text))
+    return wrap_with_hanging_indent(text, indent, width) if has_width_limit() else text
+
+
 def wrap_with_hanging_indent(text: str, indent: int, width: int) -> str:
     """*text* in lines for a column that begins at *indent*. Words stay whole, and `commands` can be copied."""
     unbreakable = re.sub(r"`[^`]*`", lambda command: _protect_spaces(command[0], width), text)
@@ -125,6 +116,14 @@ def print_json(document: Mapping[str, Any]) -> None:
         sys.stdout.flush()
     except BrokenPipeError:
         exit_on_broken_pipe()
+
+
+def print_outcome(document: Mapping[str, Any], text: str, *, as_json: bool, changed: object = True) -> None:
+    """Print what a command has done: *document* for --json, or else *text*, in yellow if nothing has *changed*."""
+    if as_json:
+        print_json(document)
+    else:
+        console().print(text, style="green" if changed else "yellow")
 
 
 def print_json_with_list(document: Mapping[str, Any], name: str, items: Iterable[Mapping[str, Any]]) -> None:

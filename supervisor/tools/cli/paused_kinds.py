@@ -6,6 +6,9 @@ from typing import Annotated
 
 import typer
 
+from supervisor.core.features.paused_kinds.api import pause_kind, paused_kinds, resume_kind
+from supervisor.core.features.paused_kinds.queries import has_handler
+from supervisor.tools.cli import output
 from supervisor.tools.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.tools.cli.options import AuthorOption, DryRun, Json, user_name
 
@@ -15,8 +18,6 @@ KindArgument = Annotated[str, typer.Argument(metavar="KIND", help="The exact nam
 @with_database_options
 def paused(db: DatabaseOptions, as_json: Json = False) -> None:
     """List the paused kinds."""
-    from supervisor.core.features.paused_kinds.api import paused_kinds
-    from supervisor.tools.cli import output
 
     with db.connect() as conn:
         kinds = paused_kinds(conn, schema=db.schema)
@@ -24,7 +25,7 @@ def paused(db: DatabaseOptions, as_json: Json = False) -> None:
         output.print_json({"paused_kinds": [paused_kind._asdict() for paused_kind in kinds]})
         return
     for line in [paused_kind.words for paused_kind in kinds] or ["no kind is paused"]:
-        output.console().print(output.clean(line), markup=False)
+        output.console().print(output.clean(line))
 
 
 @with_database_options
@@ -36,9 +37,6 @@ def pause(
     as_json: Json = False,
 ) -> None:
     """Stop workers from claiming jobs of one kind, in all queues. Running jobs continue, and you can still enqueue."""
-    from supervisor.core.features.paused_kinds.api import pause_kind
-    from supervisor.core.features.paused_kinds.queries import has_handler
-    from supervisor.tools.cli import output
 
     with db.connect(dry_run=dry_run) as conn:
         changed = pause_kind(conn, kind, by=by or user_name(), schema=db.schema)
@@ -51,19 +49,14 @@ def pause(
         text += ", but no running supervisor has a handler for it"
     if handled is False:
         text += ": check the spelling"
-    output.console().print(text, style="green" if changed and handled else "yellow", markup=False)
+    output.console().print(text, style="green" if changed and handled else "yellow")
 
 
 @with_database_options
 def resume(db: DatabaseOptions, kind: KindArgument, dry_run: DryRun = False, as_json: Json = False) -> None:
     """Let workers claim the jobs of a paused kind again."""
-    from supervisor.core.features.paused_kinds.api import resume_kind
-    from supervisor.tools.cli import output
 
     with db.connect(dry_run=dry_run) as conn:
         changed = resume_kind(conn, kind, schema=db.schema)
-    if as_json:
-        output.print_json({"kind": kind, "paused": False, "changed": changed})
-    else:
-        text = f"{output.clean(kind)} {'is resumed' if changed else 'was not paused'}"
-        output.console().print(text, style="green" if changed else "yellow", markup=False)
+    text = f"{output.clean(kind)} {'is resumed' if changed else 'was not paused'}"
+    output.print_outcome({"kind": kind, "paused": False, "changed": changed}, text, as_json=as_json, changed=changed)

@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from pathlib import Path
 
+from supervisor.core.model.payload import json_text
 from supervisor.errors import InvalidJob
 from supervisor.tools.cli.error_report import usage_error
 
@@ -19,7 +20,6 @@ def write(path: str, ids: Iterable[int]) -> None:
 
 def read(path: str) -> frozenset[int]:
     """Read the ids of a plan. An editor or a shell may have added empty lines or quotes."""
-    from supervisor.core.model.payload import json_text
     from supervisor.core.settings.quoting import strip_quotes_and_blanks
 
     try:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from supervisor.tools.cli import output
 from supervisor.tools.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.tools.cli.options import DryRun, Json
 from supervisor.tools.cli.paused_kinds import KindArgument
@@ -11,12 +12,10 @@ from supervisor.tools.cli.paused_kinds import KindArgument
 def end_quarantine(db: DatabaseOptions, kind: KindArgument, dry_run: DryRun = False, as_json: Json = False) -> None:
     """Let the jobs of a quarantined kind run in the regular workers again."""
     from supervisor.core.control import quarantine
-    from supervisor.tools.cli import output
 
     with db.connect(dry_run=dry_run) as conn:
         changed = quarantine.end_quarantine(conn, kind, schema=db.schema)
-    if as_json:
-        output.print_json({"kind": kind, "quarantined": False, "changed": changed})
-    else:
-        text = f"{output.clean(kind)} {'is no longer' if changed else 'was not'} in quarantine"
-        output.console().print(text, style="green" if changed else "yellow", markup=False)
+    text = f"{output.clean(kind)} {'is no longer' if changed else 'was not'} in quarantine"
+    output.print_outcome(
+        {"kind": kind, "quarantined": False, "changed": changed}, text, as_json=as_json, changed=changed
+    )

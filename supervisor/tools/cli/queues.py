@@ -8,18 +8,27 @@ from __future__ import annotations
 
 import time
 from dataclasses import asdict, dataclass
-from typing import TYPE_CHECKING, Annotated, Any, cast
+from datetime import datetime
+from typing import Annotated, Any, cast
 
 import typer
 
+from supervisor.core.features.queue_limits import queries as queues_sql
+from supervisor.core.features.queue_limits.api import (
+    LimitName,
+    check_settings,
+    pause_queue,
+    read_rate,
+    resume_queue,
+    set_queue,
+    unset_queue,
+)
+from supervisor.core.features.queue_limits.queries import QueueSettings
+from supervisor.core.model.connections import SyncConn
+from supervisor.tools.cli import output
 from supervisor.tools.cli.database_options import DatabaseOptions, with_database_options
+from supervisor.tools.cli.error_report import print_notice, usage_error
 from supervisor.tools.cli.options import AuthorOption, DryRun, Json, user_name
-
-if TYPE_CHECKING:
-    from datetime import datetime
-
-    from supervisor.core.features.queue_limits.queries import QueueSettings
-    from supervisor.core.model.connections import SyncConn
 
 QueueArgument = Annotated[str, typer.Argument(metavar="QUEUE", help="The queue's name.", show_default=False)]
 _COUNT_TIMEOUT_S = 10.0
@@ -43,8 +52,6 @@ class QueueRow:
 @with_database_options
 def list_(db: DatabaseOptions, as_json: Json = False) -> None:
     """List the queues in use, with their state and limits."""
-    from supervisor.core.features.queue_limits import queries as queues_sql
-    from supervisor.tools.cli import output
 
     with db.connect() as conn:
         stored = {queue.name: queue for queue in queues_sql.settings(conn, db.schema)}
@@ -84,7 +91,6 @@ def pause(
 
     Running jobs are not interrupted, and you can still enqueue jobs.
     """
-    from supervisor.core.features.queue_limits.api import check_settings, pause_queue
 
     author = user_name(by)
     check_settings(queue, by=author)
@@ -97,7 +103,6 @@ def pause(
 @with_database_options
 def resume(db: DatabaseOptions, queue: QueueArgument, dry_run: DryRun = False, as_json: Json = False) -> None:
     """Resume a paused queue."""
-    from supervisor.core.features.queue_limits.api import check_settings, resume_queue
 
     check_settings(queue)
     _run_and_report(
@@ -133,9 +138,6 @@ def set_(
 
     Jobs that are already running count towards a concurrency limit, but are not interrupted.
     """
-    from supervisor.core.features.queue_limits.api import check_settings, read_rate, set_queue
-    from supervisor.tools.cli import output
-    from supervisor.tools.cli.error_report import usage_error
 
     if max_running is None and max_per_worker is None and rate is None:
         raise usage_error("nothing to set:", "give --max-running, --max-per-worker or --rate")
@@ -173,7 +175,6 @@ def unset(
     as_json: Json = False,
 ) -> None:
     """Remove a queue's limits. A paused queue stays paused."""
-    from supervisor.core.features.queue_limits.api import LimitName, check_settings, unset_queue
 
     check_settings(queue, what=what)
     limit_name = "limit" if what is None else what
@@ -193,27 +194,21 @@ def _run_and_report(
     changed_text: str,
     unchanged_text: str,
 ) -> None:
-    from supervisor.core.features.queue_limits import queries as queues_sql
-    from supervisor.tools.cli import output
-    from supervisor.tools.cli.error_report import print_notice
 
     with db.connect(dry_run=dry_run) as conn:
         changed = bool(command(conn, db.schema))
         current = next((stored for stored in queues_sql.settings(conn, db.schema) if stored.name == queue), None)
         is_known = queue in queues_sql.names(conn, db.schema)
-    if as_json:
-        output.print_json({**asdict(_queue_row(queue, current)), "changed": changed})
-    else:
-        text = f"queue {output.clean(queue)} {changed_text if changed else unchanged_text}"
-        output.console().print(text, style="green" if changed else "yellow", markup=False)
+    text = f"queue {output.clean(queue)} {changed_text if changed else unchanged_text}"
+    output.print_outcome(
+        {**asdict(_queue_row(queue, current)), "changed": changed}, text, as_json=as_json, changed=changed
+    )
     if not is_known:
         print_notice(f"no job of queue {output.clean(queue)!r} is known yet: is the name right?")
 
 
 def _count_running_jobs(conn: SyncConn, schema: str, queue: str) -> None:
     """Count the running jobs for a new max_running. A supervisor may count at the same time, or finish the count."""
-    from supervisor.core.features.queue_limits import queries as queues_sql
-    from supervisor.tools.cli.error_report import print_notice
 
     deadline = time.monotonic() + _COUNT_TIMEOUT_S
     for stored in queues_sql.settings(conn, schema):

@@ -4,7 +4,10 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from supervisor.core.runtime import exit_codes
 from supervisor.core.runtime.platform.windows import refuse_on_windows
+from supervisor.errors import SupervisorError
+from supervisor.tools.cli.error_report import report_error, report_unexpected_error
 from supervisor.tools.cli.options import DatabaseUrl, Schema
 
 if TYPE_CHECKING:
@@ -85,10 +88,7 @@ def consume(
 def _serve(role: "Role", **flags: Any) -> None:
     refuse_on_windows("a relay or a consumer")
     from supervisor.core.db.configured_database import database
-    from supervisor.core.runtime import exit_codes
-    from supervisor.errors import SupervisorError
     from supervisor.tools.cli.common import exit_now, load_settings
-    from supervisor.tools.cli.error_report import report_error, report_unexpected_error
 
     code: int = exit_codes.SOFTWARE
     try:

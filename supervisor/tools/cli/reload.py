@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from supervisor.core.runtime import exit_codes
+from supervisor.core.runtime.formatting import first_few
 from supervisor.core.runtime.log import get_logger
 from supervisor.core.runtime.stop_signals import StopSignals
 from supervisor.errors import HandlersFailed
@@ -159,8 +160,7 @@ def _watch(roots: list[Path], event_writer: Any) -> None:
         current = _scan(roots)
         if current != previous:
             names = sorted({path for path, _ in set(current.items()) ^ set(previous.items())})
-            suffix = f" and {len(names) - _MAX_NAMES_SHOWN} more" if len(names) > _MAX_NAMES_SHOWN else ""
-            event_writer.send_bytes((", ".join(map(os.path.relpath, names[:_MAX_NAMES_SHOWN])) + suffix).encode())
+            event_writer.send_bytes(first_few(map(os.path.relpath, names), _MAX_NAMES_SHOWN).encode())
             previous = current
         time.sleep(max(_SCAN_INTERVAL_S, _SLEEP_TO_SCAN_RATIO * (time.monotonic() - started_at)))
 

@@ -11,6 +11,10 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from supervisor.core.adapters.psycopg import PsycopgAdapter
+from supervisor.core.runtime.formatting import count_with_noun
+from supervisor.core.runtime.secrets import file_text
+from supervisor.tools.cli import output
 from supervisor.tools.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.tools.cli.error_report import CommandFailed, print_notice, usage_error
 from supervisor.tools.cli.options import AuthorOption, DryRun, Json, Yes, user_name
@@ -60,10 +64,7 @@ def backfill(
     Each job gets the tick and the idempotency keys of its scheduled time. Times whose jobs are still known are left
     out. The command lists the runs, and asks before it enqueues them.
     """
-    from supervisor.core.adapters.psycopg import PsycopgAdapter
     from supervisor.core.features.cron.backfill import backfill_schedule, enqueue_previewed
-    from supervisor.core.runtime.formatting import count_with_noun
-    from supervisor.tools.cli import output
     from supervisor.tools.cli.common import DRY_RUN_NOTICE
 
     author = user_name(by)
@@ -91,7 +92,6 @@ def backfill(
 
 def _apply_plan(preview: Backfill, path: Path, *, dry_run: bool) -> Backfill:
     """Write the new runs of *preview* to the file, or drop those that it does not list."""
-    from supervisor.core.runtime.secrets import file_text
 
     try:
         if dry_run:
@@ -110,7 +110,6 @@ def _apply_plan(preview: Backfill, path: Path, *, dry_run: bool) -> Backfill:
 
 def _show(result: Backfill, *, stderr: bool) -> None:
     from supervisor.core.features.cron.backfill_notes import notes_on, outcome_of, summary_of
-    from supervisor.tools.cli import output
 
     out = output.console(stderr=stderr)
     table = output.table("", ("scheduled time", "job", "outcome"), right=("job",), fold=("outcome",))
@@ -118,5 +117,5 @@ def _show(result: Backfill, *, stderr: bool) -> None:
         table.add_row(output.cell(format_tick(run.tick)), output.cell(run.job), output.cell(outcome_of(run)))
     out.print(table)
     for note in notes_on(result):
-        out.print(output.clean(note), style="yellow", markup=False)
-    out.print(output.clean(summary_of(result)), style="green" if result.new_runs else "yellow", markup=False)
+        out.print(output.clean(note), style="yellow")
+    out.print(output.clean(summary_of(result)), style="green" if result.new_runs else "yellow")

@@ -6,6 +6,7 @@ Always true: the command skips the runs of all selected schedules, or of none. A
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable, Sequence
 from contextlib import redirect_stdout
 from datetime import UTC, datetime
 from functools import cache, partial
@@ -14,16 +15,17 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from supervisor.core.model.connections import SyncConn
+from supervisor.core.model.payload import check_text
+from supervisor.core.runtime.formatting import count_with_noun
+from supervisor.tools.cli import output
 from supervisor.tools.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.tools.cli.enqueue import parse_datetime
 from supervisor.tools.cli.error_report import CommandFailed, print_notice, read_option, usage_error
 from supervisor.tools.cli.options import CeleryApp, DryRun, Json
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
     from supervisor.core.features.cron.skipping import BeatTiming, BeatTimings, DueRuns, Skip
-    from supervisor.core.model.connections import SyncConn
     from supervisor.core.settings import Settings
 
 _MAX_ROUNDS: Final = 5
@@ -58,8 +60,6 @@ def skip(
     from supervisor.core.features.cron import queries as schedules_sql
     from supervisor.core.features.cron.api import MAX_NAME_BYTES
     from supervisor.core.features.cron.skipping import find_due
-    from supervisor.core.model.payload import check_text
-    from supervisor.tools.cli import output
 
     given = read_option("--until", until, _parse_until)
     if prefix:
@@ -143,8 +143,6 @@ def _skip_all(conn: SyncConn, schema: str, until: datetime, find: Callable[[], l
 
 
 def _show(due: Sequence[DueRuns], until: datetime, prefix: str, *, dry_run: bool) -> None:
-    from supervisor.core.runtime.formatting import count_with_noun
-    from supervisor.tools.cli import output
 
     out = output.console()
     if not due:

@@ -8,24 +8,27 @@ from __future__ import annotations
 import json
 import shlex
 import warnings
+from collections.abc import Callable, Sequence
+from datetime import datetime
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from supervisor.core.db.queries.operator import StatementRefused, translate_database_errors
 from supervisor.core.features.cron.pitfalls import warn_of_schedule
+from supervisor.core.model.connections import SyncConn
 from supervisor.core.model.cron import read_timing
+from supervisor.core.model.payload import check_json, check_name
 from supervisor.core.runtime.advice import redirected
+from supervisor.core.runtime.durations import parse_seconds
 from supervisor.core.runtime.formatting import format_duration
+from supervisor.tools.cli import output
 from supervisor.tools.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.tools.cli.error_report import print_notice, read_option, usage_error
 from supervisor.tools.cli.options import AuthorOption, DryRun, Json, user_name
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-    from datetime import datetime
-
     from supervisor.core.features.cron.queries import Schedule
-    from supervisor.core.model.connections import SyncConn
 
 ScheduleArgument = Annotated[
     str, typer.Argument(metavar="NAME", help="The schedule's name: KIND, or KIND:NAME.", show_default=False)
@@ -62,7 +65,7 @@ def list_(
     """List schedules, with their current settings and next runs."""
     from supervisor.core.db.queries import status as status_sql
     from supervisor.core.features.cron import queries as schedules_sql
-    from supervisor.tools.cli import output
+    from supervisor.core.features.cron.api import format_missed, next_runs
 
     with db.connect() as conn:
         schedules = schedules_sql.list_schedules(conn, db.schema, prefix=prefix)
@@ -90,9 +93,9 @@ def list_(
                 + (" (set)" if schedule.set_at else "")
             ),
             output.cell(schedule.tz),
-            output.cell(_format_missed(schedule.missed)),
+            output.cell(format_missed(schedule.missed)),
             output.cell(_format_state(schedule), _STYLES[schedule.state]),
-            output.cell(_format_next_runs(schedule, runs)),
+            output.cell("\n".join(map(format_tick, next_runs(schedule, runs))) or None),
             output.cell(output.ago(schedule.last_tick) if schedule.last_tick else None),
             output.cell(output.count(schedule.fired)),
             output.cell(output.count(schedule.skipped)),
@@ -126,7 +129,6 @@ def add(
     Use this for schedules that are not declared in code, such as one for each customer.
     """
     from supervisor.core.features.cron.api import add_schedule, next_ticks, read_missed
-    from supervisor.core.model.payload import check_json, check_name
     from supervisor.tools.cli.task_payloads import as_call, needs_conversion, warn_of_unknown_arguments
 
     if cron is None and every is None:
@@ -159,16 +161,12 @@ def remove(db: DatabaseOptions, name: ScheduleArgument, dry_run: DryRun = False,
     A schedule that is declared by a handler cannot be removed. Pause it instead.
     """
     from supervisor.core.features.cron.api import check_command, remove_schedule
-    from supervisor.tools.cli import output
 
     check_command(name)
     with db.connect(dry_run=dry_run) as conn:
         removed = remove_schedule(conn, name, schema=db.schema)
-    if as_json:
-        output.print_json({"schedule": name, "removed": removed})
-        return
     text = f"schedule {output.clean(name)} {'removed' if removed else 'did not exist'}"
-    output.console().print(text, style="green" if removed else "yellow", markup=False)
+    output.print_outcome({"schedule": name, "removed": removed}, text, as_json=as_json, changed=removed)
 
 
 @with_database_options
@@ -215,19 +213,15 @@ def run(
 ) -> None:
     """Enqueue a schedule's job now, even if the schedule is paused. The scheduled times do not change."""
     from supervisor.core.features.cron.api import check_command, run_schedule
-    from supervisor.tools.cli import output
 
     author = user_name(by)
     check_command(name, by=author)
     with db.connect(dry_run=dry_run) as conn:
         job, created = run_schedule(conn, name, by=author, schema=db.schema)
-    if as_json:
-        output.print_json({"schedule": name, "id": job, "created": created})
-        return
     text = (
         f"job {job} enqueued" if created else f"job {job} already holds the handler's unique key: no job was enqueued"
     )
-    output.console().print(text, style="green" if created else "yellow", markup=False)
+    output.print_outcome({"schedule": name, "id": job, "created": created}, text, as_json=as_json, changed=created)
 
 
 @with_database_options
@@ -304,7 +298,6 @@ def _run_and_report(
 ) -> None:
     """Send *command*, and print the next runs. *ticks* stand for them if this role may not read the entry."""
     from supervisor.core.features.cron.api import next_runs
-    from supervisor.tools.cli import output
 
     with db.connect(dry_run=dry_run) as conn:
         with warnings.catch_warnings(record=True, action="always", category=RuntimeWarning) as caught:
@@ -330,24 +323,17 @@ def _run_and_report(
         text += f"; next: none until it is resumed (otherwise {times})" if paused else f"; next: {times}"
     if current and current.jitter_s:
         text += f"; its jobs are due up to {format_duration(current.jitter_s)} later"
-    output.console().print(text, style="green" if changed else "yellow", markup=False)
+    output.console().print(text, style="green" if changed else "yellow")
 
 
 def _read_schedule(conn: SyncConn, schema: str, name: str) -> Schedule | None:
     """The entry *name*. None if it has been removed meanwhile, or for a producer, who may add entries but read none."""
-    from supervisor.core.db.queries.operator import StatementRefused, translate_database_errors
     from supervisor.core.features.cron import queries as schedules_sql
 
     try:
         with translate_database_errors(schema), conn.transaction():
-            return next(
-                (
-                    schedule
-                    for schedule in schedules_sql.list_schedules(conn, schema, prefix=name)
-                    if schedule.name == name
-                ),
-                None,
-            )
+            candidates = schedules_sql.list_schedules(conn, schema, prefix=name)
+            return next((schedule for schedule in candidates if schedule.name == name), None)
     except StatementRefused as error:
         if error.sqlstate != "42501":
             raise
@@ -367,32 +353,18 @@ def _document(schedule: Schedule, runs: int) -> dict[str, Any]:
     }
 
 
-def _format_next_runs(schedule: Schedule, runs: int) -> str | None:
-    from supervisor.core.features.cron.api import next_runs
-
-    return "\n".join(map(format_tick, next_runs(schedule, runs))) or None
-
-
 def format_tick(tick: datetime) -> str:
     """A scheduled time, with its UTC offset."""
     return f"{tick:%Y-%m-%d %H:%M:%S %z}"
 
 
 def _parse_seconds(option: str, text: str | None) -> float | None:
-    from supervisor.core.runtime.durations import parse_seconds
 
     return None if text is None else read_option(option, text, parse_seconds)
 
 
 def _format_state(schedule: Schedule) -> str:
-    from supervisor.tools.cli import output
 
     if schedule.state == "paused":
         return f"paused {output.ago(schedule.paused_at)}" + (f" by {schedule.paused_by}" if schedule.paused_by else "")
     return f"{schedule.state}: {schedule.problem}" if schedule.state == "broken" else schedule.state
-
-
-def _format_missed(missed: int) -> str:
-    from supervisor.core.features.cron.api import format_missed
-
-    return format_missed(missed)

@@ -16,6 +16,7 @@ import typer
 
 from supervisor.core.control.selection import CONDITIONS, STATUSES, Selection, parse_filter_values, status_choices
 from supervisor.core.model.options import OPTIONS
+from supervisor.core.runtime.durations import parse_seconds
 from supervisor.errors import InvalidJob
 from supervisor.tools.cli.error_report import print_notice, read_option, usage_error
 
@@ -82,7 +83,6 @@ def as_usage_error() -> Iterator[None]:
 
 def parse_duration(name: str, text: str, max_s: float) -> float:
     """The length of time *text* in seconds, as given to the option *name*."""
-    from supervisor.core.runtime.durations import parse_seconds
 
     value: float = read_option(name, text, parse_seconds)
     if value > max_s:

@@ -5,6 +5,7 @@ from typing import Annotated
 import typer
 
 from supervisor.core.runtime.platform.windows import refuse_on_windows
+from supervisor.errors import SupervisorError
 from supervisor.tools.cli.options import CeleryApp, DatabaseUrl, RunDir, Schema
 
 _LEVELS = "debug, info, warning or error"
@@ -85,7 +86,6 @@ def run(
     """
     refuse_on_windows("a supervisor")
     from supervisor.core.runtime import exit_codes
-    from supervisor.errors import SupervisorError
     from supervisor.tools.cli.common import exit_now, load_settings, serve
     from supervisor.tools.cli.error_report import report_error, report_unexpected_error
 

@@ -5,7 +5,9 @@ from typing import Annotated
 
 import typer
 
+from supervisor.tools.cli import output
 from supervisor.tools.cli.database_options import DatabaseOptions, with_database_options
+from supervisor.tools.cli.error_report import CommandFailed, print_notice, usage_error
 from supervisor.tools.cli.options import Json
 
 _CONFIRM_TIMEOUT_S = 3.0
@@ -31,8 +33,6 @@ def slots(
     that is higher. If SUPERVISOR_PREFETCH is not set, it counts as 400.
     """
     from supervisor.core.db.queries import status as status_sql
-    from supervisor.tools.cli import output
-    from supervisor.tools.cli.error_report import CommandFailed, print_notice, usage_error
 
     if count is not None and reset:
         raise usage_error("--reset", "or COUNT: give one of the two")
@@ -64,7 +64,7 @@ def slots(
                 f"{output.clean(service)}: {workers} worker{'s' * (workers != 1)} with "
                 f"{slot_count if slot_count is not None else '?'} slot{'s' * (slot_count != 1)} each"
             )
-            output.console().print(text, markup=False)
+            output.console().print(text)
     if unconfirmed:
         print_notice(
             f"{', '.join(map(output.clean, unconfirmed))} has not responded yet, or runs a release that does "

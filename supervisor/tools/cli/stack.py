@@ -7,7 +7,10 @@ from typing import Annotated
 
 import typer
 
+from supervisor.tools.cli import output
 from supervisor.tools.cli.database_options import DatabaseOptions, with_database_options
+from supervisor.tools.cli.error_report import CommandFailed
+from supervisor.tools.cli.jobs import no_such_job
 from supervisor.tools.cli.options import JobId, Json
 
 
@@ -26,9 +29,6 @@ def stack(
     kill by up to 0.8 s.
     """
     from supervisor.core.features.stacks.api import job_stack
-    from supervisor.tools.cli import output
-    from supervisor.tools.cli.error_report import CommandFailed
-    from supervisor.tools.cli.jobs import no_such_job
 
     with db.connect() as conn:
         report = job_stack(conn, job_id, timeout=timeout, schema=db.schema)
@@ -41,4 +41,4 @@ def stack(
         return
     parts = [f"job {job_id} runs on {report.worker} (pid {report.pid})", report.note, *map(str, report.stacks)]
     for line in "\n\n".join(filter(None, parts)).split("\n"):
-        output.console().print(output.clean(line), markup=False, highlight=False, soft_wrap=True)
+        output.console().print(output.clean(line), soft_wrap=True)

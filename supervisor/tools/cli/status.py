@@ -3,23 +3,27 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple
 
 import typer
+from rich.console import Console
+from rich.text import Text
 
+from supervisor.core.db.connections.link import is_outage
+from supervisor.core.db.queries.operator import StatementRefused
+from supervisor.core.features.needs import queries as needs_sql
+from supervisor.core.features.paused_kinds import queries as paused_sql
+from supervisor.core.features.paused_kinds.queries import PausedKind
+from supervisor.core.model.claims import ServedQueues, unserved_queues
+from supervisor.tools.cli import output
+from supervisor.tools.cli.error_report import CommandFailed
 from supervisor.tools.cli.options import DatabaseUrl, Json, Schema
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
-
-    from rich.console import Console
-    from rich.text import Text
-
     from supervisor.core.db.queries.status import DeadJob, EndedCounts, ParentRow, QueueDepth
-    from supervisor.core.features.paused_kinds.queries import PausedKind
     from supervisor.core.settings import Settings
     from supervisor.tools.cli.each_database import MultiDatabaseCommand
 
@@ -42,7 +46,6 @@ def status(
     ] = None,
 ) -> None:
     """Show the queues, the supervisors with their workers, and the latest dead jobs."""
-    from supervisor.tools.cli import output
     from supervisor.tools.cli.common import load_settings
     from supervisor.tools.cli.each_database import MultiDatabaseCommand, database_timeout_s
 
@@ -81,8 +84,6 @@ class DatabaseStatus(NamedTuple):
 
 def _read(settings: Settings, max_dead: int, fresh: bool) -> DatabaseStatus:
     from supervisor.core.db.queries import status as status_sql
-    from supervisor.core.features.needs import queries as needs_sql
-    from supervisor.core.features.paused_kinds import queries as paused_sql
     from supervisor.tools.cli.common import connection
 
     with _explaining_timeout(fresh), connection(settings) as conn:
@@ -100,8 +101,6 @@ def _read(settings: Settings, max_dead: int, fresh: bool) -> DatabaseStatus:
 @contextmanager
 def _explaining_timeout(fresh: bool) -> Iterator[None]:
     """Replace the usual advice, which names filters that this command does not have."""
-    from supervisor.core.db.queries.operator import StatementRefused
-    from supervisor.tools.cli.error_report import CommandFailed
 
     try:
         yield
@@ -112,20 +111,12 @@ def _explaining_timeout(fresh: bool) -> Iterator[None]:
         raise CommandFailed(f"the statement timed out ({error.sqlstate}): {remedy}") from error
 
 
-def _document(db_status: DatabaseStatus) -> dict[str, Any]:
-    result = document(db_status.schema, db_status.queues, db_status.ended, db_status.parents, db_status.recent_dead)
-    if db_status.paused:
-        result["paused_kinds"] = [paused_kind._asdict() for paused_kind in db_status.paused]
-    return {**result, "needs": [need._asdict() for need in db_status.unavailable_needs]}
-
-
 def _show(db_status: DatabaseStatus) -> None:
-    from supervisor.tools.cli import output
 
     out = output.console()
     _show_queues(out, db_status.queues, db_status.ended)
     for notice in (*db_status.paused, *db_status.unavailable_needs):
-        out.print(output.clean(notice.words), style="yellow", markup=False)
+        out.print(output.clean(notice.words), style="yellow")
     _show_parents(out, db_status.parents)
     _show_served_queues(out, db_status.queues, db_status.parents)
     _show_dead(out, db_status.recent_dead)
@@ -147,8 +138,6 @@ def _sum(databases: Collection[DatabaseStatus]) -> dict[str, Any]:
 
 
 def _show_sum(all_databases: MultiDatabaseCommand[DatabaseStatus]) -> None:
-    from supervisor.core.db.connections.link import is_outage
-    from supervisor.tools.cli import output
 
     count_columns = (*_SUMMED_COUNTS, "oldest", "supervisors")
     table = output.table("Databases", ("database", "state", *count_columns), right=count_columns)
@@ -174,14 +163,12 @@ def _show_sum(all_databases: MultiDatabaseCommand[DatabaseStatus]) -> None:
     output.console().print(table)
 
 
-def document(
-    schema: str, queues: list[QueueDepth], ended: EndedCounts, parents: list[ParentRow], recent_dead: list[DeadJob]
-) -> dict[str, Any]:
+def _document(db_status: DatabaseStatus) -> dict[str, Any]:
     """The result for --json. Counting stops at a limit; `at_least` names the counts that reached it."""
     return {
-        "schema": schema,
-        "queues": [asdict(queue) for queue in queues],
-        "ended": asdict(ended),
+        "schema": db_status.schema,
+        "queues": [asdict(queue) for queue in db_status.queues],
+        "ended": asdict(db_status.ended),
         "supervisors": [
             {
                 "name": parent.name,
@@ -198,14 +185,15 @@ def document(
                 "queues": parent.served_queues.names,
                 "excluded_queues": parent.served_queues.excluded,
             }
-            for parent in parents
+            for parent in db_status.parents
         ],
-        "recent_dead": [asdict(job) for job in recent_dead],
+        "recent_dead": [asdict(job) for job in db_status.recent_dead],
+        **({"paused_kinds": [kind._asdict() for kind in db_status.paused]} if db_status.paused else {}),
+        "needs": [need._asdict() for need in db_status.unavailable_needs],
     }
 
 
 def _show_queues(out: Console, queues: list[QueueDepth], ended: EndedCounts) -> None:
-    from supervisor.tools.cli import output
 
     show_waiting = any(queue.waiting != 0 for queue in queues)
     count_columns = ("due", "oldest", "scheduled", *(("waiting",) if show_waiting else ()), "running", "dead")
@@ -245,7 +233,6 @@ def _show_queues(out: Console, queues: list[QueueDepth], ended: EndedCounts) -> 
 def _format_due(queues: Collection[QueueDepth]) -> str:
     """The due jobs of *queues*. Only a terminal gets an estimate, because a script may read the table as numbers."""
     from supervisor.core.db.queries.backlog import BacklogSize
-    from supervisor.tools.cli import output
 
     capped = any("due" in queue.at_least for queue in queues)
     size = BacklogSize.of(*queues)
@@ -255,7 +242,6 @@ def _format_due(queues: Collection[QueueDepth]) -> str:
 
 
 def _waiting_cell(queue: QueueDepth) -> Text:
-    from supervisor.tools.cli import output
 
     if queue.waiting is None:
         return output.cell("?", "yellow")
@@ -263,7 +249,6 @@ def _waiting_cell(queue: QueueDepth) -> Text:
 
 
 def _settings_cells(queue: QueueDepth, *, shown: bool) -> tuple[Text, ...]:
-    from supervisor.tools.cli import output
 
     if not shown:
         return ()
@@ -276,7 +261,6 @@ def _settings_cells(queue: QueueDepth, *, shown: bool) -> tuple[Text, ...]:
 
 
 def _show_parents(out: Console, parents: list[ParentRow]) -> None:
-    from supervisor.tools.cli import output
 
     if not parents:
         out.print("no supervisor runs: start one with `supervisor run`\n", style="yellow")
@@ -309,8 +293,6 @@ def _show_parents(out: Console, parents: list[ParentRow]) -> None:
 
 def _show_served_queues(out: Console, queues: list[QueueDepth], parents: list[ParentRow]) -> None:
     """Say who serves which queues, unless every supervisor serves all."""
-    from supervisor.core.model.claims import ServedQueues, unserved_queues
-    from supervisor.tools.cli import output
 
     live = [parent for parent in parents if parent.alive]
     names_by_queues: dict[str, dict[str, None]] = {}
@@ -327,7 +309,6 @@ def _show_served_queues(out: Console, queues: list[QueueDepth], parents: list[Pa
 
 
 def _show_dead(out: Console, recent_dead: list[DeadJob]) -> None:
-    from supervisor.tools.cli import output
 
     if not recent_dead:
         return

@@ -9,9 +9,18 @@ from typing import Annotated
 
 import typer
 
+from supervisor.core.control.job_commands import RetryJobs
+from supervisor.core.control.jobs import answer_step
+from supervisor.core.db.queries import operator as operator_sql
+from supervisor.core.model.payload import parse_json
 from supervisor.core.runtime import exit_codes
+from supervisor.core.runtime.suggestions import retry_preview_command
+from supervisor.errors import InvalidJob
+from supervisor.tools.cli import output
 from supervisor.tools.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.tools.cli.error_report import print_notice, usage_error
+from supervisor.tools.cli.jobs import no_such_job
+from supervisor.tools.cli.matching_jobs import print_consequences
 from supervisor.tools.cli.options import JobId, Json, check_ids, parse_job_id
 
 
@@ -25,7 +34,6 @@ def signal(
 ) -> None:
     """Send a signal to all workflows that are waiting for it, or that wait for it later."""
     from supervisor.core.client import signals
-    from supervisor.tools.cli import output
 
     parsed_value = _parse_json_option("VALUE-JSON", value)
     if remove and parsed_value is not None:
@@ -57,15 +65,11 @@ def send(
 ) -> None:
     """Send a message to a queued or running job."""
     from supervisor.core.control.signals import send_message
-    from supervisor.tools.cli import output
 
     parsed_value = _parse_json_option("VALUE-JSON", value)
     with db.connect() as conn:
         send_message(conn, db.schema, job_id, topic, parsed_value)
-    if as_json:
-        output.print_json({"id": job_id, "topic": topic})
-    else:
-        output.console().print("sent", style="green")
+    output.print_outcome({"id": job_id, "topic": topic}, "sent", as_json=as_json)
 
 
 @with_database_options
@@ -79,7 +83,6 @@ def unreceived(
     Use `supervisor jobs show` to see the messages.
     """
     from supervisor.core.db.queries import messages as messages_sql
-    from supervisor.tools.cli import output
 
     with db.connect() as conn:
         rows = messages_sql.unreceived(conn, db.schema, limit)
@@ -110,7 +113,6 @@ def hand_on(
 ) -> None:
     """Move a finished job's unreceived messages to a queued or running job."""
     from supervisor.core.client.messages import hand_on_messages
-    from supervisor.tools.cli import output
 
     with db.connect() as conn:
         moved = hand_on_messages(conn, job_id, to, schema=db.schema)
@@ -139,10 +141,6 @@ def discard(
     Without MESSAGE, this only lists the job's latest received and first waiting messages, with their ids.
     """
     from supervisor.core.db.queries import messages as messages_sql
-    from supervisor.core.db.queries import operator as operator_sql
-    from supervisor.core.runtime.suggestions import retry_preview_command
-    from supervisor.tools.cli import output
-    from supervisor.tools.cli.jobs import no_such_job
 
     with db.connect() as conn:
         if not operator_sql.job_kinds_and_statuses(conn, db.schema, [job_id]):
@@ -198,12 +196,6 @@ def answer(
     Use this for a step that is in doubt (it may or may not have taken effect), has failed, or has no recorded result.
     Find out what happened, and then pass either --value or --again.
     """
-    from supervisor.core.control.job_commands import RetryJobs
-    from supervisor.core.control.jobs import answer_step
-    from supervisor.core.db.queries import operator as operator_sql
-    from supervisor.tools.cli import output
-    from supervisor.tools.cli.jobs import no_such_job
-    from supervisor.tools.cli.matching_jobs import print_consequences
 
     if again == (value is not None):
         raise usage_error("--value", "or --again: give one of the two")
@@ -228,8 +220,6 @@ def answer(
 
 
 def _parse_json_option(option: str, text: str) -> object:
-    from supervisor.core.model.payload import parse_json
-    from supervisor.errors import InvalidJob
 
     try:
         return parse_json(text, option)

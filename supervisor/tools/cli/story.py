@@ -5,12 +5,18 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
+from rich.console import Console
+from rich.text import Text
+
+from supervisor.core.db.queries import operator as operator_sql
+from supervisor.core.runtime.formatting import clean, format_duration
+from supervisor.core.runtime.tracebacks import shorten_traceback
+from supervisor.tools.cli import output
 from supervisor.tools.cli.database_options import DatabaseOptions, with_database_options
+from supervisor.tools.cli.jobs import no_such_job
 from supervisor.tools.cli.options import JobId, Json
 
 if TYPE_CHECKING:
-    from rich.console import Console
-
     from supervisor.core.control.story import Story
 
 
@@ -25,9 +31,6 @@ def story(db: DatabaseOptions, job_id: JobId, as_json: Json = False) -> None:
     """
     from supervisor.core.control.describe import describe
     from supervisor.core.control.story import display_status
-    from supervisor.core.db.queries import operator as operator_sql
-    from supervisor.tools.cli import output
-    from supervisor.tools.cli.jobs import no_such_job
 
     with db.connect() as conn:
         job = describe(conn, db.schema, job_id, max_bytes=0, max_chars=_MAX_VALUE_CHARS)
@@ -42,12 +45,8 @@ def story(db: DatabaseOptions, job_id: JobId, as_json: Json = False) -> None:
 
 
 def _show(out: Console, story: Story, status: str) -> None:
-    from rich.text import Text
 
     from supervisor.core.control.time_spent import totals_by_activity
-    from supervisor.core.runtime.formatting import clean, format_duration
-    from supervisor.core.runtime.tracebacks import shorten_traceback
-    from supervisor.tools.cli import output
     from supervisor.tools.cli.lineage import show_descendants
 
     title = Text.assemble((f"job {story.id}", "bold"), "  ", output.status_cell(status), "  ", clean(story.kind))

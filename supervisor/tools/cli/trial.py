@@ -11,13 +11,15 @@ from typing import TYPE_CHECKING
 
 import typer
 
+from supervisor.core.adapters.psycopg import PsycopgAdapter
 from supervisor.core.control import paging
+from supervisor.core.control.selection import Selection
+from supervisor.core.db.queries import failures
 from supervisor.core.runtime import exit_codes
+from supervisor.tools.cli import output
 from supervisor.tools.cli.error_report import CommandFailed, usage_error
 
 if TYPE_CHECKING:
-    from supervisor.core.adapters.psycopg import PsycopgAdapter
-    from supervisor.core.control.selection import Selection
     from supervisor.core.settings import Settings
 
 MAX_REHEARSED = 10_000
@@ -47,10 +49,7 @@ def _ids(adapter: PsycopgAdapter, schema: str, jobs: Selection | list[int]) -> l
 def rehearse(settings: Settings, jobs: Selection | list[int], count: int, *, as_json: bool) -> None:
     """Run a sample of the jobs in transactions that are rolled back, and print how they would end."""
     from supervisor import rehearsal
-    from supervisor.core.adapters.psycopg import PsycopgAdapter
     from supervisor.core.db.configured_database import database
-    from supervisor.core.db.queries import failures
-    from supervisor.tools.cli import output
     from supervisor.tools.cli.common import connection
 
     schema = settings.schema_
@@ -70,9 +69,9 @@ def rehearse(settings: Settings, jobs: Selection | list[int], count: int, *, as_
     else:
         out = output.console()
         heading = f"{output.count(len(results))} of {output.count(len(job_ids))} jobs rehearsed; {traces}"
-        out.print(output.clean(heading), markup=False, highlight=False)
+        out.print(output.clean(heading))
         for result in groups:
-            out.print(output.clean(result.text), style=_STYLES.get(result.end, "red"), markup=False, highlight=False)
+            out.print(output.clean(result.text), style=_STYLES.get(result.end, "red"))
         out.print(rehearsal.BLIND_SPOT, style="dim")
     if not all_succeeded:
         raise typer.Exit(exit_codes.FAILED)
@@ -80,9 +79,7 @@ def rehearse(settings: Settings, jobs: Selection | list[int], count: int, *, as_
 
 def run_canary(settings: Settings, jobs: Selection | list[int], share: float, *, as_json: bool) -> None:
     """Retry a share of the jobs, then larger shares. Stop when they fail again."""
-    from supervisor.core.adapters.psycopg import PsycopgAdapter
     from supervisor.core.control.canary import POLL_INTERVAL_S, Canary
-    from supervisor.tools.cli import output
     from supervisor.tools.cli.common import connection
 
     schema = settings.schema_
@@ -98,7 +95,7 @@ def run_canary(settings: Settings, jobs: Selection | list[int], share: float, *,
                     break
                 if rollout.text != last_printed:
                     last_printed = rollout.text
-                    console.print(last_printed, style="dim", highlight=False)
+                    console.print(last_printed, style="dim")
                 time.sleep(POLL_INTERVAL_S)
         except KeyboardInterrupt:
             raise CommandFailed(f"interrupted: {rollout.text}. The remaining jobs stay dead") from None
@@ -108,6 +105,6 @@ def run_canary(settings: Settings, jobs: Selection | list[int], share: float, *,
              "failed": rollout.failed, "left": rollout.left}
         )  # fmt: skip
     else:
-        output.console().print(rollout.text, style="green" if rollout.state == "done" else "bold red", highlight=False)
+        output.console().print(rollout.text, style="green" if rollout.state == "done" else "bold red")
     if rollout.state == "stopped":
         raise typer.Exit(exit_codes.FAILED)

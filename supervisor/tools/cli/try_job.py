@@ -17,7 +17,16 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from supervisor.core.model.new_job import NewJob
+from supervisor.core.model.payload import encode_value, parse_json
+from supervisor.core.model.steps import MAX_STEP_BYTES
 from supervisor.core.runtime import exit_codes
+from supervisor.core.runtime.encryption import seal
+from supervisor.core.runtime.formatting import first_line, format_duration
+from supervisor.core.runtime.secrets import mask
+from supervisor.errors import HandlersFailed, InvalidJob
+from supervisor.tools.cli import output
+from supervisor.tools.cli.enqueue import payload_text
 from supervisor.tools.cli.error_report import CommandFailed, print_notice, usage_error
 from supervisor.tools.cli.options import DatabaseUrl, Json, Schema
 
@@ -90,10 +99,7 @@ def try_(
     unavailable dependency. It is 78 if the handlers cannot be imported or a start hook fails. It is 130 after Ctrl-C or
     if you quit the debugger.
     """
-    from supervisor.core.model.new_job import NewJob
-    from supervisor.tools.cli import output
     from supervisor.tools.cli.common import load_settings
-    from supervisor.tools.cli.enqueue import payload_text
     from supervisor.tools.cli.task_payloads import payload_for
 
     payload = NewJob(kind, payload_text(payload)).payload_json
@@ -138,10 +144,6 @@ def try_(
 
 def _parse_named_value(option: str, text: str) -> tuple[str, str]:
     """The name of a signal or the topic of a message, and its value as it is stored."""
-    from supervisor.core.model.payload import encode_value, parse_json
-    from supervisor.core.model.steps import MAX_STEP_BYTES
-    from supervisor.core.runtime.encryption import seal
-    from supervisor.errors import InvalidJob
 
     name, equals, value = text.partition("=")
     try:
@@ -156,7 +158,6 @@ def _import_handler(kind: str, settings: Settings) -> Handler[...]:
     from supervisor.core.model.finders import find_handler
     from supervisor.core.model.handler import registry
     from supervisor.core.runtime.application_log import leave_root_logger
-    from supervisor.errors import HandlersFailed
     from supervisor.service.worker.services import log_levels
     from supervisor.service.worker.starting.handler_import import import_handlers
     from supervisor.tools.cli.debugging import print_traceback
@@ -264,7 +265,6 @@ def _transaction(conn: Any) -> Iterator[tuple[Any, ThreadWriteGuard | None]]:
 
 def _verdict(trial: TryResult) -> tuple[int, str]:
     """The exit code, and how the job has ended in words."""
-    from supervisor.core.runtime.formatting import first_line, format_duration
     from supervisor.service.inline.foreground import MAX_RUNS
 
     last_run = trial.ran
@@ -305,8 +305,6 @@ def _verdict(trial: TryResult) -> tuple[int, str]:
 
 
 def _format_value(value: object) -> str | None:
-    from supervisor.core.runtime.formatting import first_line
-    from supervisor.core.runtime.secrets import mask
 
     return None if value is None else first_line(mask(repr(value)), 2000)
 
@@ -314,7 +312,6 @@ def _format_value(value: object) -> str | None:
 def _flush_and_print(line: str) -> None:
     """Print *line* after all that the handler has printed and logged."""
     from supervisor.core.runtime import log
-    from supervisor.core.runtime.secrets import mask
 
     sys.stdout.flush()
     log.flush()

@@ -8,6 +8,7 @@ Elsewhere: how the lines look, and the address of a dashboard that runs (runtime
 from collections.abc import Sequence
 from typing import Final
 
+from supervisor.core.runtime.formatting import first_few
 from supervisor.core.runtime.log import get_logger
 from supervisor.core.runtime.short_line import BANNER_EVENT
 from supervisor.core.runtime.version import VERSION
@@ -59,6 +60,4 @@ def _format_kinds(kinds: Sequence[str]) -> str:
     shown_count = min(1, len(kinds))
     while shown_count < len(kinds) and len(", ".join(kinds[: shown_count + 1])) <= _MAX_KINDS_WIDTH:
         shown_count += 1
-    return ", ".join(kinds[:shown_count]) + (
-        f" and {len(kinds) - shown_count} more" if shown_count < len(kinds) else ""
-    )
+    return first_few(kinds, shown_count)

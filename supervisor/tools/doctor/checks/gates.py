@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from supervisor.core.db.queries.doctor import identifier
-from supervisor.core.runtime.formatting import count, count_with_noun, format_duration
+from supervisor.core.runtime.formatting import count, count_with_noun, first_few, format_duration
 from supervisor.tools.doctor.context import Context
 from supervisor.tools.doctor.report import Verdict, note, ok, problem, warning
 
@@ -63,17 +63,14 @@ async def keys(context: Context) -> Iterable[Verdict]:
             len(held_keys), "dead job holds its ordering key", "dead jobs hold their ordering keys"
         )
         return [note(f"{subject}, but no other job is blocked")]
-    listing = ", ".join(
-        f"{_shorten_key(held_key.key)} (job {held_key.job_id}, {count(held_key.behind)} behind it)"
-        for held_key in blocking_keys[:_MAX_NAMES]
-    )
-    suffix = f" and {count(len(blocking_keys) - _MAX_NAMES)} more" if len(blocking_keys) > _MAX_NAMES else ""
+    described = [
+        f"{_shorten_key(held.key)} (job {held.job_id}, {count(held.behind)} behind it)" for held in blocking_keys
+    ]
     ids = _format_ids([held_key.job_id for held_key in blocking_keys])
     return [
         warning(
             f"dead jobs hold {count_with_noun(len(blocking_keys), 'ordering key', 'ordering keys')} "
-            "that jobs wait for: "
-            f"{listing}{suffix}",
+            f"that jobs wait for: {first_few(described, _MAX_NAMES)}",
             f"fix the cause, then `supervisor jobs retry {ids}`; or let the next jobs run without them: `supervisor "
             f"jobs release-order {ids}`",
         )
@@ -87,13 +84,12 @@ async def parents(context: Context) -> Iterable[Verdict]:
         return [ok("no job waits for a dead or cancelled one")]
     children = sorted({link.child for link in links})
     dead_parents = {link.parent: link.status for link in links}
-    listing = ", ".join(f"{parent_id} ({status})" for parent_id, status in list(dead_parents.items())[:_MAX_NAMES])
-    suffix = f" and {count(len(dead_parents) - _MAX_NAMES)} more" if len(dead_parents) > _MAX_NAMES else ""
+    listing = first_few((f"{parent_id} ({status})" for parent_id, status in dead_parents.items()), _MAX_NAMES)
     return [
         warning(
             f"{count_with_noun(len(children), 'job', 'jobs')} (ids "
             f"{', '.join(map(str, children[:_MAX_NAMES]))}{', ...' if len(children) > _MAX_NAMES else ''}) cannot run "
-            f"because of prerequisite jobs that did not succeed: {listing}{suffix}",
+            f"because of prerequisite jobs that did not succeed: {listing}",
             f"fix the cause, then `supervisor jobs retry {_format_ids(list(dead_parents))}`; or cancel the waiting "
             f"jobs: `supervisor jobs cancel {_format_ids(children)}`. They are also cancelled when their prerequisite "
             "jobs are deleted",
@@ -157,12 +153,11 @@ async def set_aside(context: Context) -> Iterable[Verdict]:
     items = [item for item in await context.db.items_set_aside() if item.left_s]
     if not items:
         return [ok("maintenance has set no job or key aside")]
-    listing = ", ".join(item._replace(name=_shorten_key(item.name)).words for item in items[:_MAX_NAMES])
-    suffix = f" and {count(len(items) - _MAX_NAMES)} more" if len(items) > _MAX_NAMES else ""
+    listing = first_few((item._replace(name=_shorten_key(item.name)).words for item in items), _MAX_NAMES)
     effect = "Their jobs do not start meanwhile" if any(item.blocks for item in items) else "They are not deleted yet"
     return [
         warning(
-            f"maintenance has failed on these jobs or keys, and has set them aside: {listing}{suffix}. {effect}",
+            f"maintenance has failed on these jobs or keys, and has set them aside: {listing}. {effect}",
             "fix the error that the log event upkeep.set_aside gives. Then "
             f"`update {identifier(context.schema)}.set_aside set until = now()` ends the pauses",
         )

@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterable
 
 from supervisor.core.db.queries.doctor import identifier
 from supervisor.core.model.claims import unserved_queues
-from supervisor.core.runtime.formatting import count_with_noun, format_duration
+from supervisor.core.runtime.formatting import count_with_noun, first_few, format_duration
 from supervisor.tools.doctor.context import Context
 from supervisor.tools.doctor.report import Verdict, note, ok, problem, warning
 
@@ -20,7 +20,7 @@ async def presence(context: Context) -> Iterable[Verdict]:
     if not facts.live_supervisors and late_queues:
         verdicts.append(
             problem(
-                f"no supervisor runs, and jobs are due in {_format_names(sorted(late_queues))}, the oldest for "
+                f"no supervisor runs, and jobs are due in {first_few(sorted(late_queues))}, the oldest for "
                 f"{format_duration(max(late_queues.values()))}",
                 "start one: `supervisor run`",
             )
@@ -51,17 +51,14 @@ async def presence(context: Context) -> Iterable[Verdict]:
     if facts.live_supervisors and (other_queues := await _left_to_nobody(context, late_queues)):
         verdicts.append(
             note(
-                f"jobs are due in {_format_names(other_queues)}, which a supervisor with these settings does not run",
+                f"jobs are due in {first_few(other_queues)}, which a supervisor with these settings does not run",
                 "start a supervisor that serves these queues, or remove them from SUPERVISOR_EXCLUDE_QUEUES"
                 if set(other_queues) & set(context.settings.exclude_queues)
                 else "if no other supervisor runs these queues, add them, or *, to SUPERVISOR_QUEUES",
             )
         )
     return verdicts or [
-        ok(
-            f"{count_with_noun(facts.live_supervisors, 'supervisor runs', 'supervisors run')}: "
-            f"{_format_names(facts.names)}"
-        )
+        ok(f"{count_with_noun(facts.live_supervisors, 'supervisor runs', 'supervisors run')}: {first_few(facts.names)}")
     ]
 
 
@@ -71,7 +68,7 @@ async def served(context: Context) -> Iterable[Verdict]:
     running = [supervisor.served_queues for supervisor in await context.db.supervisors() if supervisor.alive]
     if queues := unserved_queues(own_queues, running):
         remedy = "start a supervisor that serves these queues: `supervisor status` shows who serves which"
-        message = f"jobs are due in {_format_names(queues)}, which no running supervisor serves"
+        message = f"jobs are due in {first_few(queues)}, which no running supervisor serves"
         return [note(message, remedy, is_advice=True)]
     return [ok("no job is late because the running supervisors leave out its queue")]
 
@@ -141,7 +138,7 @@ async def kinds(context: Context) -> Iterable[Verdict]:
         verdicts.append(
             problem(
                 "jobs were returned to the queue because a worker lacks the key that decrypts them: "
-                f"{_format_names(missing_keys)}",
+                f"{first_few(missing_keys)}",
                 "add the key to SUPERVISOR_PAYLOAD_KEYS of every supervisor, and restart them; the jobs are marked "
                 f"dead after {format_duration(context.settings.unknown_kind_limit_s)}",
             )
@@ -154,7 +151,7 @@ async def kinds(context: Context) -> Iterable[Verdict]:
     if returned_kinds:
         verdicts.append(
             warning(
-                f"jobs of kind {_format_names(returned_kinds)} were returned to the queue by workers that have no "
+                f"jobs of kind {first_few(returned_kinds)} were returned to the queue by workers that have no "
                 "handler for them",
                 f"deploy the handlers, or add their module to {module_setting}; the jobs are marked dead after "
                 f"{format_duration(context.settings.unknown_kind_limit_s)}",
@@ -163,7 +160,7 @@ async def kinds(context: Context) -> Iterable[Verdict]:
     if unfit_kinds := [kind for kind, *_, unfit in sample if unfit]:
         verdicts.append(
             note(
-                f"jobs of kind {_format_names(unfit_kinds)} were returned to the queue, because they have an argument "
+                f"jobs of kind {first_few(unfit_kinds)} were returned to the queue, because they have an argument "
                 "that the workers' code does not accept",
                 "if you added a parameter, deploy the workers; if you removed one, restore it until these jobs have "
                 f"run. They are marked dead after {format_duration(context.settings.unknown_kind_limit_s)}",
@@ -176,7 +173,7 @@ async def kinds(context: Context) -> Iterable[Verdict]:
     if unhandled_kinds:
         verdicts.append(
             warning(
-                f"jobs of kind {_format_names(unhandled_kinds)} wait, and the modules of {setting} "
+                f"jobs of kind {first_few(unhandled_kinds)} wait, and the modules of {setting} "
                 f"({', '.join(context.settings.modules)}) have no handler for them",
                 f"add the module with their handlers to {module_setting}, unless other supervisors run these jobs",
             )
@@ -191,8 +188,3 @@ async def kinds(context: Context) -> Iterable[Verdict]:
             )
         ]
     return [ok("every waiting job has a handler here (checked on a sample of each queue and priority)")]
-
-
-def _format_names(names: list[str]) -> str:
-    suffix = f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else ""
-    return ", ".join(names[:_MAX_NAMES]) + suffix

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from supervisor.core.db.queries.status import schedules_are_off
 from supervisor.core.features.cron.pitfalls import pitfalls
 from supervisor.core.features.cron.timetable import Timetable, misleading_step
-from supervisor.core.runtime.formatting import count, count_with_noun, format_duration
+from supervisor.core.runtime.formatting import count_with_noun, first_few, format_duration
 from supervisor.errors import InvalidSchedule
 from supervisor.tools.doctor.context import Context
 from supervisor.tools.doctor.report import Verdict, note, ok, problem, warning
@@ -34,8 +34,8 @@ async def schedules(context: Context) -> Iterable[Verdict]:
         max_overdue_s = max(entry.overdue_s for entry in overdue_entries)
         verdicts.append(
             problem(
-                f"{_format_names(entry.name for entry in overdue_entries)} should have fired; the oldest was due "
-                f"{format_duration(max_overdue_s)} ago",
+                f"{first_few((entry.name for entry in overdue_entries), _MAX_NAMES)} should have fired; "
+                f"the oldest was due {format_duration(max_overdue_s)} ago",
                 "start a supervisor: `supervisor run`; if one runs, its log says why it cannot reach the database",
             )
         )
@@ -68,20 +68,20 @@ async def schedules(context: Context) -> Iterable[Verdict]:
                 names_by_pitfall.setdefault(pitfall, []).append(entry.name)
     verdicts += [
         warning(
-            f"the expression of {_format_names(names)} {reason}",
+            f"the expression of {first_few(names, _MAX_NAMES)} {reason}",
             "correct it where it is declared or added; `supervisor schedules list --runs 3` shows when it fires now",
         )
         for reason, names in names_by_reason.items()
     ]
     verdicts += [
-        note(f"{_format_names(names)}: {pitfall}", "`supervisor schedules list --runs 3` shows when it fires")
+        note(f"{first_few(names, _MAX_NAMES)}: {pitfall}", "`supervisor schedules list --runs 3` shows when it fires")
         for pitfall, names in names_by_pitfall.items()
     ]
     retired_names = [entry.name for entry in entries if entry.retired_at is not None]
     if retired_names:
         verdicts.append(
             note(
-                f"{_format_names(retired_names)} is retired: no running supervisor has its handler",
+                f"{first_few(retired_names, _MAX_NAMES)} is retired: no running supervisor has its handler",
                 "if you did not remove the handler, start a supervisor that has it",
             )
         )
@@ -104,10 +104,3 @@ async def _check_celery_beat(context: Context) -> list[Verdict]:
                 )
             )
     return verdicts
-
-
-def _format_names(names: Iterable[str]) -> str:
-    """The first names, and the number of the others."""
-    all_names = list(names)
-    suffix = f" and {count(len(all_names) - _MAX_NAMES)} more" if len(all_names) > _MAX_NAMES else ""
-    return ", ".join(all_names[:_MAX_NAMES]) + suffix

@@ -10,7 +10,7 @@ from supervisor.core.db.schema.rights import FUNCTIONS, TABLES
 from supervisor.core.db.schema.roles import names
 from supervisor.core.runtime import id_ranges
 from supervisor.core.runtime.address_setting import url_setting_name
-from supervisor.core.runtime.formatting import count, size
+from supervisor.core.runtime.formatting import count, first_few, size
 from supervisor.core.runtime.version import older
 from supervisor.errors import SchemaMissing, SchemaTooNew
 from supervisor.tools.doctor.context import Context
@@ -88,10 +88,7 @@ async def _describe_missing_rights(context: Context, role: str | None) -> str:
     functions = [name for name, purposes in FUNCTIONS.items() if context.purpose in purposes]
     missing_rights = await context.db.missing_privileges(table_rights, functions, role)
     missing_rights.sort(key=lambda missing: (_OBJECT_ORDER.index(missing.object_type), missing.name, missing.right))
-    suffix = f" and {len(missing_rights) - 5} more" if len(missing_rights) > 5 else ""
-    return (
-        ", ".join(f"{missing.right} on {missing.object_type} {missing.name}" for missing in missing_rights[:5]) + suffix
-    )
+    return first_few((f"{missing.right} on {missing.object_type} {missing.name}" for missing in missing_rights), 5)
 
 
 async def options(context: Context) -> Iterable[Verdict]:
