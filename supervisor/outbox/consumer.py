@@ -21,10 +21,11 @@ import random
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import Final, TypeVar
 
 from supervisor.core.db.connections.link import DatabaseError, Link, first_line, in_transaction
 from supervisor.core.db.connections.refusals import is_transient_sqlstate
+from supervisor.core.db.connections.service_connection import ServiceConnection
 from supervisor.core.db.queries import kinds as kinds_sql
 from supervisor.core.metrics import metrics
 from supervisor.core.runtime import encryption
@@ -43,9 +44,6 @@ from supervisor.outbox.event_jobs import EventJobs, as_parked
 from supervisor.outbox.parked_events import ParkedEvents, Subscriptions
 from supervisor.outbox.queries import inbox as inbox_sql
 from supervisor.outbox.retention import run_retention
-
-if TYPE_CHECKING:
-    from supervisor.core.db.connections.service_connection import ServiceConnection
 
 T = TypeVar("T")
 

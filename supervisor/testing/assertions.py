@@ -9,20 +9,18 @@ from collections.abc import Coroutine, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from pydantic_core import to_jsonable_python
 
 from supervisor.core import adapters
+from supervisor.core.adapters.operation import Operation, Row
 from supervisor.core.db.queries import testing as testing_sql
 from supervisor.core.db.statements import queue_schema
 from supervisor.core.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.core.model.handler import BoundHandler
 from supervisor.core.runtime.encryption import unseal
 from supervisor.testing.targets import Target, target_of
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation, Row
 
 _MAX_SHOWN: Final = 10
 _ANY: Final = "<unittest.mock.ANY>"

@@ -15,24 +15,22 @@ import json
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
+from supervisor.core.adapters import Adapter
+from supervisor.core.db.queries.streams import StreamChange
+from supervisor.core.model.claims import ClaimedJob
+from supervisor.core.model.new_job import NewJob
 from supervisor.core.model.outcome import Outcome
 from supervisor.core.model.steps import FOLLOW_UP_SOURCE_JOB_HEADER, current_step
 from supervisor.core.model.transitions import JobEvent
 from supervisor.service.inline.due_jobs import Runs
 from supervisor.service.inline.job_services import ConnectionStore, services_on_connection
+from supervisor.service.inline.perform import InlineRun
+from supervisor.service.worker.services.shared_services import SharedServices
+from supervisor.workflows.host import HostedRun
 from supervisor.workflows.journal.call import CANCELLED
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters import Adapter
-    from supervisor.core.db.queries.streams import StreamChange
-    from supervisor.core.model.claims import ClaimedJob
-    from supervisor.core.model.new_job import NewJob
-    from supervisor.service.inline.perform import InlineRun
-    from supervisor.service.worker.services.shared_services import SharedServices
-    from supervisor.workflows.host import HostedRun
-    from supervisor.workflows.queries.steps import StepNote, StoredStep, Wait, WaitAnswer
+from supervisor.workflows.queries.steps import StepNote, StoredStep, Wait, WaitAnswer
 
 AT_THE_END: Final = "after the end of the handler, before that is stored"
 

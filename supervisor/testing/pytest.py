@@ -16,17 +16,14 @@ import shutil
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
 
 from supervisor.core.db.embedded.server import EmbeddedPostgres
 from supervisor.core.db.schema.test_databases import Scratch, delete_all_jobs, disable_durability, rollback_connection
 from supervisor.core.db.statements import queue_schema
+from supervisor.core.model.connections import SyncConn
 from supervisor.core.runtime.platform.windows import refuse_on_windows
-
-if TYPE_CHECKING:
-    from supervisor.core.model.connections import SyncConn
 
 
 @pytest.fixture(scope="session")

@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import json
 import time
-from typing import TYPE_CHECKING, Final, ParamSpec
+from typing import Final, ParamSpec
 
 from supervisor.core.model.backoff import Backoff, jitter_range
 from supervisor.core.model.claims import ClaimedJob
 from supervisor.core.model.django_task import DjangoTask
 from supervisor.core.model.handler import BoundHandler
 from supervisor.core.model.job_options import check_int
+from supervisor.core.model.new_job import NewJob
 from supervisor.core.model.outcome import REJECTED, Outcome
 from supervisor.core.model.progress_timeout import PROGRESS_HEADER
 from supervisor.core.model.transitions import JobEvent, Status, apply
@@ -22,9 +23,6 @@ from supervisor.service.inline.job_services import InMemoryStore, services_witho
 from supervisor.service.inline.perform import InlineRun
 from supervisor.service.inline.ran import Ran
 from supervisor.service.worker.results.result_writer import settlement_of
-
-if TYPE_CHECKING:
-    from supervisor.core.model.new_job import NewJob
 
 P = ParamSpec("P")
 

@@ -15,28 +15,25 @@ from collections import Counter
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, fields
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, cast, overload
+from typing import Any, Final, cast, overload
 
 from supervisor.core import adapters
+from supervisor.core.adapters import Adapter
 from supervisor.core.client.enqueueing import enqueue_many
 from supervisor.core.client.messages import send
 from supervisor.core.client.signals import signal
 from supervisor.core.db.queries import testing as testing_sql
 from supervisor.core.db.statements import queue_schema
 from supervisor.core.model.bound_handler import BoundHandler
+from supervisor.core.model.connections import AsyncUserConn, UserConn
 from supervisor.core.model.django_task import DjangoTask
 from supervisor.core.model.job_options import MAX_DELAY_S
-from supervisor.service.inline.due_jobs import MAX_OUTAGE_RUNS, CallbackAction, carry_out
+from supervisor.core.model.new_job import NewJob
+from supervisor.service.inline.due_jobs import MAX_OUTAGE_RUNS, Actions, CallbackAction, carry_out
 from supervisor.service.inline.job_services import NeedsPsycopg
+from supervisor.service.inline.ran import Ran
 from supervisor.testing.deaths import AT_THE_END, DeathPlan, MortalRuns
 from supervisor.workflows.queries import steps as steps_sql
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters import Adapter
-    from supervisor.core.model.connections import AsyncUserConn, UserConn
-    from supervisor.core.model.new_job import NewJob
-    from supervisor.service.inline.due_jobs import Actions
-    from supervisor.service.inline.ran import Ran
 
 _MAX_RUNS: Final = 10_000
 _NO_TRANSACTION: Final = (

@@ -12,7 +12,7 @@ import inspect
 import threading
 import time
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from supervisor.core.model.steps import COMPENSATED_STEPS_HEADER, Waiting, inside_workflow
 from supervisor.workflows.branches import ending, holding
@@ -20,13 +20,11 @@ from supervisor.workflows.branches.conductor import Conductor
 from supervisor.workflows.branches.tree import Branch, Tree, current_branch, follow, running
 from supervisor.workflows.calls.mistakes import Mistakes
 from supervisor.workflows.calls.steps import WorkerSteps
+from supervisor.workflows.host import Host, HostedRun
 from supervisor.workflows.journal.adopted import is_of_task_or_thread
 from supervisor.workflows.journal.journal import Entry
 from supervisor.workflows.journal.origin import FORGOTTEN
 from supervisor.workflows.queries.steps import INFERRED, PAST, StoredStep
-
-if TYPE_CHECKING:
-    from supervisor.workflows.host import Host, HostedRun
 
 _steps_lock: Final = threading.Lock()
 _NO_THREAD: Final = 0  # no thread has this id

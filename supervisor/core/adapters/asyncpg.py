@@ -9,19 +9,24 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import AbstractAsyncContextManager, suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from asyncpg.connection import Connection as AsyncpgConnection
 from asyncpg.exceptions import InterfaceError
 from asyncpg.pool import PoolConnectionProxy
 
 from supervisor.core.adapters.base import IN_TRANSACTION, AsyncAdapter
-from supervisor.core.adapters.operation import AwaitNotification, Listen, Unlisten, direct_connection_query
+from supervisor.core.adapters.operation import (
+    AwaitNotification,
+    DriverInstruction,
+    Listen,
+    Rows,
+    Statement,
+    Unlisten,
+    direct_connection_query,
+)
 from supervisor.core.runtime import direct_hosts
 from supervisor.errors import InvalidJob
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import DriverInstruction, Rows, Statement
 
 
 def adapt(conn: object) -> AsyncpgAdapter | None:

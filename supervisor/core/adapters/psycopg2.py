@@ -12,17 +12,22 @@ from __future__ import annotations
 import selectors
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from psycopg2 import ProgrammingError, extensions  # type: ignore[import-untyped, unused-ignore]
 
 from supervisor.core.adapters.base import IN_TRANSACTION, SyncAdapter
-from supervisor.core.adapters.operation import AwaitNotification, Listen, Statement, Unlisten, direct_connection_query
+from supervisor.core.adapters.operation import (
+    AwaitNotification,
+    DriverInstruction,
+    Listen,
+    Rows,
+    Statement,
+    Unlisten,
+    direct_connection_query,
+)
 from supervisor.core.adapters.transaction_state import in_transaction
 from supervisor.errors import InvalidJob
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import DriverInstruction, Rows
 
 
 def adapt(conn: Any) -> Psycopg2Adapter | None:

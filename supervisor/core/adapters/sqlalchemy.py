@@ -15,21 +15,17 @@ from __future__ import annotations
 import sys
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from sqlalchemy import __version__
 from sqlalchemy.engine import Connection as CoreConnection
 from sqlalchemy.exc import UnboundExecutionError
 
 from supervisor.core.adapters import of
-from supervisor.core.adapters.base import AsyncAdapter, OrmAdapter
-from supervisor.core.adapters.operation import Operation
+from supervisor.core.adapters.base import Adapter, AsyncAdapter, OrmAdapter
+from supervisor.core.adapters.operation import Operation, Rows, Statement
 from supervisor.core.adapters.transaction_state import in_transaction
 from supervisor.errors import InvalidJob
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.base import Adapter
-    from supervisor.core.adapters.operation import Operation, Rows, Statement
 
 T = TypeVar("T")
 

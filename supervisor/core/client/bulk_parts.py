@@ -13,18 +13,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
+from supervisor.core.adapters.operation import Operation
 from supervisor.core.db.queries import enqueue as enqueue_sql
+from supervisor.core.db.queries.enqueue import Reservation
 from supervisor.core.model.keys import fill_keys
 from supervisor.core.model.new_job import NewJob, SimilarJobs
 from supervisor.core.model.payload_bulk import Columns
 from supervisor.core.runtime import encryption
 from supervisor.errors import InvalidJob
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation
-    from supervisor.core.db.queries.enqueue import Reservation
 
 _REPLACE_COST: Final = 5  # jobs are replaced one at a time, which takes at least this many times as long
 _OPTION_BYTES: Final = 50  # about what the kind and the basic options take

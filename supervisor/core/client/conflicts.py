@@ -7,15 +7,13 @@ Elsewhere: the rules (db/schema/functions/029_unique_keys.sql).
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from supervisor.core.adapters.operation import Operation
 from supervisor.core.client.inheriting import calling_jobs
 from supervisor.core.db.queries import enqueue as enqueue_sql
+from supervisor.core.model.new_job import NewJob
 from supervisor.errors import InvalidJob, UniqueConflict
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation
-    from supervisor.core.model.new_job import NewJob
 
 DEFAULT: Final = "try"
 REPLACE: Final = "try_replace"

@@ -15,17 +15,15 @@ import re
 import time
 from collections.abc import Iterator
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from supervisor.core.client import streams
 from supervisor.core.db.queries.streams import checksum
 from supervisor.core.features.results.api import seconds_of
+from supervisor.core.model.connections import AsyncSource, SyncSource
 from supervisor.core.model.job_options import Enqueued
 from supervisor.core.model.streams import DEFAULT_STREAM_NAME, StreamEnd, StreamEvent
 from supervisor.errors import InvalidJob
-
-if TYPE_CHECKING:
-    from supervisor.core.model.connections import AsyncSource, SyncSource
 
 _HEADERS: Final = {"Content-Type": "text/event-stream", "Cache-Control": "no-store", "X-Accel-Buffering": "no"}
 _RETRY_FIELD: Final = "retry: 250\n"  # the browser's reconnection delay, in milliseconds

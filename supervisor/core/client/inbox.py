@@ -17,22 +17,18 @@ Elsewhere: the statement (outbox/queries/inbox.py); pruning (outbox/sql/inbox.sq
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator, Iterator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, contextmanager
-from typing import TYPE_CHECKING, Final, overload
+from typing import Final, overload
 from uuid import UUID
 
 from supervisor.core import adapters
-from supervisor.core.adapters.base import SyncAdapter
+from supervisor.core.adapters.base import AsyncAdapter, SyncAdapter
 from supervisor.core.db.statements import queue_schema
+from supervisor.core.model.connections import AsyncUserConn, UserConn
 from supervisor.core.model.payload import check_name, check_text
 from supervisor.errors import InvalidEvent, InvalidJob
 from supervisor.outbox.queries import inbox as inbox_sql
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterator
-
-    from supervisor.core.adapters.base import AsyncAdapter
-    from supervisor.core.model.connections import AsyncUserConn, UserConn
 
 __all__ = ["inbox"]
 

@@ -14,9 +14,10 @@ page for users (docs/workflows.md#messages).
 from __future__ import annotations
 
 from collections.abc import Coroutine
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from supervisor.core import adapters
+from supervisor.core.adapters.operation import Operation
 from supervisor.core.client.inheriting import caller, with_caller, with_inherited_headers
 from supervisor.core.client.tracing import trace_enqueue
 from supervisor.core.db.queries import enqueue as enqueue_sql
@@ -29,9 +30,6 @@ from supervisor.core.model.payload import check_key, encode_typed
 from supervisor.core.model.steps import MAX_STEP_BYTES, MAX_STEP_NAME_BYTES
 from supervisor.core.runtime.encryption import seal
 from supervisor.errors import InvalidJob
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation
 
 __all__ = ["hand_on_messages", "send", "send_or_start"]
 

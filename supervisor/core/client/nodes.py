@@ -11,15 +11,13 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, contextmanager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
+from typing import Any, TypeVar, cast, overload
 from uuid import UUID
 
 from supervisor.core import adapters
+from supervisor.core.adapters.operation import Operation
 from supervisor.core.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.errors import NodeUnknown
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation
 
 __all__ = ["CitusNode", "node_connection", "node_of"]
 

@@ -19,21 +19,19 @@ Elsewhere: checks (model/new_event.py, model/payload.py); statements (outbox/que
 from __future__ import annotations
 
 from collections.abc import Coroutine, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from uuid import UUID
 
 from supervisor.core import adapters
+from supervisor.core.adapters import Adapter
+from supervisor.core.adapters.operation import Operation
 from supervisor.core.client.tracing import current_context
 from supervisor.core.db.statements import queue_schema
 from supervisor.core.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.core.model.new_event import NewEvent, Published
 from supervisor.errors import InvalidEvent, InvalidJob
 from supervisor.outbox.queries import publish as publish_sql
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters import Adapter
-    from supervisor.core.adapters.operation import Operation
-    from supervisor.outbox.queries.publish import PublishAnswer
+from supervisor.outbox.queries.publish import PublishAnswer
 
 __all__ = ["NewEvent", "Published", "publish", "publish_many"]
 

@@ -19,7 +19,7 @@ from contextlib import AsyncExitStack, ExitStack
 from dataclasses import asdict
 from datetime import timedelta
 from itertools import repeat, takewhile
-from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, overload
+from typing import Any, Final, NoReturn, TypeVar, overload
 
 from supervisor.core import adapters
 from supervisor.core.db.queries import streams as streams_sql
@@ -27,14 +27,12 @@ from supervisor.core.db.queries.streams import StreamReader
 from supervisor.core.db.statements import queue_schema
 from supervisor.core.features.results.api import PoolWait, Results, id_of, seconds_of
 from supervisor.core.features.results.queries import pool_is_async
+from supervisor.core.model.connections import AsyncSource, SyncSource
 from supervisor.core.model.job_options import Enqueued, check_int
 from supervisor.core.model.payload import check_key
 from supervisor.core.model.steps import MAX_STEP_NAME_BYTES
 from supervisor.core.model.streams import DEFAULT_STREAM_NAME, Chunk, PartKept, StreamEnd, StreamEvent, TakenBack
 from supervisor.errors import InvalidJob, JobUnknown, StreamGone
-
-if TYPE_CHECKING:
-    from supervisor.core.model.connections import AsyncSource, SyncSource
 
 __all__ = ["server_sent_events", "stream_of"]
 

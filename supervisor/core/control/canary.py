@@ -16,13 +16,11 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final, Literal
+from typing import Final, Literal
 
+from supervisor.core.adapters.operation import Operation
 from supervisor.core.control import paging
 from supervisor.core.db.queries import job_commands as commands
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation
 
 POLL_INTERVAL_S: Final = 0.5
 _MAX_FAILED_SHARE: Final = 0.1

@@ -16,16 +16,14 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any, ClassVar, Self
+from typing import Any, ClassVar, Self
 
+from supervisor.core.adapters.operation import Operation, Rows
 from supervisor.core.control import paging
 from supervisor.core.control.selection import QUEUED_SORTS, Selection, select
 from supervisor.core.db.queries import job_commands
+from supervisor.core.db.queries.job_commands import RescheduledJob
 from supervisor.core.db.schema.constants import GATES
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation, Rows
-    from supervisor.core.db.queries.job_commands import RescheduledJob
 
 
 @dataclass(slots=True)

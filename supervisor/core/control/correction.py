@@ -12,10 +12,10 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Collection, Coroutine, Mapping
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from supervisor.core import adapters
-from supervisor.core.adapters.operation import RunAtomically
+from supervisor.core.adapters.operation import Operation, RunAtomically
 from supervisor.core.control.jobs import ids_of
 from supervisor.core.db.queries.correction import run_edit_statement
 from supervisor.core.db.statements import queue_schema
@@ -24,15 +24,12 @@ from supervisor.core.model.connections import AsyncUserConn, UserConn, sync_or_a
 from supervisor.core.model.finders import find_handler
 from supervisor.core.model.handler import registry
 from supervisor.core.model.job_options import Enqueued
+from supervisor.core.model.keys import Arguments
 from supervisor.core.model.options import OPTIONS
 from supervisor.core.model.payload import check_key, check_text, encode
 from supervisor.core.runtime import encryption
 from supervisor.core.runtime.formatting import with_article
 from supervisor.errors import InvalidJob, PayloadInvalid
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation
-    from supervisor.core.model.keys import Arguments
 
 HandlerCheck = Callable[[str, Mapping[str, Any], Mapping[str, Any]], dict[str, Any] | None]
 

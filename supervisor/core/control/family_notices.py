@@ -6,11 +6,9 @@ Elsewhere: the rows (features/follow_ups/sql/family_notices.sql); the same for p
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from datetime import datetime
 from itertools import groupby
-from typing import TYPE_CHECKING, Final, NamedTuple
-
-if TYPE_CHECKING:
-    from datetime import datetime
+from typing import Final, NamedTuple
 
 MAX_LISTED: Final = 10
 _TEXTS: Final = {

@@ -5,15 +5,13 @@ Always true: the cost depends on the number of names, not on the number of jobs.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from supervisor.core.adapters.operation import Operation
 from supervisor.core.control.selection import WAIT_REASONS, status_choices
 from supervisor.core.db.queries import finding
 from supervisor.core.db.queries.run_stats import SIX_HOURS_S
 from supervisor.core.metrics.labels import OTHER_LABEL
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation
 
 MAX_NAMES: Final = 1_000
 """The most kinds, and the most queues, that are offered."""

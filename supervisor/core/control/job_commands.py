@@ -10,16 +10,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import Any, Final, Self
 
+from supervisor.core.adapters.operation import Operation, Rows
 from supervisor.core.control import paging
 from supervisor.core.control.commands import JobCommand, JobCommandResult
 from supervisor.core.control.selection import STATUSES, Selection
 from supervisor.core.db.queries import job_commands as commands
 from supervisor.errors import InvalidJob
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation, Rows
 
 DEPENDENT_WORK_CHOICES: Final = {"keep": "Keep the dependent work", "repeat": "Repeat the dependent work"}
 """What a retry can do with work that may depend on a compensated step, and the label of each button."""

@@ -28,9 +28,10 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from dataclasses import replace
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeAlias, TypeVar, Unpack, overload
+from typing import Any, Final, Literal, NamedTuple, TypeAlias, TypeVar, Unpack, overload
 
 from supervisor.core import adapters
+from supervisor.core.adapters.operation import Operation
 from supervisor.core.control import missed_tasks, paging
 from supervisor.core.control.commands import JobCommand, JobCommandResult
 from supervisor.core.control.job_commands import (
@@ -51,9 +52,6 @@ from supervisor.core.model.payload import check_key, encode_value
 from supervisor.core.model.steps import MAX_STEP_BYTES
 from supervisor.core.runtime.advice import warn
 from supervisor.errors import InvalidJob
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation
 
 __all__ = [
     "Cancelled",

@@ -10,13 +10,11 @@ from __future__ import annotations
 
 import json
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from supervisor.core.adapters.operation import Operation
 from supervisor.core.control import paging
 from supervisor.core.control.selection import Selection, argument_search
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation
 
 _LEFT_OUT: Final = (
     "the payload filter leaves out Django or Celery tasks that may have these arguments, such as job {}, because a "

@@ -18,9 +18,10 @@ import json
 from collections.abc import Coroutine, Iterator, Mapping
 from dataclasses import dataclass, field, fields
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final, Literal, Unpack
+from typing import Any, Final, Literal, Unpack
 
 from supervisor.core import adapters
+from supervisor.core.adapters.operation import Operation
 from supervisor.core.control import missed_tasks, paging
 from supervisor.core.control.handler_steps import step_error, steps_of
 from supervisor.core.control.jobs import ids_of
@@ -32,9 +33,6 @@ from supervisor.core.model.connections import AsyncUserConn, UserConn, sync_or_a
 from supervisor.core.model.job_options import Enqueued, check_int
 from supervisor.core.runtime.advice import warn
 from supervisor.core.runtime.encryption import unseal
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation
 
 MAX_LISTED: Final = 1_000
 

@@ -11,17 +11,15 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from itertools import groupby
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from supervisor.core.client.messages import send
 from supervisor.core.client.signals import signal
 from supervisor.core.db.queries import operator as operator_sql
 from supervisor.core.db.queries import status as status_sql
+from supervisor.core.model.connections import SyncConn
 from supervisor.core.runtime import encryption
 from supervisor.errors import InvalidJob
-
-if TYPE_CHECKING:
-    from supervisor.core.model.connections import SyncConn
 
 WRONG_KEY_FIELD: Final = "jobs send"
 """The field of the InvalidJob that `send_message` raises for a wrong encryption key."""

@@ -11,19 +11,15 @@ Elsewhere: what an operation is (adapters/operation.py); the adapters that run t
 from __future__ import annotations
 
 import re
+from collections.abc import Callable, Iterable
 from datetime import datetime
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from supervisor.core.adapters.operation import Copy, RunAtomically, Statement, sqlstate
+from supervisor.core.adapters.operation import Copy, Operation, Rows, RunAtomically, Statement, sqlstate
 from supervisor.core.db.arrays import quoted
 from supervisor.core.db.statements import render, statement
 from supervisor.errors import SchemaMissing
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-
-    from supervisor.core.adapters.operation import Operation, Rows
 
 #: invalid_schema_name, undefined_function, undefined_table
 _NO_SCHEMA: Final = frozenset({"3F000", "42883", "42P01"})

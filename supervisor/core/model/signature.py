@@ -20,10 +20,11 @@ import typing
 from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import dataclass
 from types import NoneType, SimpleNamespace, UnionType
-from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, Literal, NamedTuple
+from typing import Annotated, Any, ClassVar, Final, Literal, NamedTuple
 
 from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError, create_model
 from pydantic.errors import PydanticSchemaGenerationError
+from pydantic_core import ErrorDetails
 
 from supervisor.core.model.annotations import inspect_signature, raw_annotations_of
 from supervisor.core.model.hooks import StartHook, start_hooks_by_parameter
@@ -36,9 +37,6 @@ from supervisor.core.model.payload import TOO_DEEP, JsonText, encode, encode_fla
 from supervisor.core.model.payload_bulk import as_columnar_payloads
 from supervisor.core.runtime import encryption
 from supervisor.errors import CannotDecrypt, InvalidHandler, InvalidJob, PayloadInvalid, UnknownArguments
-
-if TYPE_CHECKING:
-    from pydantic_core import ErrorDetails
 
 _CONFIG: Final = ConfigDict(
     extra="forbid",

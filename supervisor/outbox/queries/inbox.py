@@ -7,17 +7,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from psycopg import AsyncConnection, AsyncCursor
 from psycopg.rows import tuple_row
 
+from supervisor.core.adapters.operation import Operation
 from supervisor.core.db.fetch import rows, value
 from supervisor.core.db.sending import send
 from supervisor.core.db.statements import statement
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation
 
 _FIRST_SEEN_SQL: Final = "select {schema}.first_seen(%s::text, %s::text)"
 

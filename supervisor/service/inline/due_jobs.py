@@ -16,11 +16,12 @@ import secrets
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import nullcontext
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeVar, runtime_checkable
+from typing import Any, Final, Protocol, TypeAlias, TypeVar, runtime_checkable
 
 from supervisor.core import adapters
+from supervisor.core.adapters import Adapter
 from supervisor.core.adapters.base import AsyncAdapter, SyncAdapter
-from supervisor.core.adapters.operation import drive, drive_async
+from supervisor.core.adapters.operation import Operation, drive, drive_async
 from supervisor.core.db.queries import testing as testing_sql
 from supervisor.core.db.queries.run_ends import bury_parameters, discarded_parameters
 from supervisor.core.db.sending import ask
@@ -28,7 +29,7 @@ from supervisor.core.db.statements import queue_schema
 from supervisor.core.features.follow_ups import model as follow_up_rules
 from supervisor.core.features.follow_ups import queries as follow_ups_sql
 from supervisor.core.model.backoff import Backoff
-from supervisor.core.model.claims import SettledJob
+from supervisor.core.model.claims import ClaimedJob, SettledJob
 from supervisor.core.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.core.model.handler import registry
 from supervisor.core.model.job_options import MAX_DELAY_S, check_int, check_seconds
@@ -41,12 +42,7 @@ from supervisor.service.inline.perform import InlineRun
 from supervisor.service.inline.ran import Ran
 from supervisor.service.inline.timeline import ScheduleChoice, Timeline, chosen_names
 from supervisor.service.worker.results.result_writer import settlement_of
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters import Adapter
-    from supervisor.core.adapters.operation import Operation
-    from supervisor.core.model.claims import ClaimedJob
-    from supervisor.service.worker.services.shared_services import SharedServices
+from supervisor.service.worker.services.shared_services import SharedServices
 
 MAX_OUTAGE_RUNS: Final = 100
 """After this many runs without a dependency, the test helpers assume that the outage will not end."""

@@ -18,7 +18,7 @@ import json
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 from supervisor.core import adapters
 from supervisor.core.adapters.base import SyncAdapter
@@ -28,6 +28,9 @@ from supervisor.core.db.queries import foreground as foreground_sql
 from supervisor.core.db.queries import messages as messages_sql
 from supervisor.core.db.queries import streams as streams_sql
 from supervisor.core.db.queries import testing as testing_sql
+from supervisor.core.db.queries.foreground import StepWait
+from supervisor.core.model.claims import ClaimedJob
+from supervisor.core.model.handler import Handler
 from supervisor.core.model.hooks import Hooks, hooks
 from supervisor.core.model.new_job import NewJob
 from supervisor.core.model.streams import Chunk
@@ -37,15 +40,10 @@ from supervisor.core.runtime.formatting import format_duration
 from supervisor.service.inline import stalls
 from supervisor.service.inline.due_jobs import Actions, Runs, carry_out
 from supervisor.service.inline.perform import InlineRun, Services
+from supervisor.service.inline.ran import Ran
 from supervisor.service.inline.savepoints import refusing_transaction_end
-
-if TYPE_CHECKING:
-    from supervisor.core.db.queries.foreground import StepWait
-    from supervisor.core.model.claims import ClaimedJob
-    from supervisor.core.model.handler import Handler
-    from supervisor.service.inline.ran import Ran
-    from supervisor.service.worker.services.shared_services import SharedServices
-    from supervisor.service.worker.state.run import Run
+from supervisor.service.worker.services.shared_services import SharedServices
+from supervisor.service.worker.state.run import Run
 
 _UNDECLARED_KIND: Final = "supervisor try"
 MAX_REAL_WAIT_S: Final = 10.0

@@ -20,31 +20,26 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mappin
 from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
 from contextvars import ContextVar
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn, TypeVar
 
-from supervisor.core.adapters import psycopg
+from supervisor.core.adapters import Adapter, psycopg
+from supervisor.core.adapters.operation import Operation
 from supervisor.core.db.queries import streams as streams_sql
 from supervisor.core.db.queries import testing as testing_sql
+from supervisor.core.db.queries.streams import StreamChange
 from supervisor.core.model.handler import registry
+from supervisor.core.model.new_job import NewJob
 from supervisor.core.model.steps import inside_workflow
 from supervisor.errors import LeaseLost
 from supervisor.service.inline import own_loop
 from supervisor.service.inline.savepoints import Savepoints
 from supervisor.service.worker.services.shared_services import SharedServices
 from supervisor.service.worker.services.transactions import Transactions
-from supervisor.workflows.host import finish_on
+from supervisor.workflows.host import HostedRun, finish_on
 from supervisor.workflows.queries import steps as steps_sql
-from supervisor.workflows.queries.steps import StepNote, WaitAnswer
+from supervisor.workflows.queries.gathering import GatheredJob
+from supervisor.workflows.queries.steps import StepNote, StoredStep, Wait, WaitAnswer
 from supervisor.workflows.worker import child_job_store
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters import Adapter
-    from supervisor.core.adapters.operation import Operation
-    from supervisor.core.db.queries.streams import StreamChange
-    from supervisor.core.model.new_job import NewJob
-    from supervisor.workflows.host import HostedRun
-    from supervisor.workflows.queries.gathering import GatheredJob
-    from supervisor.workflows.queries.steps import StoredStep, Wait
 
 T = TypeVar("T")
 

@@ -16,14 +16,16 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequen
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager, nullcontext
 from functools import partial
-from typing import TYPE_CHECKING, Any, ClassVar, Final, cast
+from typing import Any, ClassVar, Final, cast
 from weakref import WeakSet
 
 from supervisor.core.client.inheriting import drained_run, hidden_from_hooks, parent_headers
 from supervisor.core.model import thread_calls
 from supervisor.core.model.batch import split_batch_result
+from supervisor.core.model.claims import ClaimedJob
 from supervisor.core.model.finders import find_handler, unknown_kind
 from supervisor.core.model.handler import Handler, registry
+from supervisor.core.model.hooks import Hooks
 from supervisor.core.model.inherited import shared_batch_headers
 from supervisor.core.model.job_timeout import effective_timeout
 from supervisor.core.model.outcome import Outcome
@@ -32,19 +34,14 @@ from supervisor.core.model.transitions import JobEvent
 from supervisor.errors import InvalidHandler, WorkflowWarning
 from supervisor.service.inline import own_loop
 from supervisor.service.inline.hooks import hooks_needed_for, start_value_overrides
-from supervisor.service.inline.job_services import ConnectionStore
+from supervisor.service.inline.job_services import ConnectionStore, InlineStore
 from supervisor.service.inline.mistakes import mistakes_in, warnings_in
 from supervisor.service.inline.session_check import SessionCheck, warn_of_session_state
 from supervisor.service.worker.hooks.running_hooks import RunningHooks, SyncCaller, call_on_loop, in_one_context
 from supervisor.service.worker.running.invoke import failure_of, job_of, outcome_of_error, reject_generator
 from supervisor.service.worker.services.job_services import WorkerRunServices
+from supervisor.service.worker.services.shared_services import SharedServices
 from supervisor.service.worker.state.run import Run
-
-if TYPE_CHECKING:
-    from supervisor.core.model.claims import ClaimedJob
-    from supervisor.core.model.hooks import Hooks
-    from supervisor.service.inline.job_services import InlineStore
-    from supervisor.service.worker.services.shared_services import SharedServices
 
 _warning_registry: Final[dict[Any, Any]] = {}  # the registry in which `warnings` notes what it has shown
 _tracked_loops: Final[WeakSet[asyncio.AbstractEventLoop]] = WeakSet()

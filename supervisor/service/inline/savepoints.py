@@ -14,8 +14,9 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, nullcontext
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from supervisor.core.adapters.operation import Operation, Statement
 from supervisor.core.adapters.psycopg import (
     PsycopgAdapter,
     PsycopgAsyncAdapter,
@@ -27,13 +28,10 @@ from supervisor.core.adapters.psycopg import (
     read_missing_settings,
 )
 from supervisor.core.db.queries import commits as commits_sql
+from supervisor.core.db.queries.commits import SessionSnapshot
 from supervisor.core.patches.sql_text import custom_settings, ends_transaction, text_of
 from supervisor.core.patches.statement_hook import StatementGenerator, watching_statements
 from supervisor.service.inline.session_check import SessionCheck, is_cleanup_off
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation, Statement
-    from supervisor.core.db.queries.commits import SessionSnapshot
 
 
 class Savepoints:

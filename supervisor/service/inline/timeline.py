@@ -14,8 +14,9 @@ import json
 import math
 from collections.abc import Collection, Iterable
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
+from supervisor.core.adapters.operation import Operation
 from supervisor.core.db.queries import testing as testing_sql
 from supervisor.core.features.cron import queries as schedules_sql
 from supervisor.core.features.cron.timetable import Timetable
@@ -23,9 +24,6 @@ from supervisor.core.model.django_task import DjangoTask
 from supervisor.core.model.handler import Handler, registry
 from supervisor.core.runtime import encryption
 from supervisor.errors import InvalidJob
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation
 
 ScheduleChoice: TypeAlias = (
     "bool | str | Handler[...] | DjangoTask[...] | Iterable[str | Handler[...] | DjangoTask[...]]"

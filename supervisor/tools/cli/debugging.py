@@ -16,7 +16,7 @@ import traceback
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import FrameType
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import Any, Final, Self
 
 from supervisor.core.patches import debugger_quit
 from supervisor.core.patches.stacks import in_debugger
@@ -25,9 +25,7 @@ from supervisor.core.runtime.formatting import escaped
 from supervisor.core.runtime.secrets import mask
 from supervisor.service.inline.foreground import DebuggerQuit, quits_debugger
 from supervisor.service.worker.lifecycle.patch_probes import probe
-
-if TYPE_CHECKING:
-    from supervisor.service.worker.state.run import Run
+from supervisor.service.worker.state.run import Run
 
 _INTERNAL_PATH_PREFIXES: Final = (
     os.path.dirname(os.path.dirname(os.path.dirname(__file__))) + os.sep,

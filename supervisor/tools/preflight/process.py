@@ -21,11 +21,12 @@ import sys
 from collections.abc import Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
-from typing import IO, TYPE_CHECKING, Any, Final, NoReturn
+from typing import IO, Any, Final, NoReturn
 
 from supervisor.core import adapters
 from supervisor.core.db.queries import operator as operator_sql
 from supervisor.core.db.queries import preflight as preflight_sql
+from supervisor.core.db.queries.preflight import StoredJob
 from supervisor.core.model.finders import find_handler, settings_checks
 from supervisor.core.model.handler import registry
 from supervisor.core.model.return_values import Unstorable
@@ -48,9 +49,6 @@ from supervisor.tools.rehearsal.process import read_only
 from supervisor.workflows.calls.gather import result_codec
 from supervisor.workflows.journal.adopted import is_adopted
 from supervisor.workflows.queries.steps import StoredStep, read_step
-
-if TYPE_CHECKING:
-    from supervisor.core.db.queries.preflight import StoredJob
 
 _CONCURRENT_REPLAYS: Final = 50
 _MISMATCH_RULES: Final = {"fails": "payload", "may_fail": "call", "likely_fails": "changed_call", "waits": "surplus"}

@@ -11,9 +11,12 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import Any, Final, NoReturn
 
+from supervisor.core.model.claims import ClaimedJob
+from supervisor.core.model.handler import Handler
 from supervisor.core.model.hooks import Hooks
+from supervisor.core.model.new_job import NewJob
 from supervisor.core.model.steps import Waiting, is_wait
 from supervisor.core.runtime.causes import with_causes
 from supervisor.errors import CannotDecrypt, InvalidStep
@@ -22,20 +25,14 @@ from supervisor.service.inline.perform import InlineRun
 from supervisor.tools.preflight.disconnecting import is_disconnect_error
 from supervisor.tools.preflight.findings import Incompatibility
 from supervisor.tools.rehearsal.outside_calls import is_blocked_network_error
+from supervisor.workflows.branches.conductor import Conductor
 from supervisor.workflows.branches.tree import lineages_of
+from supervisor.workflows.host import HostedRun
 from supervisor.workflows.journal.call import CANCELLED, TIMER, Call
 from supervisor.workflows.journal.origin import FORGOTTEN, OUT_OF_TURN, Origin
 from supervisor.workflows.journal.versions import version_of
-from supervisor.workflows.queries.steps import INFERRED, StoredStep
-
-if TYPE_CHECKING:
-    from supervisor.core.model.claims import ClaimedJob
-    from supervisor.core.model.handler import Handler
-    from supervisor.core.model.new_job import NewJob
-    from supervisor.workflows.branches.conductor import Conductor
-    from supervisor.workflows.host import HostedRun
-    from supervisor.workflows.queries.gathering import GatheredJob
-    from supervisor.workflows.queries.steps import Wait
+from supervisor.workflows.queries.gathering import GatheredJob
+from supervisor.workflows.queries.steps import INFERRED, StoredStep, Wait
 
 MAX_REPLAY_S: Final = 30.0
 _MAX_DETAIL_CHARS: Final = 400

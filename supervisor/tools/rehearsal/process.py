@@ -23,20 +23,23 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from functools import partial
-from typing import IO, TYPE_CHECKING, Any, Final
+from typing import IO, Any, Final
 
 from supervisor.core import adapters
 from supervisor.core.db.connections.link import refuse_writes
 from supervisor.core.db.queries import commits as commits_sql
 from supervisor.core.db.queries import operator as operator_sql
 from supervisor.core.db.queries import testing as testing_sql
-from supervisor.core.model.handler import registry
+from supervisor.core.model.claims import ClaimedJob
+from supervisor.core.model.handler import Handler, registry
 from supervisor.core.model.transitions import JobEvent
 from supervisor.core.patches import caught_errors
 from supervisor.errors import HandlersFailed, SupervisorError
 from supervisor.service.inline.due_jobs import Actions, Runs, carry_out
+from supervisor.service.inline.ran import Ran
 from supervisor.service.inline.savepoints import refusing_transaction_end
 from supervisor.service.worker.lifecycle.patch_probes import probe
+from supervisor.service.worker.services.shared_services import SharedServices
 from supervisor.service.worker.starting.handler_import import import_handlers
 from supervisor.tools.rehearsal.file_changes import (
     file_changes,
@@ -50,12 +53,6 @@ from supervisor.tools.rehearsal.outside_calls import (
     refuse_outside_calls,
 )
 from supervisor.tools.rehearsal.unseen import SideEffectWatcher
-
-if TYPE_CHECKING:
-    from supervisor.core.model.claims import ClaimedJob
-    from supervisor.core.model.handler import Handler
-    from supervisor.service.inline.ran import Ran
-    from supervisor.service.worker.services.shared_services import SharedServices
 
 _DEFAULT_TIMEOUT_S: Final = 60.0
 _MAX_TIMEOUT_S: Final = 600.0

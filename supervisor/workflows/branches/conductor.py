@@ -23,7 +23,7 @@ import math
 import time
 from collections.abc import Awaitable, Sequence
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from supervisor.core.features.needs.call_sites import StepCalls
 from supervisor.core.model.outcome import Outcome
@@ -37,20 +37,16 @@ from supervisor.workflows.branches.pending import Pending
 from supervisor.workflows.branches.progress import Closed, NewWorkPhase
 from supervisor.workflows.branches.replay import CatchUp
 from supervisor.workflows.branches.rest import Rest
+from supervisor.workflows.branches.tree import Tree
 from supervisor.workflows.branches.waits import Waits
-from supervisor.workflows.host import Store, finish_on
+from supervisor.workflows.host import HostedRun, Store, finish_on
 from supervisor.workflows.journal.adopted import is_adopted
 from supervisor.workflows.journal.call import CANCELLED, Call, Hold, OrderedEvent, Timer, Unsure
 from supervisor.workflows.journal.journal import Journal
 from supervisor.workflows.journal.keys import Keys, Use
 from supervisor.workflows.journal.notes import Notes
 from supervisor.workflows.journal.versions import code_of_version, version_of
-from supervisor.workflows.queries.steps import INFERRED, PAST
-
-if TYPE_CHECKING:
-    from supervisor.workflows.branches.tree import Tree
-    from supervisor.workflows.host import HostedRun
-    from supervisor.workflows.queries.steps import StoredStep
+from supervisor.workflows.queries.steps import INFERRED, PAST, StoredStep
 
 T = TypeVar("T")
 

@@ -16,7 +16,7 @@ import threading
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import cached_property, lru_cache, partial
-from typing import TYPE_CHECKING, Any, Final, NoReturn, ParamSpec, TypeVar, cast
+from typing import Any, Final, NoReturn, ParamSpec, TypeVar, cast
 
 from supervisor.core.adapters.operation import drive, drive_async
 from supervisor.core.model.items import Item, check_item
@@ -34,6 +34,7 @@ from supervisor.workflows.branches.conductor import Conductor
 from supervisor.workflows.branches.tree import Branch, here, running, upwards
 from supervisor.workflows.calls.missing_await import UnawaitedCalls
 from supervisor.workflows.calls.thread_keys import ThreadKeys
+from supervisor.workflows.host import Host
 from supervisor.workflows.journal.adopted import branch_name_of
 from supervisor.workflows.journal.arguments import digest_of_data
 from supervisor.workflows.journal.call import BRANCH_END, TIMER, Call, Procedure
@@ -41,9 +42,6 @@ from supervisor.workflows.journal.journal import item_text
 from supervisor.workflows.journal.keys import Use
 from supervisor.workflows.values import stored_errors
 from supervisor.workflows.values.error_texts import from_text
-
-if TYPE_CHECKING:
-    from supervisor.workflows.host import Host
 
 _COUNTER_LOCK: Final = threading.Lock()
 _JSON_TYPE: Final = re.compile(r"'(dict|list|str)'|not (dict|list|str)\b")

@@ -15,7 +15,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from supervisor.core.adapters.operation import sqlstate
 from supervisor.core.adapters.psycopg import none_for_cursor
@@ -26,10 +26,8 @@ from supervisor.core.model.steps import Found, check_orm_write, step_scope
 from supervisor.core.patches.sql_text import may_modify_data
 from supervisor.errors import InvalidStep
 from supervisor.workflows.calls.transaction import StepBlock, Writes, awaiting, blocking
-
-if TYPE_CHECKING:
-    from supervisor.workflows.journal.call import Procedure
-    from supervisor.workflows.queries.steps import StoredStep
+from supervisor.workflows.journal.call import Procedure
+from supervisor.workflows.queries.steps import StoredStep
 
 QUERY_CANCELED: Final = "57014"
 _ORM_WRITE_REASON: Final = (

@@ -15,8 +15,9 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, TypeVar
 
+from supervisor.core.adapters import Adapter
 from supervisor.core.adapters.operation import Operation, RunAtomically, database_message, sqlstate
 from supervisor.core.adapters.psycopg import PsycopgAsyncAdapter
 from supervisor.core.client.enqueueing import enqueue_operation
@@ -24,19 +25,16 @@ from supervisor.core.db.connections.link import DatabaseError, Link, first_line,
 from supervisor.core.db.connections.refusals import is_transient_sqlstate
 from supervisor.core.model.claims import SUSPECTS
 from supervisor.core.model.handler import registry
+from supervisor.core.model.new_job import NewJob
 from supervisor.core.model.steps import child_seeds
 from supervisor.core.runtime.log import LogThrottle, get_logger
 from supervisor.errors import DatabaseUnavailable, InvalidJob, InvalidStep, LeaseLost
 from supervisor.workflows.calls.gather import same_kind, with_parent_header
+from supervisor.workflows.host import HostedRun
 from supervisor.workflows.queries import gathering
 from supervisor.workflows.queries import steps as steps_sql
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters import Adapter
-    from supervisor.core.model.new_job import NewJob
-    from supervisor.workflows.host import HostedRun
-    from supervisor.workflows.queries.gathering import Deadlock, GatheredJob
-    from supervisor.workflows.queries.steps import StoredStep
+from supervisor.workflows.queries.gathering import Deadlock, GatheredJob
+from supervisor.workflows.queries.steps import StoredStep
 
 T = TypeVar("T")
 

@@ -5,19 +5,17 @@ Elsewhere: how migrations handle Citus (schema/citus.py).
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple
+from typing import Any, Literal, NamedTuple
 
+from psycopg import AsyncConnection
+
+from supervisor.core.adapters.operation import Operation
 from supervisor.core.db.fetch import rows, value
 from supervisor.core.db.schema.citus import MANAGED_REMEDY
 from supervisor.core.db.schema.rights import TABLES
 from supervisor.core.db.sending import ask
 from supervisor.core.db.statements import DEFAULT_SCHEMA
 from supervisor.errors import CitusUnsupported
-
-if TYPE_CHECKING:
-    from psycopg import AsyncConnection
-
-    from supervisor.core.adapters.operation import Operation
 
 
 class CitusFacts(NamedTuple):

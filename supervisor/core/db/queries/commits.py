@@ -12,14 +12,11 @@ Elsewhere: the caller (inline/savepoints.py); the statements for the session (db
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from supervisor.core.adapters.operation import RunAtomically, Statement
+from supervisor.core.adapters.operation import Operation, RunAtomically, Statement
 from supervisor.core.db.connections import session_state
 from supervisor.core.db.connections.session_state import CLEANUPS_QUERY, DEALLOCATIONS_QUERY, UNLOCKS_QUERY
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation
 
 # A commit evaluates the query of a cursor WITH HOLD, and this one fails. Unlike a deferred constraint, it needs no
 # privileges, and SET CONSTRAINTS does not trigger it.

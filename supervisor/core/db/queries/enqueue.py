@@ -22,9 +22,9 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import cache
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar
 
-from supervisor.core.adapters.operation import RunAtomically
+from supervisor.core.adapters.operation import Operation, Row, RunAtomically
 from supervisor.core.db.arrays import numbers
 from supervisor.core.db.sending import array, copy, send
 from supervisor.core.model.new_job import NewJob, SimilarJobs, representative_jobs
@@ -32,9 +32,6 @@ from supervisor.core.model.options import OPTION_DEFAULTS, OPTIONS
 from supervisor.core.model.payload import EMPTY_JSON_OBJECT, JsonText
 from supervisor.core.runtime import encryption
 from supervisor.errors import InvalidJob
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation, Row
 
 EnqueueAnswer: TypeAlias = "tuple[int, bool]"
 """A job's id, and whether it was created. After a rejection the second is None, and only the rejected job has an id."""

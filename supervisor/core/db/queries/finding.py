@@ -12,13 +12,11 @@ import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
+from supervisor.core.adapters.operation import Operation
 from supervisor.core.db.arrays import numbers
 from supervisor.core.db.sending import ask, parse_timestamp
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation
 
 _FRONT_ROWS: Final = 20_000
 _STATS_ROWS: Final = 50_000

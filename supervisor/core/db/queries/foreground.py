@@ -7,14 +7,11 @@ Elsewhere: claiming a job and storing its outcome (testing.py); the caller (inli
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from supervisor.core.adapters.operation import Statement, sqlstate
+from supervisor.core.adapters.operation import Operation, Statement, sqlstate
 from supervisor.core.db.sending import send
 from supervisor.core.model.steps import PARENT_HEADER
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation
 
 # PostgreSQL 17 is the first to have transaction_timeout.
 _DISABLE_TIMEOUTS: Final = """

@@ -9,16 +9,13 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING, Final, LiteralString, NamedTuple, TypeVar
+from typing import Final, LiteralString, NamedTuple, TypeVar
 
-from supervisor.core.adapters.operation import RunAtomically, database_message, sqlstate
+from supervisor.core.adapters.operation import Operation, Rows, RunAtomically, database_message, sqlstate
 from supervisor.core.db.arrays import numbers
 from supervisor.core.db.sending import ask, retry_on_deadlock, send
 from supervisor.core.runtime.encryption import seal
 from supervisor.errors import InvalidJob
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation, Rows
 
 _KEY_TAKEN: Final = "23505"
 _NO_STEP: Final = "22023"

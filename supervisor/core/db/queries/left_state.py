@@ -7,19 +7,16 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Generator, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import psycopg
 from psycopg import pq
 from psycopg.generators import execute
 
-from supervisor.core.adapters.operation import Statement
+from supervisor.core.adapters.operation import Operation, Statement
 from supervisor.core.adapters.psycopg import raise_first_error
 from supervisor.core.db.connections import session_state
 from supervisor.core.db.connections.service_connection import shut_down_socket
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation
 
 _ALL_SETTINGS: Final = "select name, setting from pg_catalog.pg_settings"
 _OBJECTS: Final = """

@@ -8,13 +8,11 @@ Elsewhere: the lookups (schema/functions/016_lookup.sql); who may call them (sch
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
+from supervisor.core.adapters.operation import Operation, Rows
 from supervisor.core.db.sending import positional_statement, send
 from supervisor.core.db.statements import render
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation, Rows
 
 _MAY_CALL: Final = "select has_function_privilege('{schema}.done_at(bigint[])', 'execute')"
 _PLAIN_QUERIES: Final = {

@@ -6,18 +6,16 @@ Elsewhere: the SQL functions (workflows/sql/messages_send.sql); receiving them (
 from __future__ import annotations
 
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
+from psycopg import Connection
+
+from supervisor.core.adapters.operation import Operation
 from supervisor.core.db.fetch import rows_sync
 from supervisor.core.db.sending import ask
 from supervisor.core.model.steps import MAX_MESSAGES
 from supervisor.core.runtime import encryption
 from supervisor.errors import InvalidJob, MessageRefused
-
-if TYPE_CHECKING:
-    from psycopg import Connection
-
-    from supervisor.core.adapters.operation import Operation
 
 _MAX_SHOWN: Final = 100
 

@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from supervisor.core.adapters.operation import Operation
 from supervisor.core.db.sending import array, ask
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation
 
 
 def signal(schema: str, name: str, value: str, keep_s: float) -> Operation[bool]:

@@ -19,11 +19,12 @@ import time
 import zlib
 from collections.abc import Sequence
 from itertools import groupby
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from psycopg import AsyncConnection
 
-from supervisor.core.adapters.operation import AwaitNotification, while_listening
+from supervisor.core.adapters import Adapter
+from supervisor.core.adapters.operation import AwaitNotification, Operation, Rows, while_listening
 from supervisor.core.db.arrays import numbers
 from supervisor.core.db.connections.link import await_or_close
 from supervisor.core.db.fetch import rows
@@ -33,10 +34,6 @@ from supervisor.core.features.results.queries import STATEMENT_TIMEOUT_S, JobLis
 from supervisor.core.model.streams import STREAM_RETENTION_HOURS, Chunk, PartKept, StreamEnd, StreamEvent, TakenBack
 from supervisor.core.runtime.encryption import seal, unseal
 from supervisor.errors import CannotWait, InvalidJob, JobUnknown, StreamGone, SupervisorError
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters import Adapter
-    from supervisor.core.adapters.operation import Operation, Rows
 
 _MAX_EVENTS: Final = 500
 _MAX_READERS: Final = 50

@@ -6,18 +6,15 @@ Always true: payloads and results are decrypted here (runtime/encryption.py).
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Any, NamedTuple
+from datetime import datetime
+from typing import Any, NamedTuple
 
+from supervisor.core.adapters.operation import Operation
 from supervisor.core.db.arrays import numbers
 from supervisor.core.db.queries.lookups import look_up, without_lookups
 from supervisor.core.db.sending import ask, parse_timestamp, positional_statement, send
 from supervisor.core.db.statements import DEFAULT_SCHEMA
 from supervisor.core.runtime.encryption import key_id_of, unseal
-
-if TYPE_CHECKING:
-    from datetime import datetime
-
-    from supervisor.core.adapters.operation import Operation
 
 
 class ReadRights(NamedTuple):

@@ -10,8 +10,9 @@ from __future__ import annotations
 import itertools
 import os
 import re
+from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from urllib.parse import quote, urlencode
 
 import psycopg
@@ -19,9 +20,6 @@ from psycopg import sql
 from psycopg.conninfo import conninfo_to_dict
 
 from supervisor.core.db.schema.migrate import migrate
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 
 class Scratch:

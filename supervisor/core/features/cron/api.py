@@ -27,9 +27,10 @@ import json
 import warnings
 from collections.abc import Callable, Coroutine, Mapping
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, Unpack
+from typing import Any, Final, NamedTuple, TypeVar, Unpack
 
 from supervisor.core import adapters
+from supervisor.core.adapters.operation import Operation, Row
 from supervisor.core.db.queries import enqueue as enqueue_sql
 from supervisor.core.db.statements import queue_schema
 from supervisor.core.features.cron import queries as schedules_sql
@@ -53,9 +54,6 @@ from supervisor.core.model.payload import EMPTY_JSON_OBJECT, check_text
 from supervisor.core.runtime import encryption
 from supervisor.core.runtime.advice import warn
 from supervisor.errors import InvalidJob, InvalidSchedule
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation, Row
 
 T = TypeVar("T")
 

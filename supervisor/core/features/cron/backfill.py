@@ -12,9 +12,10 @@ from __future__ import annotations
 from collections.abc import Coroutine, Sequence
 from datetime import UTC, datetime, timedelta
 from itertools import islice, takewhile
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from supervisor.core import adapters
+from supervisor.core.adapters.operation import Operation
 from supervisor.core.db.schema.constants import MAX_BACKFILL_TICKS
 from supervisor.core.db.sending import array, ask
 from supervisor.core.db.statements import queue_schema
@@ -24,9 +25,6 @@ from supervisor.core.features.cron.periods import When, read_period
 from supervisor.core.features.cron.timetable import Timetable, check_zone
 from supervisor.core.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.errors import InvalidSchedule
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation
 
 
 class BackfillRun(NamedTuple):

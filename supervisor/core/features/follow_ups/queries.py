@@ -7,13 +7,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
+from supervisor.core.adapters.operation import Operation, Rows
 from supervisor.core.db.sending import array, ask, send
 from supervisor.core.db.statements import render
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation, Rows
 
 _UNDECLARED_KINDS_SQL: Final = """
 select array(select unnest(%s::text::text[])

@@ -16,9 +16,10 @@ Elsewhere: the guide (docs/retries.md); how a need is closed automatically (sql/
 from __future__ import annotations
 
 from collections.abc import Coroutine
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from supervisor.core import adapters
+from supervisor.core.adapters.operation import Operation
 from supervisor.core.db.sending import ask
 from supervisor.core.db.statements import queue_schema
 from supervisor.core.features.needs import queries as needs_sql
@@ -27,9 +28,6 @@ from supervisor.core.model.connections import AsyncUserConn, UserConn, sync_or_a
 from supervisor.core.model.job_options import Seconds, check_seconds
 from supervisor.core.model.outcome import MAX_NEED_BYTES
 from supervisor.core.model.payload import check_name, check_text
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation
 
 __all__ = ["Need", "close_need", "needs", "open_need"]
 

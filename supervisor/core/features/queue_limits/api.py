@@ -21,9 +21,10 @@ from __future__ import annotations
 import re
 from collections.abc import Coroutine
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
+from typing import Any, Final, Literal, TypeAlias
 
 from supervisor.core import adapters
+from supervisor.core.adapters.operation import Operation
 from supervisor.core.db.sending import ask
 from supervisor.core.db.statements import queue_schema
 from supervisor.core.features.queue_limits import queries as queues_sql
@@ -33,9 +34,6 @@ from supervisor.core.model.job_options import check_int
 from supervisor.core.model.payload import check_name, check_text
 from supervisor.core.runtime.durations import parse_with_units
 from supervisor.errors import InvalidJob, InvalidQueue
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation
 
 __all__ = ["QueueSettings", "pause_queue", "queue_settings", "resume_queue", "set_queue", "unset_queue"]
 

@@ -22,13 +22,14 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from contextlib import nullcontext
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import psycopg
 from psycopg import AsyncConnection, AsyncCursor, Notify
 from psycopg.rows import tuple_row
 
-from supervisor.core.adapters.operation import AwaitNotification, while_listening
+from supervisor.core.adapters import Adapter
+from supervisor.core.adapters.operation import AwaitNotification, Operation, while_listening
 from supervisor.core.db.arrays import numbers
 from supervisor.core.db.connections.link import await_or_close, connect, first_line, is_pooled, service_conninfo
 from supervisor.core.db.connections.listener import listening
@@ -48,10 +49,6 @@ from supervisor.errors import (
     SchemaMissing,
     SupervisorError,
 )
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters import Adapter
-    from supervisor.core.adapters.operation import Operation
 
 REGISTERED_S: Final = 60.0
 """How long a waiter's subscription lasts unless a query renews it."""

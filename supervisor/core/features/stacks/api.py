@@ -14,10 +14,11 @@ import time
 from collections.abc import Coroutine
 from dataclasses import dataclass
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from supervisor.core import adapters
-from supervisor.core.adapters.operation import while_listening
+from supervisor.core.adapters.base import Adapter
+from supervisor.core.adapters.operation import Operation, while_listening
 from supervisor.core.control.jobs import ids_of
 from supervisor.core.db.statements import queue_schema
 from supervisor.core.features.stacks import queries as stacks_sql
@@ -25,10 +26,6 @@ from supervisor.core.features.stacks.model import Stack, from_data
 from supervisor.core.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.core.model.job_options import Enqueued, Seconds, check_timeout
 from supervisor.errors import CannotWait
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.base import Adapter
-    from supervisor.core.adapters.operation import Operation
 
 TIMEOUT_S: Final = 10.0
 MAX_WAIT_S: Final = 3600

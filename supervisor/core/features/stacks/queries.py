@@ -6,15 +6,13 @@ Elsewhere: the table (features/stacks/sql/stack_requests.sql).
 from __future__ import annotations
 
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
+from psycopg import AsyncConnection
+
+from supervisor.core.adapters.operation import Operation
 from supervisor.core.db.fetch import rows
 from supervisor.core.db.sending import ask, parse_timestamp, send
-
-if TYPE_CHECKING:
-    from psycopg import AsyncConnection
-
-    from supervisor.core.adapters.operation import Operation
 
 
 class StackLookup(NamedTuple):
