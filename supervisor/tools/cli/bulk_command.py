@@ -43,11 +43,7 @@ from supervisor.tools.cli.selection import as_usage_error, filter_options, optio
 _IDS = Annotated[
     list[int] | None,
     typer.Argument(
-        metavar="[ID]...",
-        parser=parse_job_id,
-        callback=check_ids,
-        help="Job ids. Give either ids or filter options.",
-        show_default=False,
+        metavar="[ID]...", parser=parse_job_id, callback=check_ids, help="Job ids. Give either ids or filter options."
     ),
 ]
 

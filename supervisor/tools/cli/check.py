@@ -34,21 +34,14 @@ _NETWORK_BLOCKED_NOTICE: Final = (
 
 def check(
     handlers: Annotated[
-        str | None,
-        typer.Option(
-            metavar="MODULES", help="Modules that contain the new handlers, as for `run`.", show_default=False
-        ),
+        str | None, typer.Option(metavar="MODULES", help="Modules that contain the new handlers, as for `run`.")
     ] = None,
     celery: CeleryApp = None,
-    queue: Annotated[
-        list[str] | None, typer.Option(metavar="NAME", help="Check only this queue. Repeatable.", show_default=False)
-    ] = None,
+    queue: Annotated[list[str] | None, typer.Option(metavar="NAME", help="Check only this queue. Repeatable.")] = None,
     ignore_kind: Annotated[
         list[str] | None,
         typer.Option(
-            metavar="KIND",
-            help="Skip this kind, for example because another supervisor runs it. Repeatable.",
-            show_default=False,
+            metavar="KIND", help="Skip this kind, for example because another supervisor runs it. Repeatable."
         ),
     ] = None,
     dead: Annotated[

@@ -30,12 +30,9 @@ class Mode(StrEnum):
 def debezium(
     sql: Annotated[bool, typer.Option("--sql", help="Print only the SQL for the role and the publication.")] = False,
     as_json: Annotated[bool, typer.Option("--json", help="Print only the Kafka Connect configuration.")] = False,
-    name: Annotated[
-        str | None, typer.Option(help="Name for the connector, role, publication and slot.", show_default=False)
-    ] = None,
+    name: Annotated[str | None, typer.Option(help="Name for the connector, role, publication and slot.")] = None,
     header: Annotated[
-        list[str] | None,
-        typer.Option(help="Also send this header as a separate Kafka header. Repeatable.", show_default=False),
+        list[str] | None, typer.Option(help="Also send this header as a separate Kafka header. Repeatable.")
     ] = None,
     database_url: DatabaseUrl = None,
     schema: Schema = None,
@@ -94,14 +91,13 @@ def debezium(
 @with_database_options
 def switch(
     db: DatabaseOptions,
-    mode: Annotated[Mode, typer.Argument(help="What publishes events from now on.", show_default=False)],
+    mode: Annotated[Mode, typer.Argument(help="What publishes events from now on.")],
     max_bytes: Annotated[
         int | None,
         typer.Option(
             min=1000,
             max=16_000_000,
             help=f"For debezium: reject events larger than this. Default: the current limit, or {_DEFAULT_MAX_BYTES}.",
-            show_default=False,
         ),
     ] = None,
     as_json: Json = False,

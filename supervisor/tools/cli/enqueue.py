@@ -89,9 +89,7 @@ def _with_options(command: Callable[..., None]) -> Callable[..., None]:
 @with_database_options
 def enqueue(
     db: DatabaseOptions,
-    kind: Annotated[
-        str, typer.Argument(help="The job's kind: the name of its handler, such as email.welcome.", show_default=False)
-    ],
+    kind: Annotated[str, typer.Argument(help="The job's kind: the name of its handler, such as email.welcome.")],
     payload: Annotated[
         str,
         typer.Argument(metavar="[PAYLOAD-JSON]", help="The handler's arguments as a JSON object. Use - to read stdin."),
@@ -102,7 +100,6 @@ def enqueue(
         typer.Option(
             metavar="FILE",
             help="Enqueue one job per line of this JSON Lines file. Each line is a payload. Use - to read stdin.",
-            show_default=False,
         ),
     ] = None,
     as_json: Json = False,

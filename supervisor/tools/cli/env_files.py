@@ -104,7 +104,6 @@ _EnvFile = Annotated[
         metavar="FILE",
         expose_value=False,
         callback=_remember_env_files,
-        show_default=False,
         help="Read variables from a file such as .env. Variables that are already set take precedence. Repeatable.",
     ),
 ]
@@ -125,7 +124,6 @@ _Database = Annotated[
         metavar="NAME",
         expose_value=False,
         callback=_remember_database,
-        show_default=False,
         help="Use this database from SUPERVISOR_DATABASES.",
     ),
 ]

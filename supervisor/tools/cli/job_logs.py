@@ -25,9 +25,7 @@ _STYLES: Final = {"debug": "dim", "warning": "yellow", "error": "bold red", "cri
 def logs(
     db: DatabaseOptions,
     job_id: JobId,
-    runs: Annotated[
-        int | None, typer.Option(min=1, help="Show only this many of the latest runs.", show_default=False)
-    ] = None,
+    runs: Annotated[int | None, typer.Option(min=1, help="Show only this many of the latest runs.")] = None,
     decrypt: Decrypt = False,
     as_json: Json = False,
 ) -> None:

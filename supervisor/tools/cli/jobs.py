@@ -57,12 +57,7 @@ def list_(
     limit: Annotated[int, typer.Option("--limit", "-n", min=1, max=10_000, help="Show at most this many jobs.")] = 20,
     before: Annotated[
         int | None,
-        typer.Option(
-            metavar="ID",
-            callback=check_ids,
-            help="Show only jobs with a lower id. Use this for paging.",
-            show_default=False,
-        ),
+        typer.Option(metavar="ID", callback=check_ids, help="Show only jobs with a lower id. Use this for paging."),
     ] = None,
     as_json: Json = False,
     **filters: Any,

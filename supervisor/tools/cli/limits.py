@@ -25,9 +25,7 @@ _OPTIONS: Final = {
 @with_database_options
 def set_(
     db: DatabaseOptions,
-    key: Annotated[
-        str, typer.Argument(metavar="KEY", help="The key as it is stored, such as shop:7.", show_default=False)
-    ],
+    key: Annotated[str, typer.Argument(metavar="KEY", help="The key as it is stored, such as shop:7.")],
     concurrency: Annotated[int | None, typer.Option(metavar="N", help="The new limit of a concurrency key.")] = None,
     rate: Annotated[
         str | None, typer.Option(help="The new limit of a rate key, such as 10/s, 100/min or 20/90s.")

@@ -12,9 +12,7 @@ from supervisor.tools.cli.database_options import DatabaseOptions, with_database
 from supervisor.tools.cli.options import AuthorOption, DryRun, Json, user_name
 from supervisor.tools.cli.selection import parse_duration
 
-NeedArgument = Annotated[
-    str, typer.Argument(metavar="NAME", help="The dependency, as named in needs=.", show_default=False)
-]
+NeedArgument = Annotated[str, typer.Argument(metavar="NAME", help="The dependency, as named in needs=.")]
 
 
 @with_database_options

@@ -11,15 +11,11 @@ DatabaseUrl = Annotated[
     typer.Option(
         metavar="URL",
         help="Database connection string. Prefer setting SUPERVISOR_DATABASE_URL (default: an embedded PostgreSQL).",
-        show_default=False,
     ),
 ]
-Schema = Annotated[
-    str | None, typer.Option(metavar="NAME", help="Schema of the job queue (default: supervisor).", show_default=False)
-]
+Schema = Annotated[str | None, typer.Option(metavar="NAME", help="Schema of the job queue (default: supervisor).")]
 CeleryApp = Annotated[
-    str | None,
-    typer.Option(metavar="APP", help="A Celery application, as for celery -A: proj.celery:app.", show_default=False),
+    str | None, typer.Option(metavar="APP", help="A Celery application, as for celery -A: proj.celery:app.")
 ]
 Json = Annotated[bool, typer.Option("--json", help="Print the result as one JSON document.")]
 SkipDown = Annotated[
@@ -38,12 +34,9 @@ Plan = Annotated[
         metavar="FILE",
         help="With --dry-run, write the ids that would be changed to FILE. Without --dry-run, change only the ids in "
         "FILE.",
-        show_default=False,
     ),
 ]
-RunDir = Annotated[
-    str | None, typer.Option(metavar="DIR", help="Directory of the supervisor's run file.", show_default=False)
-]
+RunDir = Annotated[str | None, typer.Option(metavar="DIR", help="Directory of the supervisor's run file.")]
 
 
 def check_ids(given: Any) -> Any:
@@ -64,15 +57,12 @@ def parse_job_id(text: str) -> int:
     return parts.job_id
 
 
-JobId = Annotated[
-    int, typer.Argument(metavar="ID", parser=parse_job_id, callback=check_ids, help="The job id.", show_default=False)
-]
+JobId = Annotated[int, typer.Argument(metavar="ID", parser=parse_job_id, callback=check_ids, help="The job id.")]
 Decrypt = Annotated[
     bool, typer.Option("--decrypt", help="Decrypt encrypted values with the keys in SUPERVISOR_PAYLOAD_KEYS.")
 ]
 AuthorOption = Annotated[
-    str | None,
-    typer.Option(metavar="NAME", help="Name to record as the author (default: your user name).", show_default=False),
+    str | None, typer.Option(metavar="NAME", help="Name to record as the author (default: your user name).")
 ]
 
 

@@ -16,11 +16,8 @@ from supervisor.tools.cli.database_options import DatabaseOptions, with_database
 from supervisor.tools.cli.error_report import print_notice, usage_error
 from supervisor.tools.cli.options import DryRun, Json, Plan, Yes, check_ids
 
-Topic = Annotated[str | None, typer.Option("--topic", help="Only events of this topic.", show_default=False)]
-Ids = Annotated[
-    list[int] | None,
-    typer.Argument(metavar="[ID]...", callback=check_ids, help="Ids of parked events.", show_default=False),
-]
+Topic = Annotated[str | None, typer.Option("--topic", help="Only events of this topic.")]
+Ids = Annotated[list[int] | None, typer.Argument(metavar="[ID]...", callback=check_ids, help="Ids of parked events.")]
 All = Annotated[bool, typer.Option("--all", help="Select all parked events, or all in --topic.")]
 _BATCH_SIZE = 500
 

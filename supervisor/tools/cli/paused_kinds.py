@@ -12,7 +12,7 @@ from supervisor.tools.cli import output
 from supervisor.tools.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.tools.cli.options import AuthorOption, DryRun, Json, user_name
 
-KindArgument = Annotated[str, typer.Argument(metavar="KIND", help="The exact name of the kind.", show_default=False)]
+KindArgument = Annotated[str, typer.Argument(metavar="KIND", help="The exact name of the kind.")]
 
 
 @with_database_options

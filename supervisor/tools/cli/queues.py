@@ -30,7 +30,7 @@ from supervisor.tools.cli.database_options import DatabaseOptions, with_database
 from supervisor.tools.cli.error_report import print_notice, usage_error
 from supervisor.tools.cli.options import AuthorOption, DryRun, Json, user_name
 
-QueueArgument = Annotated[str, typer.Argument(metavar="QUEUE", help="The queue's name.", show_default=False)]
+QueueArgument = Annotated[str, typer.Argument(metavar="QUEUE", help="The queue's name.")]
 _COUNT_TIMEOUT_S = 10.0
 _COUNT_RETRY_S = 0.1
 
@@ -116,19 +116,15 @@ def set_(
     db: DatabaseOptions,
     queue: QueueArgument,
     max_running: Annotated[
-        int | None,
-        typer.Option(metavar="N", help="Maximum running jobs across all supervisors.", show_default=False),
+        int | None, typer.Option(metavar="N", help="Maximum running jobs across all supervisors.")
     ] = None,
     max_per_worker: Annotated[
-        int | None,
-        typer.Option(metavar="N", help="Maximum running jobs in each worker process.", show_default=False),
+        int | None, typer.Option(metavar="N", help="Maximum running jobs in each worker process.")
     ] = None,
     rate: Annotated[
         str | None,
         typer.Option(
-            metavar="N/PERIOD",
-            help="Maximum job starts per period, evenly spaced: 10/s, 100/min, 1000/h, 5/d, 20/90s.",
-            show_default=False,
+            metavar="N/PERIOD", help="Maximum job starts per period, evenly spaced: 10/s, 100/min, 1000/h, 5/d, 20/90s."
         ),
     ] = None,
     dry_run: DryRun = False,
@@ -166,9 +162,7 @@ def unset(
     what: Annotated[
         str | None,
         typer.Option(
-            metavar="WHAT",
-            help="Remove only this limit: max_running, max_per_worker or rate (default: all).",
-            show_default=False,
+            metavar="WHAT", help="Remove only this limit: max_running, max_per_worker or rate (default: all)."
         ),
     ] = None,
     dry_run: DryRun = False,

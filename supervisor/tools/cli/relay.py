@@ -19,7 +19,6 @@ BrokerUrl = Annotated[
         "--url",
         metavar="URL",
         help="URL of the broker. If it contains a password, use an environment variable instead.",
-        show_default=False,
     ),
 ]
 
@@ -47,11 +46,7 @@ def consume(
     url: BrokerUrl = None,
     topics: Annotated[
         str | None,
-        typer.Argument(
-            metavar="TOPIC=KIND,...",
-            help="Topics to consume, each mapped to the kind of job to enqueue.",
-            show_default=False,
-        ),
+        typer.Argument(metavar="TOPIC=KIND,...", help="Topics to consume, each mapped to the kind of job to enqueue."),
     ] = None,
     consumer: Annotated[
         str | None,

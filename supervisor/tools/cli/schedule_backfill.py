@@ -34,16 +34,11 @@ def backfill(
             metavar="FIRST",
             help="A month (2030-02), a day (2030-02-14) or a time (2030-02-14T03:00). Without a UTC offset, it is read "
             "in the schedule's time zone.",
-            show_default=False,
         ),
     ],
     last: Annotated[
         str | None,
-        typer.Argument(
-            metavar="[LAST]",
-            help="The end of a range, which is included: a month, a day, a time, or now.",
-            show_default=False,
-        ),
+        typer.Argument(metavar="[LAST]", help="The end of a range, which is included: a month, a day, a time, or now."),
     ] = None,
     by: AuthorOption = None,
     yes: Yes = False,
@@ -54,7 +49,6 @@ def backfill(
             metavar="FILE",
             help="With --dry-run, write the times that would be enqueued to FILE. Without --dry-run, enqueue only the "
             "times in FILE.",
-            show_default=False,
         ),
     ] = None,
     as_json: Json = False,

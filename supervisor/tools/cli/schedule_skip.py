@@ -40,7 +40,6 @@ def skip(
             metavar="TIME",
             help="Skip the runs up to and including this time: 2030-01-31T09:00:00Z, or now. Without a zone, it is "
             "local time.",
-            show_default=False,
         ),
     ],
     prefix: Annotated[

@@ -30,24 +30,15 @@ from supervisor.tools.cli.options import AuthorOption, DryRun, Json, user_name
 if TYPE_CHECKING:
     from supervisor.core.features.cron.queries import Schedule
 
-ScheduleArgument = Annotated[
-    str, typer.Argument(metavar="NAME", help="The schedule's name: KIND, or KIND:NAME.", show_default=False)
-]
+ScheduleArgument = Annotated[str, typer.Argument(metavar="NAME", help="The schedule's name: KIND, or KIND:NAME.")]
 Expression = Annotated[
-    str | None,
-    typer.Option(
-        metavar="EXPRESSION", help="Cron expression: five fields, or six with seconds first.", show_default=False
-    ),
+    str | None, typer.Option(metavar="EXPRESSION", help="Cron expression: five fields, or six with seconds first.")
 ]
 Every = Annotated[
-    str | None,
-    typer.Option(metavar="LENGTH", help="Interval to use instead of --cron, such as 90m or 2d.", show_default=False),
+    str | None, typer.Option(metavar="LENGTH", help="Interval to use instead of --cron, such as 90m or 2d.")
 ]
 Jitter = Annotated[
-    str | None,
-    typer.Option(
-        metavar="LENGTH", help="Delay each job by up to this long after its scheduled time.", show_default=False
-    ),
+    str | None, typer.Option(metavar="LENGTH", help="Delay each job by up to this long after its scheduled time.")
 ]
 _TICKS_SHOWN = 3
 _STYLES = {"open": "green", "paused": "yellow", "retired": "dim", "broken": "bold red"}
@@ -58,7 +49,7 @@ def list_(
     db: DatabaseOptions,
     runs: Annotated[int, typer.Option(min=1, max=1000, help="Upcoming runs to show for each schedule.")] = 1,
     prefix: Annotated[
-        str | None, typer.Option(metavar="TEXT", help="Only schedules whose names start with this.", show_default=False)
+        str | None, typer.Option(metavar="TEXT", help="Only schedules whose names start with this.")
     ] = None,
     as_json: Json = False,
 ) -> None:
@@ -106,17 +97,13 @@ def list_(
 @with_database_options
 def add(
     db: DatabaseOptions,
-    name: Annotated[
-        str, typer.Argument(metavar="NAME", help="A new or existing schedule, such as report:42.", show_default=False)
-    ],
-    kind: Annotated[str, typer.Argument(metavar="KIND", help="The kind of job to enqueue.", show_default=False)],
+    name: Annotated[str, typer.Argument(metavar="NAME", help="A new or existing schedule, such as report:42.")],
+    kind: Annotated[str, typer.Argument(metavar="KIND", help="The kind of job to enqueue.")],
     cron: Expression = None,
     every: Every = None,
     jitter: Jitter = None,
     payload: Annotated[str, typer.Argument(metavar="[PAYLOAD-JSON]", help="The arguments of each job.")] = "{}",
-    tz: Annotated[
-        str | None, typer.Option(metavar="ZONE", help="A time zone (default: UTC).", show_default=False)
-    ] = None,
+    tz: Annotated[str | None, typer.Option(metavar="ZONE", help="A time zone (default: UTC).")] = None,
     missed: Annotated[
         str, typer.Option(metavar="POLICY", help="Missed runs to catch up on: skip, once, or a number up to 1000.")
     ] = "once",
@@ -231,16 +218,10 @@ def set_(
     cron: Expression = None,
     every: Every = None,
     jitter: Jitter = None,
-    tz: Annotated[
-        str | None, typer.Option(metavar="ZONE", help="A time zone, such as Europe/Paris.", show_default=False)
-    ] = None,
+    tz: Annotated[str | None, typer.Option(metavar="ZONE", help="A time zone, such as Europe/Paris.")] = None,
     missed: Annotated[
         str | None,
-        typer.Option(
-            metavar="POLICY",
-            help="Missed runs to catch up on: skip, once, or a number up to 1000.",
-            show_default=False,
-        ),
+        typer.Option(metavar="POLICY", help="Missed runs to catch up on: skip, once, or a number up to 1000."),
     ] = None,
     by: AuthorOption = None,
     dry_run: DryRun = False,

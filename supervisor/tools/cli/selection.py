@@ -34,7 +34,7 @@ def filter_options(statuses: tuple[str, ...]) -> Iterator[Parameter]:
         if name == "status":
             flags = [*flags, "-s"]
             text = f"{', '.join(status_choices(statuses))}; repeatable."
-        option = typer.Option(*flags, metavar=condition.metavar, help=text, show_default=False)
+        option = typer.Option(*flags, metavar=condition.metavar, help=text)
         # Always a list, so that a repeated option is noticed.
         annotation = Annotated[list[str] | None, option, condition]
         yield Parameter(name, Parameter.POSITIONAL_OR_KEYWORD, default=None, annotation=annotation)

@@ -17,13 +17,10 @@ _POLL_INTERVAL_S = 0.05
 @with_database_options
 def slots(
     db: DatabaseOptions,
-    count: Annotated[
-        int | None, typer.Argument(metavar="[COUNT]", help="Jobs per worker, 1 to 1000.", show_default=False)
-    ] = None,
+    count: Annotated[int | None, typer.Argument(metavar="[COUNT]", help="Jobs per worker, 1 to 1000.")] = None,
     reset: Annotated[bool, typer.Option("--reset", help="Reset to SUPERVISOR_CONCURRENCY.")] = False,
     name: Annotated[
-        str | None,
-        typer.Option(metavar="NAME", help="Only supervisors with this name (default: all).", show_default=False),
+        str | None, typer.Option(metavar="NAME", help="Only supervisors with this name (default: all).")
     ] = None,
     as_json: Json = False,
 ) -> None:

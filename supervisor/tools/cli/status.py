@@ -41,7 +41,6 @@ def status(
             "--fresh/--cached",
             help="--fresh counts the jobs now. --cached uses a supervisor's recent counts when there are thousands of "
             "jobs. The default is --cached for a table on a terminal, and otherwise --fresh.",
-            show_default=False,
         ),
     ] = None,
 ) -> None:

@@ -27,7 +27,7 @@ from supervisor.tools.cli.options import JobId, Json, check_ids, parse_job_id
 @with_database_options
 def signal(
     db: DatabaseOptions,
-    name: Annotated[str, typer.Argument(help="The name that jobs wait for, such as approval:17.", show_default=False)],
+    name: Annotated[str, typer.Argument(help="The name that jobs wait for, such as approval:17.")],
     value: Annotated[str, typer.Argument(metavar="[VALUE-JSON]", help="The signal's value, as JSON.")] = "null",
     remove: Annotated[bool, typer.Option("--remove", help="Delete the signal and its value instead.")] = False,
     as_json: Json = False,
@@ -59,7 +59,7 @@ def signal(
 def send(
     db: DatabaseOptions,
     job_id: JobId,
-    topic: Annotated[str, typer.Argument(help="The message's topic.", show_default=False)],
+    topic: Annotated[str, typer.Argument(help="The message's topic.")],
     value: Annotated[str, typer.Argument(metavar="[VALUE-JSON]", help="The message's value, as JSON.")] = "null",
     as_json: Json = False,
 ) -> None:
@@ -101,13 +101,7 @@ def hand_on(
     job_id: JobId,
     to: Annotated[
         int,
-        typer.Argument(
-            metavar="OTHER-ID",
-            parser=parse_job_id,
-            callback=check_ids,
-            help="The job to move them to.",
-            show_default=False,
-        ),
+        typer.Argument(metavar="OTHER-ID", parser=parse_job_id, callback=check_ids, help="The job to move them to."),
     ],
     as_json: Json = False,
 ) -> None:
@@ -131,8 +125,7 @@ def discard(
     db: DatabaseOptions,
     job_id: JobId,
     message: Annotated[
-        int | None,
-        typer.Argument(min=1, max=2**63 - 1, metavar="[MESSAGE]", help="The message's id.", show_default=False),
+        int | None, typer.Argument(min=1, max=2**63 - 1, metavar="[MESSAGE]", help="The message's id.")
     ] = None,
     as_json: Json = False,
 ) -> None:
@@ -178,13 +171,8 @@ def discard(
 @with_database_options
 def answer(
     db: DatabaseOptions,
-    job_id: Annotated[
-        int,
-        typer.Argument(metavar="ID", parser=parse_job_id, callback=check_ids, help="The dead job.", show_default=False),
-    ],
-    step: Annotated[
-        str, typer.Argument(help="The step's name. For a repeated step, add its number: ship#2.", show_default=False)
-    ],
+    job_id: Annotated[int, typer.Argument(metavar="ID", parser=parse_job_id, callback=check_ids, help="The dead job.")],
+    step: Annotated[str, typer.Argument(help="The step's name. For a repeated step, add its number: ship#2.")],
     value: Annotated[
         str | None, typer.Option(metavar="JSON", help="The step took effect: record this as its result.")
     ] = None,

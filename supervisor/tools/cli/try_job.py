@@ -48,7 +48,7 @@ class _Rollback(Exception):
 
 
 def try_(
-    kind: Annotated[str, typer.Argument(help="The job's kind, such as email.welcome.", show_default=False)],
+    kind: Annotated[str, typer.Argument(help="The job's kind, such as email.welcome.")],
     payload: Annotated[
         str,
         typer.Argument(metavar="[PAYLOAD-JSON]", help="The handler's arguments as a JSON object. Use - to read stdin."),
