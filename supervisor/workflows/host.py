@@ -11,8 +11,8 @@ worker/services/shared_services.py); the stores for tests (inline/job_services.p
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterator, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 if TYPE_CHECKING:
@@ -64,6 +64,16 @@ class HostedRun(Protocol):
     def raise_if_subprocesses_killed(self) -> None:
         """Raise CancelledError if the run's subprocesses were killed, because its work may be incomplete."""
         ...
+
+
+@contextmanager
+def awaiting_journal(run: HostedRun, *, awaits: bool = True) -> Iterator[None]:
+    """Let the worker's pacing know that *run* waits for its recorded steps during the block."""
+    run.awaits_journal = awaits
+    try:
+        yield
+    finally:
+        run.awaits_journal = False
 
 
 class Store(Protocol):

@@ -20,7 +20,7 @@ from supervisor.workflows.branches.conductor import Conductor
 from supervisor.workflows.branches.tree import Branch, Tree, current_branch, follow, running
 from supervisor.workflows.calls.mistakes import Mistakes
 from supervisor.workflows.calls.steps import WorkerSteps
-from supervisor.workflows.host import Host, HostedRun
+from supervisor.workflows.host import Host, HostedRun, awaiting_journal
 from supervisor.workflows.journal.adopted import is_of_task_or_thread
 from supervisor.workflows.journal.journal import Entry
 from supervisor.workflows.journal.origin import FORGOTTEN
@@ -107,9 +107,8 @@ class Root:
         try:
             try:
                 if self._has_history:
-                    self._run.awaits_journal = True
-                    await self._read_first(coroutine.close)
-                    self._run.awaits_journal = False
+                    with awaiting_journal(self._run):
+                        await self._read_first(coroutine.close)
                 value = await follow(root, coroutine)
                 if self._may_leave_tasks:
                     await asyncio.sleep(0)  # so that its step is refused while that can still fail the job
@@ -152,9 +151,8 @@ class Root:
         try:
             try:
                 if self._has_history and asyncio._get_running_loop() is None:
-                    self._run.awaits_journal = True
-                    self._host.steps.finish(self._read_first())
-                    self._run.awaits_journal = False
+                    with awaiting_journal(self._run):
+                        self._host.steps.finish(self._read_first())
                 value = call()
             except BaseException as error:
                 if isinstance(error, Exception):

@@ -54,6 +54,7 @@ from supervisor.workflows.calls import start_hooks
 from supervisor.workflows.calls.caller import StepCaller, name_coroutine
 from supervisor.workflows.calls.one_try import StepAttempt
 from supervisor.workflows.calls.stream import current_step_attempt
+from supervisor.workflows.host import awaiting_journal
 from supervisor.workflows.journal.call import UNSTORABLE, Call, Unsure
 from supervisor.workflows.values import stored_errors
 from supervisor.workflows.values.forms import ANYTHING, describe_misuse
@@ -105,11 +106,8 @@ class StepFunction:
         receiver = steps.enter(call)
         try:
             if (scheduling := sequential.schedule_call(steps.conductor, call)) is not None:
-                steps.run.awaits_journal = not steps.calls.any_ended
-                try:
+                with awaiting_journal(steps.run, awaits=not steps.calls.any_ended):
                     await self._at_conductor(scheduling)
-                finally:
-                    steps.run.awaits_journal = False
             elif call.delivered and steps.should_yield_loop(call):
                 await asyncio.sleep(0)
             value, is_replayed = None, call.delivered
