@@ -225,9 +225,7 @@ async def _watch(role: Role, settings: Settings, database_url: str, health: Role
             except DatabaseUnavailable as error:
                 health.database_up = False
                 log_throttle.emit(log.warning, f"{role}.unwatched", reason=first_line(error), did="trying again")
-            except (
-                DatabaseError
-            ) as error:  # the database answers: the schema may be missing, or the query took too long
+            except DatabaseError as error:  # the database answers, but the schema is missing or the query too slow
                 health.database_up = True
                 log_throttle.emit(log.warning, f"{role}.unwatched", reason=first_line(error), did="trying again")
             else:

@@ -164,9 +164,7 @@ class SyncAdapter(Adapter):
             try:
                 for statement in rollback:
                     self.fetch(Statement(statement))
-            except (
-                Exception
-            ) as rollback_error:  # keep the first error; if the connection is lost, the server rolls back
+            except Exception as rollback_error:  # keep the first error; without a connection, the server rolls back
                 error.add_note(_rollback_failure_note(rollback_error))
             raise
         self.fetch(Statement(commit))

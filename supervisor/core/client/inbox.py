@@ -30,8 +30,6 @@ from supervisor.core.model.payload import check_name, check_text
 from supervisor.errors import InvalidEvent, InvalidJob
 from supervisor.outbox.queries import inbox as inbox_sql
 
-__all__ = ["inbox"]
-
 MAX_EVENT_ID_BYTES: Final = 512
 
 

@@ -31,8 +31,6 @@ from supervisor.core.model.steps import MAX_STEP_BYTES, MAX_STEP_NAME_BYTES
 from supervisor.core.runtime.encryption import seal
 from supervisor.errors import InvalidJob
 
-__all__ = ["hand_on_messages", "send", "send_or_start"]
-
 
 @sync_or_async
 def send(

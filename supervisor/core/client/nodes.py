@@ -19,8 +19,6 @@ from supervisor.core.adapters.operation import Operation
 from supervisor.core.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.errors import NodeUnknown
 
-__all__ = ["CitusNode", "node_connection", "node_of"]
-
 T = TypeVar("T")
 
 

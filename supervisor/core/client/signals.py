@@ -26,8 +26,6 @@ from supervisor.core.model.steps import MAX_STEP_BYTES, MAX_STEP_NAME_BYTES
 from supervisor.core.runtime.encryption import seal
 from supervisor.errors import InvalidJob
 
-__all__ = ["remove_signal", "signal", "signal_many"]
-
 DEFAULT_KEEP_S: Final = 30 * 86_400.0
 MAX_KEEP_S: Final = 366 * 86_400.0
 MAX_BULK_BYTES: Final = 64 * 1024 * 1024

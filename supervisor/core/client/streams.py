@@ -34,8 +34,6 @@ from supervisor.core.model.steps import MAX_STEP_NAME_BYTES
 from supervisor.core.model.streams import DEFAULT_STREAM_NAME, Chunk, PartKept, StreamEnd, StreamEvent, TakenBack
 from supervisor.errors import InvalidJob, JobUnknown, StreamGone
 
-__all__ = ["server_sent_events", "stream_of"]
-
 T = TypeVar("T")
 
 _KEEP_ALIVE_S: Final = 15.0

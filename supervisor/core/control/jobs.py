@@ -53,20 +53,6 @@ from supervisor.core.model.steps import MAX_STEP_BYTES
 from supervisor.core.runtime.advice import warn
 from supervisor.errors import InvalidJob
 
-__all__ = [
-    "Cancelled",
-    "Deleted",
-    "Rescheduled",
-    "Retried",
-    "answer_step",
-    "cancel_jobs",
-    "compensate_jobs",
-    "delete_jobs",
-    "release_order",
-    "reschedule_jobs",
-    "retry_jobs",
-]
-
 JobsOrIds: TypeAlias = "Enqueued | int | Iterable[Enqueued | int]"
 T = TypeVar("T")
 

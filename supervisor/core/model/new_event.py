@@ -23,11 +23,11 @@ from supervisor.core.model.inherited import inherited_names
 from supervisor.core.model.payload import (
     EMPTY_JSON_OBJECT,
     JsonText,
-    check_json,
+    add_headers,
     check_key,
     check_name,
-    encode,
     encode_headers,
+    payload_text_of,
 )
 from supervisor.core.model.steps import INHERITED_HEADER
 from supervisor.errors import InvalidEvent, InvalidJob
@@ -97,7 +97,7 @@ class NewEvent:
                 raise InvalidEvent("topic", f"is {RESERVED_RULE}")
             if self.key is not None:
                 check_key("key", self.key)
-            set_field(self, "payload_json", _payload_json(self.payload))
+            set_field(self, "payload_json", payload_text_of(self.payload))
             headers = self.headers
             if isinstance(headers, Mapping) and INHERITED_HEADER in headers:
                 headers = {**headers, INHERITED_HEADER: json.dumps(inherited_names(headers))}
@@ -110,12 +110,7 @@ class NewEvent:
 
     def with_headers(self, more: Mapping[str, str]) -> NewEvent:
         """Return a copy with *more* headers. Return self if one of them is already set, or they cannot be stored."""
-        own_headers = {} if self.headers_json == EMPTY_JSON_OBJECT else json.loads(self.headers_json)
-        if any(name in own_headers for name in more):
-            return self
-        try:
-            merged = encode_headers({**own_headers, **more})
-        except InvalidJob:
+        if (merged := add_headers(self.headers_json, more)) is None:
             return self
         event = copy(self)
         object.__setattr__(event, "headers_json", merged)
@@ -131,12 +126,6 @@ class NewEvent:
         if self.event_id_text is not None:
             parts.append(f'"event_id":"{self.event_id_text}"')
         return "{" + ",".join(parts) + "}"
-
-
-def _payload_json(payload: Mapping[str, Any] | str | None) -> JsonText:
-    if payload is None:
-        return EMPTY_JSON_OBJECT
-    return check_json(payload) if isinstance(payload, str) else encode(payload)
 
 
 def _check_header(name: str, value: object) -> None:

@@ -41,11 +41,11 @@ from supervisor.core.model.options import MAX_ATTEMPTS_LIMIT as MAX_ATTEMPTS_LIM
 from supervisor.core.model.payload import (
     EMPTY_JSON_OBJECT,
     JsonText,
-    check_json,
+    add_headers,
     check_key,
     check_name,
-    encode,
     encode_headers,
+    payload_text_of,
 )
 from supervisor.core.model.payload_bulk import Columns
 from supervisor.core.model.steps import INHERITED_HEADER
@@ -109,7 +109,7 @@ class NewJob(JobFields, Generic[Result_co]):
         if self.run_at is not None and self.in_ is not None:
             raise InvalidJob("in_", "give run_at or in_, not both")
         set_field = object.__setattr__  # the dataclass is frozen, and only this method may set fields
-        set_field(self, "payload_json", _payload_json(self.payload))
+        set_field(self, "payload_json", payload_text_of(self.payload))
         set_field(self, "headers_json", encode_headers(self.headers))
         if self.headers:
             inherited_names(self.headers)
@@ -149,12 +149,7 @@ class NewJob(JobFields, Generic[Result_co]):
 
     def with_headers(self, more: Mapping[str, str]) -> NewJob:
         """Return a copy with *more* headers. Return self if one of them is already set, or they cannot be stored."""
-        own_headers = {} if self.headers_json == EMPTY_JSON_OBJECT else json.loads(self.headers_json)
-        if any(name in own_headers for name in more):
-            return self
-        try:
-            merged = encode_headers({**own_headers, **more})
-        except InvalidJob:
+        if (merged := add_headers(self.headers_json, more)) is None:
             return self
         job = self._copy()
         object.__setattr__(job, "headers_json", merged)
@@ -355,12 +350,6 @@ _shared_fields_of: Final = attrgetter(
 )
 _extra_options_of: Final = attrgetter(*EXTRA_OPTIONS)
 _NO_EXTRA_OPTIONS: Final = (None,) * len(EXTRA_OPTIONS)
-
-
-def _payload_json(payload: Mapping[str, Any] | str | None) -> JsonText:
-    if payload is None:
-        return EMPTY_JSON_OBJECT
-    return check_json(payload) if isinstance(payload, str) else encode(payload)
 
 
 def check_run_at(run_at: datetime) -> str:

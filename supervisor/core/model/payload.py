@@ -144,6 +144,24 @@ def encode_flat(payload: dict[str, Any], types: Mapping[str, Collection[type]]) 
     return JsonText(data, "utf-8") if len(data) <= MAX_PAYLOAD_BYTES else None
 
 
+def payload_text_of(payload: Mapping[str, Any] | str | None) -> JsonText:
+    """The stored form of a *payload* that is given as a mapping, as JSON text, or not at all. Raises InvalidJob."""
+    if payload is None:
+        return EMPTY_JSON_OBJECT
+    return check_json(payload) if isinstance(payload, str) else encode(payload)
+
+
+def add_headers(headers_json: JsonText, more: Mapping[str, str]) -> JsonText | None:
+    """*headers_json* with *more* headers. None if one of them is already set, or they cannot be stored."""
+    own_headers = {} if headers_json == EMPTY_JSON_OBJECT else json.loads(headers_json)
+    if any(name in own_headers for name in more):
+        return None
+    try:
+        return encode_headers({**own_headers, **more})
+    except InvalidJob:
+        return None
+
+
 def encode_headers(headers: Mapping[str, Any] | None) -> JsonText:
     """Return the JSON text of *headers*, 64 KiB at most. None becomes an empty object."""
     return EMPTY_JSON_OBJECT if headers is None else encode(headers, field="headers", max_bytes=MAX_HEADERS_BYTES)

@@ -49,26 +49,7 @@ from supervisor.core.runtime.short_line import ShortLine
 from supervisor.core.runtime.suggestions import as_typed
 from supervisor.core.runtime.tracebacks import shorten_traceback
 
-__all__ = [
-    "LogThrottle",
-    "Outage",
-    "add_field_source",
-    "adopt_logging",
-    "bind",
-    "bind_process",
-    "configure",
-    "configure_before_fork",
-    "copy_to",
-    "dropped_lines",
-    "enabled",
-    "flush",
-    "get_logger",
-    "is_configured",
-    "is_short_format",
-    "mask",
-    "owner",
-    "reader_keeps_up",
-]
+__all__ = ["LogThrottle", "Outage", "mask"]  # callers use these through this module
 
 MAX_TEXT: Final = 8_000  # characters of one value: enough for a traceback, but not for a dump
 MAX_LINE: Final = 64_000

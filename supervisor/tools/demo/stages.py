@@ -35,7 +35,6 @@ class Stages:
         self._setup = setup
         self._db = setup.db
         self._service = setup.service
-        self._screen = setup.screen
         self._report = setup.report
         self._ids_by_kind: dict[str, list[int]] = {}
         self._all_ids: list[int] = []

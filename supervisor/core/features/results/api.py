@@ -42,7 +42,6 @@ if TYPE_CHECKING:
 
     _HubCall: TypeAlias = Callable[[results_sql.ResultHub], Coroutine[Any, Any, Any]]
 
-__all__ = ["Results", "result_of"]
 
 CONNECT_TIMEOUT_S: Final = 5.0
 _MIN_POOL_TIMEOUT_S: Final = 0.25
