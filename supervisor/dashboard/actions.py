@@ -4,8 +4,6 @@ Elsewhere: the commands themselves (control/job_commands.py); those for all jobs
 or have a failure (failure_actions.py); the rules of every form (submissions.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime

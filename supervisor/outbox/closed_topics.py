@@ -11,8 +11,6 @@ gone, or another relay sends them.
 Elsewhere: sending (sender.py); where events wait (event_buffer.py).
 """
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable

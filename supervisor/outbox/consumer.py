@@ -14,8 +14,6 @@ Elsewhere: the brokers (driver.py, brokers/); an event's job (event_jobs.py); re
 process (process.py); consumers of your own (supervisor/core/client/inbox.py); retention (retention.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

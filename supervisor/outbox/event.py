@@ -8,8 +8,6 @@ Always true: the attribute `id` is the event's id, and is the same each time the
 Elsewhere: reading the outbox (outbox/queries/relay.py); the drivers (brokers/).
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass, field
 from datetime import UTC, datetime

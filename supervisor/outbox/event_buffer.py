@@ -19,8 +19,6 @@ again, answers from before change nothing: they belong to the former lead.
 Elsewhere: reading (reader.py); sending (sender.py).
 """
 
-from __future__ import annotations
-
 import heapq
 import time
 from bisect import insort

@@ -9,8 +9,6 @@ For a message that is not a CloudEvent, the body is the payload, and there are n
 Elsewhere: attributes in headers (driver.py); the job for an event (consumer.py).
 """
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode
 from typing import Any, Final

@@ -15,8 +15,6 @@ nothing.
 Elsewhere: the statements (outbox/sql/relay.sql); what a leading relay does (relay.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

@@ -11,8 +11,6 @@ broker is unreachable, the process waits for it.
 Elsewhere: the work itself (relay.py, consumer.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

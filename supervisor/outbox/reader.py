@@ -18,8 +18,6 @@ Always true: after `reset` (a lost connection, another server), every part is re
 Elsewhere: the events that were read (event_buffer.py); when to look (relay.py).
 """
 
-from __future__ import annotations
-
 import time
 from dataclasses import dataclass
 from typing import Final

@@ -21,8 +21,6 @@ crash or an outage, both have the same event id.
 Elsewhere: the process (process.py); retention (retention.py); the brokers (driver.py, brokers/).
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator

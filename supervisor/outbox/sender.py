@@ -23,8 +23,6 @@ timeout. Every event that was sent ends in exactly one of the four ways above.
 Elsewhere: which event is next (event_buffer.py); storing the answers (writer.py); brokers (driver.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

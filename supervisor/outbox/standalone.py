@@ -14,8 +14,6 @@ SUPERVISOR_HEALTH_PORT=off there is no server, and nothing is written to the run
 Elsewhere: the server (supervisor/core/runtime/health_server.py); the work itself (relay.py, consumer.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

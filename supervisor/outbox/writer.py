@@ -11,8 +11,6 @@ one batch is written, the next one collects.
 Elsewhere: sending (sender.py); the statements (outbox/sql/relay.sql).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, deque
 from collections.abc import Callable

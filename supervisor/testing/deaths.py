@@ -9,8 +9,6 @@ runs.
 Elsewhere: what is compared after a death (survives.py).
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress

@@ -5,8 +5,6 @@ Always true: in a job's first run, this module only registers the task or thread
 Elsewhere: the rules for finishing a run (branches/ending.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import threading

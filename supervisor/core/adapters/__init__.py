@@ -14,8 +14,6 @@ caller's. On an autocommit connection, where the caller has no transaction, a bl
 Elsewhere: the interface (base.py); types of connections (model/connections.py); the statements (db/queries).
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from importlib import import_module

@@ -11,8 +11,6 @@ Always true: such a step fails, whatever its function catches. It may read, lock
 Elsewhere: calling the function (workflows/calls/step.py).
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, ExitStack

@@ -1,7 +1,5 @@
 """The transaction state of a driver's connection, when another library uses the driver: psycopg, psycopg2, asyncpg."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 _IDLE: Final = 0  # libpq's PQTRANS_IDLE

@@ -9,8 +9,6 @@ Always true: of two jobs with the same key, the caller's first is sent first. Al
 Elsewhere: sending the parts (enqueueing.py, cli/enqueue_lines.py); the SQL (functions/032_bulk_parts.sql).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final

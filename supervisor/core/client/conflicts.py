@@ -5,8 +5,6 @@ Always true: the database reports a rejection in its answer, because an error wo
 Elsewhere: the rules (db/schema/functions/029_unique_keys.sql).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from supervisor.core.adapters.operation import Operation

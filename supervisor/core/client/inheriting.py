@@ -12,8 +12,6 @@ rejected, because it would run for the wrong tenant or for none.
 Elsewhere: declaring hooks (model/hooks.py); trace contexts, which are best effort (tracing.py).
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterator, Mapping, Sequence

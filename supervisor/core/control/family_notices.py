@@ -3,8 +3,6 @@
 Elsewhere: the rows (features/follow_ups/sql/family_notices.sql); the same for previews (consequences.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from datetime import datetime
 from itertools import groupby

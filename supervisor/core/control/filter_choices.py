@@ -3,8 +3,6 @@
 Always true: the cost depends on the number of names, not on the number of jobs.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from supervisor.core.adapters.operation import Operation

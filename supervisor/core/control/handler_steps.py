@@ -3,8 +3,6 @@
 The texts may contain input from handlers and users, so escape them in HTML.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass

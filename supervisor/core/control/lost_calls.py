@@ -3,8 +3,6 @@
 Elsewhere: the notes that the compensation job's steps have in `last_error` (workflows/calls/lost_calls.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 

@@ -6,8 +6,6 @@ finds those by name, but needs to know the positions of the task's parameters.
 Elsewhere: the comparison (has_arguments in db/schema/functions/079_filter.sql).
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from typing import Final

@@ -6,8 +6,6 @@ rejected. So is a value that would be stored in plaintext among encrypted jobs, 
 Elsewhere: signals and messages of applications (client/signals.py, client/messages.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from itertools import groupby

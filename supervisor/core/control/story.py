@@ -15,8 +15,6 @@ Elsewhere: what is stored (db/schema/functions/060_settle.sql); descriptions of 
 went (time_spent.py); a job's log lines (docs/dashboard.md#logs).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import asdict, dataclass, field, replace
 from datetime import datetime

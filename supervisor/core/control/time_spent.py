@@ -6,8 +6,6 @@ Time that the database has no record of is `unknown`.
 Elsewhere: the events (story.py); drawing the periods (dashboard/time_bars.py).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass

@@ -8,8 +8,6 @@ Always true: if the database does not have the schema, SchemaMissing is raised, 
 Elsewhere: what an operation is (adapters/operation.py); the adapters that run them (supervisor/core/adapters).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable
 from datetime import datetime

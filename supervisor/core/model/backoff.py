@@ -14,8 +14,6 @@ function raises or returns an invalid delay, the default backoff applies.
 Always true: a delay is finite and not negative, for any attempt number.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -21,8 +21,6 @@ Elsewhere: parameters of other handlers (signature.py); which jobs are called to
 (worker/running/batch_call.py).
 """
 
-from __future__ import annotations
-
 import dataclasses
 import re
 import typing

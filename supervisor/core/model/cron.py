@@ -4,8 +4,6 @@ Elsewhere: computing scheduled times (features/cron/timetable.py); intervals and
 enqueueing the jobs (features/cron/parent.py).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field

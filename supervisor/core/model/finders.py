@@ -5,8 +5,6 @@ Always true: finders are called only for a kind without a handler, so they do no
 Elsewhere: the finder of Django's tasks (django/discovery.py).
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Iterable

@@ -3,8 +3,6 @@
 Elsewhere: how it is estimated (features/forecast/).
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import NamedTuple
 

@@ -13,8 +13,6 @@ Elsewhere: adding the headers to new jobs (client/inheriting.py); what each mark
 task_signature.py, features/follow_ups/sql/failed_children.sql).
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

@@ -3,8 +3,6 @@
 Always true: equal items have the same stored form in every process and release.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from datetime import date

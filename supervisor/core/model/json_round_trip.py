@@ -12,8 +12,6 @@ enums as their value, models and dataclasses as mappings, and tuples and sets as
 Elsewhere: encoding and decoding (signature.py); which JSON can be stored (payload.py).
 """
 
-from __future__ import annotations
-
 import collections.abc
 import dataclasses
 import typing

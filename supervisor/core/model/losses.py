@@ -6,8 +6,6 @@ Only a workflow rejects that too.
 Elsewhere: encoding and decoding (return_values.py); a result that cannot be stored (workflows/calls/step.py).
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Set

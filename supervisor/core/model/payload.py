@@ -10,8 +10,6 @@ Always true: a `JsonText` is a JSON object that PostgreSQL accepts as jsonb. No 
 Elsewhere: a handler's typed parameters (signature.py); all options of a job (new_job.py).
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Collection, Mapping

@@ -3,8 +3,6 @@
 Elsewhere: what a handler can call (job.py); how steps run (workflows/).
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Callable, Mapping

@@ -3,8 +3,6 @@
 Elsewhere: writing (workflows/calls/stream.py); reading (client/streams.py); the page for users (docs/streams.md).
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, Final, Literal, Protocol, TypeAlias
 

@@ -8,8 +8,6 @@ Always true: only names and counts are compared, never types. Only the outermost
 Elsewhere: reading and writing a task's payload (task_signature.py).
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Collection, Mapping, Sequence
 from inspect import Parameter

@@ -13,8 +13,6 @@ Elsewhere: comparing a call with the parameters (task_parameters.py); the handle
 celery/handlers.py).
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

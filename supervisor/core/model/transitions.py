@@ -15,8 +15,6 @@ Elsewhere: the same table in SQL (`move_jobs()` in db/schema/functions/060_settl
 event a handler's exception causes (model/outcome.py); the delay before a retry (model/backoff.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum

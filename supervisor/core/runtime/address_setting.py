@@ -6,8 +6,6 @@ A copied URL may contain a token that expires (tokens.py). A variable tells this
 Django backend signs it.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -16,8 +16,6 @@ then the database's clock was set, or another server answers now.
 Elsewhere: what is due when (parent); the times in the tables (db).
 """
 
-from __future__ import annotations
-
 import math
 import random
 import time

@@ -16,8 +16,6 @@ the oldest to make room for a new one. No response contains a name, an address o
 Elsewhere: the metrics (metrics/); what counts as healthy (parent/health.py, outbox/standalone.py).
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import socket

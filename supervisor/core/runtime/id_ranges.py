@@ -12,8 +12,6 @@ databases have stored it.
 Elsewhere: giving a database its name (db/schema/naming.py).
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterable

@@ -21,8 +21,6 @@ Elsewhere: the writer thread (log_writer.py); limits on repeated events (log_thr
 (secrets.py); counters (metrics); the fields of a job (worker/state/run.py).
 """
 
-from __future__ import annotations
-
 import atexit
 import io
 import json

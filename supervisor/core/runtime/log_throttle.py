@@ -12,8 +12,6 @@ At most *keys* events are remembered; the one that was logged longest ago is for
 Elsewhere: the log itself (log.py).
 """
 
-from __future__ import annotations
-
 import time
 from collections import OrderedDict
 from collections.abc import Callable

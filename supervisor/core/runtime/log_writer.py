@@ -13,8 +13,6 @@ queue and its own thread. If the descriptor now belongs to another file, nothing
 Elsewhere: the content of a line (log.py).
 """
 
-from __future__ import annotations
-
 import json
 import os
 import select

@@ -16,8 +16,6 @@ too much rather than too little.
 Elsewhere: where the address comes from (settings/); connecting (db).
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

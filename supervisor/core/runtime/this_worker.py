@@ -1,7 +1,5 @@
 """Process-wide information about the current worker, for integrations that cannot receive it as arguments."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple, Protocol
 

@@ -9,8 +9,6 @@ a limit. No token is written to a file or a log.
 Elsewhere: which addresses were copied (address_setting.py); connecting (db/connections/server_choice.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

@@ -10,8 +10,6 @@ Elsewhere: the text that is stored for an exception (model/outcome.py); the limi
 (db/schema/constants.py).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 Elsewhere: the public function and its checks (client/inbox.py); the SQL functions (outbox/sql/inbox.sql).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
 from typing import Final, NamedTuple

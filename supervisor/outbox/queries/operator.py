@@ -5,8 +5,6 @@ The command line and the doctor use this module. Metrics use the state. Each sta
 Elsewhere: the statements of relays (relay.py); output (cli/outbox.py, doctor/, metrics/).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 

@@ -7,8 +7,6 @@
 Always true: `stop` returns when the service has ended. No error of a later start reaches the owner: it is logged.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import threading

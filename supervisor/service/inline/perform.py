@@ -5,8 +5,6 @@ a plain handler runs in the caller's thread (in a drain on an async connection, 
 scoreboard and no lease, and a handler that ignores its timeout is not killed. A batch handler gets one job at a time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import math

@@ -1,7 +1,5 @@
 """The result of running one job in a test."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 

@@ -8,8 +8,6 @@ Always true: no schedule's row is changed, and a tick whose job is known does no
 Elsewhere: running the jobs (due_jobs.py); the statements (db/queries/testing.py).
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Collection, Iterable

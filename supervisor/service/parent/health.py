@@ -14,8 +14,6 @@ Always true: only `start_errors` contains names or external text. An idle superv
 Elsewhere: the HTTP server (supervisor/core/runtime/health_server.py); the modules of parent/ set the facts.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Mapping

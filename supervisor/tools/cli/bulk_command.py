@@ -12,8 +12,6 @@ Elsewhere: the commands (control/job_commands.py); their own options and output 
 (selection.py); confirmation and progress (matching_jobs.py).
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace

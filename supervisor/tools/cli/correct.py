@@ -1,7 +1,5 @@
 """`supervisor jobs correct`: change the arguments, the queue or the priority of a stored job."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Annotated
 

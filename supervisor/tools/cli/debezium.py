@@ -1,7 +1,5 @@
 """`supervisor outbox debezium` and `switch`: set Debezium up, and choose whether it or a relay sends the events."""
 
-from __future__ import annotations
-
 import json
 from enum import StrEnum
 from typing import Annotated, Final

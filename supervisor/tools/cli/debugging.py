@@ -3,8 +3,6 @@
 Elsewhere: the command (try_job.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import importlib

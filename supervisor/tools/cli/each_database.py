@@ -11,8 +11,6 @@ A migration that has begun has no time limit.
 Elsewhere: the list (settings/databases.py); the name in a database (db/schema/naming.py).
 """
 
-from __future__ import annotations
-
 import math
 import queue
 import threading

@@ -9,8 +9,6 @@ Always true: no file is read into the environment unless the option names it.
 Elsewhere: the syntax of the files (settings/env_file.py); manage.py (django/management/commands/supervisor.py).
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

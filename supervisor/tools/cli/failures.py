@@ -3,8 +3,6 @@
 Elsewhere: which errors are one failure (db/queries/failures.py); retrying all jobs of one (job_commands.py).
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 import typer

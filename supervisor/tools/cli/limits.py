@@ -1,7 +1,5 @@
 """`supervisor limits set`."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Annotated, Final
 

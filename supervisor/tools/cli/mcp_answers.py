@@ -5,8 +5,6 @@
 Always true: an answer has at most the given number of characters, and says if something is missing in it.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any, Final

@@ -9,8 +9,6 @@ Always true: what a tool can do is what its command does. A value of an argument
 Elsewhere: the server (mcp.py); the size of answers (mcp_answers.py).
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections.abc import Callable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """`supervisor needs list`, `close` and `open`: what jobs lack while a provider is unavailable (docs/retries.md)."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

@@ -1,7 +1,5 @@
 """`supervisor kinds pause`, `resume` and `paused`."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

@@ -3,8 +3,6 @@
 Elsewhere: the command that enqueues them (enqueue_lines.py).
 """
 
-from __future__ import annotations
-
 import json
 import re
 import sys

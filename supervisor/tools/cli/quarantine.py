@@ -1,7 +1,5 @@
 """`supervisor kinds end-quarantine`."""
 
-from __future__ import annotations
-
 from supervisor.tools.cli import output
 from supervisor.tools.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.tools.cli.options import DryRun, Json

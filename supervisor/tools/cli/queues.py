@@ -4,8 +4,6 @@ A new max_running needs a count of the jobs that already run. `set` makes this c
 if no supervisor of this release runs. If the count takes longer than 10 s, a supervisor has to finish it.
 """
 
-from __future__ import annotations
-
 import time
 from dataclasses import asdict, dataclass
 from datetime import datetime

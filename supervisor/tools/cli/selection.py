@@ -5,8 +5,6 @@ Always true: an invalid name, key, status or length of time is refused before th
 Elsewhere: the conditions (control/selection.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from inspect import Parameter, Signature, signature

@@ -1,7 +1,5 @@
 """`supervisor jobs stack`: prints where a running job is."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from typing import Annotated
 

@@ -3,8 +3,6 @@
 Elsewhere: beginning again at a step (`jobs retry --from`, job_commands.py); the page for users (docs/workflows.md).
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

@@ -1,7 +1,5 @@
 """What a check of a release can find, and what to do about each. Jobs with the same finding are counted together."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field

@@ -6,8 +6,6 @@ Always true: no code of the application is run. Only names that are written out 
 functions of the application that it names.
 """
 
-from __future__ import annotations
-
 import ast
 from collections import defaultdict
 from collections.abc import Callable

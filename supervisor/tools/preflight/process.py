@@ -10,8 +10,6 @@ Always true: after the import, nothing is changed. The one connection is read-on
 Elsewhere: jobs with steps (replay.py); the refusals (disconnecting.py, rehearsal/).
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

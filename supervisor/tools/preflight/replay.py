@@ -6,8 +6,6 @@ It says that it drains, so no function of a step is called, and it ends the run 
 Always true: only the code between the steps runs, with its start hooks and middleware. Error hooks are not called.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace

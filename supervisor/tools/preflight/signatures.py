@@ -7,8 +7,6 @@ Always true: only names are compared, and a declaration that does not say enough
 Elsewhere: the declarations (model/parameters.py).
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any

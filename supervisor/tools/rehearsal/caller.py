@@ -9,8 +9,6 @@ with the next one.
 Elsewhere: the command (cli/trial.py); the dashboard's button (dashboard/trials.py).
 """
 
-from __future__ import annotations
-
 import json
 import os
 import select

@@ -16,8 +16,6 @@ Elsewhere: matching and ordering (journal/journal.py); a run that has caught up 
 the end of a run (ending.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

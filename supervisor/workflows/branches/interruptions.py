@@ -12,8 +12,6 @@ Always true: each interruption ends at most one call. Use this module only on th
 Elsewhere: the events (calls/timeout.py, calls/spawn.py); a halted run (cancellation.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from itertools import count

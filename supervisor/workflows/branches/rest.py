@@ -5,8 +5,6 @@ A busy branch keeps its job on the worker, because it may call a step at any mom
 Elsewhere: what happens when all branches are idle (progress.py, replay.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import Final

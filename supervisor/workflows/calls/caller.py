@@ -7,8 +7,6 @@ coroutine (step.py), which is faster than a driven generator.
 Elsewhere: the calls themselves (steps.py); their scheduling (branches/conductor.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import re

@@ -7,8 +7,6 @@
 Elsewhere: the job's clock (`Journal.now`).
 """
 
-from __future__ import annotations
-
 import time
 from datetime import UTC, datetime
 from typing import Any, Final

@@ -6,8 +6,6 @@ journal event.
 Elsewhere: which call is interrupted (branches/interruptions.py); detecting expiry (branches/waits.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

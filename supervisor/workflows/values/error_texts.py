@@ -6,8 +6,6 @@ whose attributes call `refuse`. The text does not distinguish a cause from a con
 Elsewhere: how the text is produced (model/outcome.py); fully recorded exceptions (values/stored_errors.py).
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from contextlib import suppress

@@ -5,8 +5,6 @@ Always true: using a stand-in either behaves like the original or calls `refuse`
 Elsewhere: which values become stand-ins (stored_values.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar

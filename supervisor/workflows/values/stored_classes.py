@@ -6,8 +6,6 @@ application has imported lazily (lazy_imports.py).
 Elsewhere: classes of errors that are not found (stored_errors.py).
 """
 
-from __future__ import annotations
-
 import inspect
 import sys
 from collections.abc import Iterator, Sequence

@@ -11,8 +11,6 @@ recorded. Nothing is unpickled, and a recorded name alone causes no import.
 Elsewhere: values (stored_values.py); finding classes (stored_classes.py).
 """
 
-from __future__ import annotations
-
 import json
 import re
 import sys

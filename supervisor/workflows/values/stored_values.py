@@ -9,8 +9,6 @@ Decoding runs no application code.
 Elsewhere: errors (stored_errors.py); what stand-ins do (stand_ins.py); classes (stored_classes.py).
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections import OrderedDict

@@ -3,8 +3,6 @@
 Elsewhere: how migrations handle Citus (schema/citus.py).
 """
 
-from __future__ import annotations
-
 from typing import Any, Literal, NamedTuple
 
 from psycopg import AsyncConnection

@@ -9,8 +9,6 @@ outer transaction.
 Elsewhere: the caller (inline/savepoints.py); the statements for the session (db/connections/session_state.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Identifies the database behind a connection string, its search path, and whether its queue is in use."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final, NamedTuple
 

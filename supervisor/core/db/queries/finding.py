@@ -6,8 +6,6 @@ rows by an offset.
 Elsewhere: what matches (functions/079_filter.sql); the callers (control/paging.py, control/filter_choices.py).
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields

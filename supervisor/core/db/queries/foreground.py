@@ -5,8 +5,6 @@ Always true: these statements change only that job and the jobs that it has enqu
 Elsewhere: claiming a job and storing its outcome (testing.py); the caller (inline/foreground.py).
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from supervisor.core.adapters.operation import Operation, Statement, sqlstate

@@ -3,8 +3,6 @@
 Elsewhere: when a compensation is held (features/follow_ups/sql/held.sql).
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from supervisor.core.adapters.operation import Operation

@@ -4,8 +4,6 @@ Elsewhere: what a command does to a job (functions/080_job_commands.sql); findin
 only caller (control/).
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from datetime import datetime

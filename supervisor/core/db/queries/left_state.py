@@ -3,8 +3,6 @@
 Elsewhere: the caller (inline/session_check.py); removing that state (commits.py).
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Generator, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple

@@ -5,8 +5,6 @@ Each call of a lookup function is replaced by a plain query, which finds the sam
 Elsewhere: the lookups (schema/functions/016_lookup.sql); who may call them (schema/rights.py).
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 

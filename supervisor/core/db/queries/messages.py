@@ -3,8 +3,6 @@
 Elsewhere: the SQL functions (workflows/sql/messages_send.sql); receiving them (workflows/queries/steps.py).
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Any, Final, NamedTuple
 

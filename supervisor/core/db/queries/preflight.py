@@ -5,8 +5,6 @@ Always true: they call no function of the schema, and need only the reader's pri
 Elsewhere: the check (supervisor/tools/preflight).
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Operations that send and remove signals on a caller's connection."""
 
-from __future__ import annotations
-
 from supervisor.core.adapters.operation import Operation
 from supervisor.core.db.sending import array, ask
 

@@ -3,8 +3,6 @@
 Always true: payloads and results are decrypted here (runtime/encryption.py).
 """
 
-from __future__ import annotations
-
 import json
 from datetime import datetime
 from typing import Any, NamedTuple

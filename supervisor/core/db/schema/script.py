@@ -16,8 +16,6 @@ continue with tables that Citus must distribute.
 Elsewhere: migrating directly (migrate.py); rights (roles.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

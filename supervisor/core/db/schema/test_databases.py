@@ -5,8 +5,6 @@
 The names contain the process id, so that several test runs can use one server. `close` drops what is left.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import re

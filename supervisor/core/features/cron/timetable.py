@@ -23,8 +23,6 @@ ticks, `after` returns the later one. The work of a search is bounded, however m
 Elsewhere: parsing (cronsim); zones (zoneinfo, tzdata); handlers' schedules (model/cron.py); firing them (parent.py).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta, tzinfo

@@ -3,8 +3,6 @@
 Elsewhere: what the statements do (features/follow_ups/sql/when_dead.sql).
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any, Final

@@ -13,8 +13,6 @@ Always true: the result is a range, or the reason why there is none. The ranges 
 Elsewhere: reading the input (queries.py); the public function (api.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime

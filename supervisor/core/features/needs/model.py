@@ -11,8 +11,6 @@ Always true: resolving a job's dependency names never raises. A job with an unre
 Elsewhere: the exception Unavailable (model/outcome.py); what happens after an outage (sql/circuit_breaker.sql).
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import re

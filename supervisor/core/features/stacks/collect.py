@@ -8,8 +8,6 @@ Always true: this code only reads, and any thread may call it, whether the event
 Elsewhere: its callers (worker.py, `Run.stop`); the fallback if C code holds the GIL (worker_socket.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import Any, Final, Protocol

@@ -6,8 +6,6 @@ Elsewhere: reading stacks (collect.py, worker_socket.py); requesting them (api.p
 (db/schema/functions/058_failures.sql).
 """
 
-from __future__ import annotations
-
 import linecache
 import os
 from collections import Counter

@@ -3,8 +3,6 @@
 Elsewhere: the table (features/stacks/sql/stack_requests.sql).
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Any, NamedTuple
 
