@@ -269,6 +269,8 @@ CASES = [
          "select drop_replaced('{$running}'), predecessor_of($running)",
          "select cancel_job(array[job_id]) from unique_hold where unique_key = 'run'"),
     case("select hold_from_tick($queued, now())"),
+    case("update gated set gate = 1, ordering_key = 'o' where job_id = $gathering",
+         "select is_rejoining($gathering, 'o')"),
     case("select forget_received($gathering), take_back_all($gathering)"),
     case("repeated_steps", id="$dead", step="charge",
          new_keys=False, from_start=False, dependent=None, grows=UNTIL_ANALYZED),

@@ -9,8 +9,9 @@ import pytest
 from supervisor import NewJob, enqueue, enqueue_batch, enqueue_many, handler, send_or_start
 from supervisor.errors import InvalidHandler, UniqueConflict
 from tests.db.shared import shares_db
-from tests.support.gates import look
+from tests.support.gates import bring_notes, look
 from tests.support.queue import Holder, pruning, stored
+from tests.support.waiting import wait_until
 
 pytestmark = shares_db
 
@@ -154,6 +155,49 @@ def test_the_newest_payload_runs_after_the_running_job(db, worker, call, end):
     assert (run.id, json.loads(run.payload)) == (successor.id, {"n": 2})
     assert stored(db, run.id)["unique_key"] == "k"
     assert db.rows("select from supervisor.unique_hold") == []
+
+
+@pytest.mark.parametrize("size", [1, 30])
+@pytest.mark.parametrize("end", ["done", "dead", "cancelled", "snoozed"])
+def test_a_successor_keeps_its_place_in_the_line_of_its_ordering_key(db, worker, size, end):
+    def replace_in_bulk(n):
+        others = [NewJob("a", unique_key=f"a{number}") for number in range(1, size)]
+        job = NewJob("a", {"n": n}, unique_key="k", ordering_key="o")
+        return enqueue_many(worker.conn, [*others, job], on_conflict="replace")[-1]
+
+    first = start(worker, ordering_key="o")
+    before = enqueue(worker.conn, "b", {"n": 1}, ordering_key="o")
+    if end == "cancelled":
+        cancel(db, first.id)
+    successor = replace_in_bulk(2)
+    after = enqueue(worker.conn, "b", {"n": 3}, ordering_key="o")
+    replace_in_bulk(4)
+    assert runs_of_key(worker) == []
+
+    with db.connect(autocommit=False) as other:  # the successor cannot leave its gate yet
+        other.execute("select from supervisor.job where id = %s for update", [successor.id])
+        if end == "done":
+            worker.ack(first)
+        else:
+            worker.settle(first, "interrupted" if end == "cancelled" else end, delay_s=60.0)
+        assert runs_of_key(worker) == []
+    bring_notes(db)
+
+    ran = []
+    while len(ran) < 3:
+        for run in wait_until(lambda: runs_of_key(worker)):
+            ran.append(run.id)
+            worker.ack(run)
+    assert ran == [before.id, successor.id, after.id]
+    assert db.rows("select from supervisor.key_hold") == []
+
+
+def test_a_successor_does_not_hold_up_its_ordering_key_while_it_waits(db, worker):
+    start(worker)
+    replace(worker.conn, 1, ordering_key="o")
+    child = enqueue(worker.conn, "b", {"n": 2}, ordering_key="o")  # the running job may be waiting for this one
+
+    assert next_run(worker).id == child.id
 
 
 @each_way

@@ -97,7 +97,8 @@ select case when g.gate = {parents_gate} and exists (select from lenders) and no
                 where h.ordering_key = g.ordering_key
                   and (h.gate is null or h.gate in ({concurrency_gate}, {rate_gate}) or (h.gate = {dead_gate} and h.ordering_hold))
                 union all
-               select h.job_id from {schema}.key_hold h where h.key = g.ordering_key and h.ordering and h.job_id not in (table lenders)
+               select h.job_id from {schema}.key_hold h
+                where h.key = g.ordering_key and h.ordering and h.ended <> h.job_id and h.job_id not in (table lenders)
                 limit %(some)s)
            when {concurrency_gate} then array(
                select h.job_id from {schema}.gated h

@@ -82,6 +82,7 @@ begin
     if v_must_recheck or v_has_dead_parent or not {schema}.ready_follow_up(p_child) then
         return '{}';
     end if;
+    delete from {schema}.key_hold h where h.job_id = p_child and h.ended = p_child and h.ordering;  -- see wait_for_key
     return ({schema}.advance({parents_gate}, array[p_child], array(select g.ctid from {schema}.gated g where g.job_id = p_child), null)).let_in;
 end
 $fn$;

@@ -74,7 +74,8 @@ language plpgsql stable {pinned_scans} as $fn$
 begin
     return array(select h.job_id from {schema}.key_hold h
                   where h.key = p_key and h.ordering = p_ordering
-                    and case when exists (select from {schema}.job j where j.id = h.job_id offset 0)
+                    and case when p_ordering and h.ended = h.job_id then {schema}.is_rejoining(h.job_id, p_key)
+                             when exists (select from {schema}.job j where j.id = h.job_id offset 0)
                              then p_ordering and {schema}.keeps_turn(h.job_id, h.ended) or not {schema}.lends_key(h.job_id, h.ended) end);
 end
 $fn$;
@@ -88,7 +89,7 @@ declare
     v_order constant text := (select g.ordering_key from {schema}.gated g where g.job_id = p_id and g.gate = {order_gate});
 begin
     if v_order is not null then
-        return array(select h.job_id from {schema}.key_hold h where h.key = v_order and h.ordering
+        return array(select h.job_id from {schema}.key_hold h where h.key = v_order and h.ordering and h.ended <> h.job_id
                      except select unnest({schema}.blocking_holders(v_order, true)));
     end if;
     return array(

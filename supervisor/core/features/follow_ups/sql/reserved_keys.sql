@@ -156,11 +156,30 @@ $fn$;
 -- wait_for_key: as wait_behind, for the holders of the job's unique_key. Internal.
 --
 -- The new links are `joined`, so that they can be told from those that the job's `after` asks for (lent_keys.sql).
+-- The job keeps its place in the line of its ordering_key, by a row of key_hold on its own behalf (is_rejoining).
 create or replace function {schema}.wait_for_key(p_id bigint, p_holders bigint[]) returns boolean
 language plpgsql as $fn$
 begin
     insert into {schema}.job_after (parent, child, failed, joined) select unnest(p_holders), p_id, 'run', true on conflict do nothing;
+    if p_holders <> '{}' then
+        insert into {schema}.key_hold (key, ordering, job_id, ended)
+        select g.ordering_key, true, p_id, p_id from {schema}.gated g where g.job_id = p_id and num_nonnulls(g.ordering_key) = 1
+            on conflict do nothing;
+    end if;
     return {schema}.wait_behind(p_id, p_holders);
+end
+$fn$;
+
+-- is_rejoining: whether a job's wait for its unique_key is over, and it has yet to reach the gate of p_key. Internal.
+--
+-- Only then must that gate wait for it. Any earlier, it could block the jobs that it waits for.
+create or replace function {schema}.is_rejoining(p_id bigint, p_key text) returns boolean
+language plpgsql stable {pinned_joins} as $fn$
+begin
+    return (select g.gate = {parents_gate} and g.ordering_key = p_key from {schema}.gated g where g.job_id = p_id) is true
+       and not exists (select from {schema}.job_after l
+                        where l.child = p_id and l.failed <> 'gather'
+                          and (l.failed <> 'run' or exists (select from {schema}.job j where j.id = l.parent offset 0)));
 end
 $fn$;
 
