@@ -5,7 +5,7 @@ from itertools import pairwise
 
 import pytest
 
-from supervisor import Cancel, Job, cancel_jobs, delete_jobs, enqueue, handler, retry_jobs
+from supervisor import Cancel, Job, Snooze, cancel_jobs, delete_jobs, enqueue, handler, retry_jobs
 from supervisor.schedules import add_schedule, backfill_schedule
 from supervisor.testing import drain
 from tests.features.cron.test_backfill import fire
@@ -72,6 +72,20 @@ def test_a_regular_run_goes_next_and_only_that_run_makes_the_following_one_skip(
     shop.during[1] = lambda: held.extend(fire(db, "s", f"2026-02-{day}Z")[1] for day in (20, 21))
     assert shop.work() == ["done"] * 4
     assert (shop.days, held) == ([1, 20, 2, 3], [0, 1])
+
+
+def test_a_regular_run_does_not_replace_a_run_that_snoozes(db, shop):
+    def fire_and_snooze():
+        fire(db, "s", "2026-02-20Z")
+        raise Snooze(60)
+
+    shop.add()
+    [run] = shop.backfill(1, 1)
+    shop.during[1] = fire_and_snooze
+    shop.work()
+    db.rows("select supervisor.reschedule_job(%s, now())", [[run]])
+    shop.work()
+    assert shop.days == [1, 1, 20]
 
 
 def test_a_finished_run_that_keeps_the_key_delays_no_backfill_and_still_keeps_it(db, shop):

@@ -61,7 +61,8 @@ $fn$;
 -- move_jobs, which has locked them.
 --
 -- A replacement would have overwritten such a job a moment later, and one that snoozes in a loop would block its
--- successor forever. A job stays if it has started steps, has unread messages, or other jobs wait for it.
+-- successor forever. A job stays if it has started steps, has unread messages, or other jobs wait for it. So does a
+-- backfill's run, because its successor is for another time.
 -- Rights   those of its owner.
 create or replace function {schema}.drop_replaced(p_ids bigint[]) returns void
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
@@ -71,7 +72,7 @@ begin
     for r in
         select j.id, h.id as successor from {schema}.job j
          cross join lateral {schema}.key_holder(j.unique_key) h
-         where j.id = any (p_ids) and j.lease is null
+         where j.id = any (p_ids) and j.lease is null and j.headers -> 'backfill' is distinct from 'true'
            and array(select l.child from {schema}.job_after l where l.parent = j.id) = array[h.id]
            and not {durable.has_started_work(j.id)}
            and not exists (select from {schema}.message m where m.job_id = j.id and not m.taken offset 0)
