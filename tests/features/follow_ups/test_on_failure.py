@@ -4,7 +4,7 @@ from itertools import count
 
 import pytest
 
-from supervisor import Cancel, Ended, Job, cancel_jobs, enqueue, handler, list_jobs, workflow
+from supervisor import Cancel, Ended, Job, cancel_jobs, delete_jobs, enqueue, handler, list_jobs, workflow
 from supervisor.errors import InvalidHandler
 from tests.db.shared import shares_db
 from tests.workflows.stage import db, shared_dbs, stage  # noqa: F401
@@ -43,6 +43,15 @@ def test_each_death_has_one_alert_and_a_retry_does_not_wait_for_it(stage, alert)
     assert "bad input" in ended.error
     assert len(list(list_jobs(stage.conn, tags="customer:7"))) == 2
     assert (stage.retry().status, len(alert.told)) == ("dead", 2)
+
+
+def test_a_deletion_by_filter_keeps_an_alert_until_it_is_given_up(stage, alert):
+    stage.start(fail, on_failure=alert, tags=["customer:7"]).go()
+
+    assert delete_jobs(stage.conn, tags="customer:7") == (1, 1)
+    [left] = list_jobs(stage.conn, tags="customer:7")
+    cancel_jobs(stage.conn, left.id)
+    assert delete_jobs(stage.conn, tags="customer:7") == (1, 0)
 
 
 @pytest.mark.parametrize("option", ["ordering_key", "unique_key"])

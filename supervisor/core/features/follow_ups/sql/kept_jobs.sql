@@ -2,8 +2,9 @@
 
 -- needed_by_cleanups: those of these jobs that a deletion by filter must keep.
 --
--- They are the follow-ups that are queued, running or dead, the jobs that these follow, and the child jobs of both at
--- any depth. A follow-up reads the outcomes of those child jobs. A cancelled follow-up has been given up.
+-- They are the follow-ups and alerts that are queued, running or dead, the jobs that those follow-ups follow, and the
+-- child jobs of all these at any depth. A follow-up reads the outcomes of those child jobs. A cancelled one has been
+-- given up.
 -- Locks    none.
 create or replace function {schema}.needed_by_cleanups(p_ids bigint[]) returns setof bigint
 language plpgsql stable security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
@@ -21,7 +22,7 @@ begin
     select distinct a.id from ancestors a
      cross join lateral (select j.headers from {schema}.job j where j.id = a.ancestor
                           union all select d.headers from {schema}.dead_letter d where d.id = a.ancestor offset 0) x
-     cross join lateral (values (case when x.headers ? {follows_header} then a.ancestor end),
+     cross join lateral (values (case when x.headers ?| array[{follows_header}, {alert_of_header}] then a.ancestor end),
                                 (case when x.headers ? {follow_up_header} then {schema}.pending_follow_up(x.headers) end)) f (id)
      where f.id is not null
        and not exists (select from {schema}.dead_letter d where d.id = f.id and d.status = 'cancelled' offset 0);
