@@ -70,6 +70,11 @@ class _StepContexts:
     def __init__(self, app: Flask, kind: str) -> None:
         self._app, self._kind = app, kind
         self.are_used = False
+        self._sessions = getattr(app.extensions.get("sqlalchemy"), "session", None)
+        if self._sessions is not None:
+            from supervisor.sqlalchemy.uncommitted import watch
+
+            watch(self._sessions)
 
     def new(self) -> AbstractContextManager[None]:
         """Return a context whose `g` has the values that the caller's `g` has now."""
@@ -94,8 +99,7 @@ class _StepContexts:
 
     def _session(self) -> Session | None:
         """The `db.session` of the current context, if it has been used."""
-        scoped = getattr(self._app.extensions.get("sqlalchemy"), "session", None)
-        return scoped() if scoped is not None and scoped.registry.has() else None
+        return self._sessions() if self._sessions is not None and self._sessions.registry.has() else None
 
     @contextmanager
     def _refusing_changes_to(self, session: Session | None) -> Iterator[None]:

@@ -1,12 +1,17 @@
 """Finds the writes of a session that would be lost if it were closed now."""
 
-from contextlib import suppress
+from typing import Any, Final
+from weakref import WeakKeyDictionary
 
-from sqlalchemy import inspect, text
-from sqlalchemy.exc import SQLAlchemyError
-from sqlalchemy.orm import Session
+from sqlalchemy import Connection, event, inspect, text
+from sqlalchemy.engine.default import DefaultExecutionContext
+from sqlalchemy.exc import DBAPIError
+from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 
 Changes = dict[tuple[object, str], object]
+
+_connections: Final[WeakKeyDictionary[SessionTransaction, dict[Connection, bool]]] = WeakKeyDictionary()
+"""The connections of each transaction, and whether a statement has changed rows. PostgreSQL is asked instead."""
 
 
 def unflushed_changes(session: Session) -> Changes:
@@ -23,11 +28,41 @@ def has_changed_since(before: Changes, session: Session) -> bool:
     return any(key not in before or before[key] is not value for key, value in unflushed_changes(session).items())
 
 
+def watch(sessions: scoped_session[Any]) -> None:
+    """Note the connections that these *sessions* use from now on, for `has_uncommitted_writes`."""
+    if not event.contains(sessions, "after_begin", _note_connection):
+        event.listen(sessions, "after_begin", _note_connection)
+
+
+def _note_connection(_session: Session, transaction: SessionTransaction, connection: Connection) -> None:
+    if transaction.parent is not None:  # a savepoint
+        return
+    has_written = _connections.setdefault(transaction, {})
+    has_written[connection] = False
+
+    def note_statement(cursor: Any, context: DefaultExecutionContext, **_: Any) -> None:
+        has_written[connection] |= context.is_crud or (cursor.description is None and cursor.rowcount > 0)
+
+    if connection.dialect.name != "postgresql":
+        event.listen(connection, "after_cursor_execute", note_statement, named=True)
+
+
 def has_uncommitted_writes(session: Session) -> bool:
-    """Return whether *session* has unflushed changes, or has written or locked rows in PostgreSQL."""
+    """Return whether a watched *session* has unflushed changes, has written rows, or has locked any in PostgreSQL."""
     if session.new or session.deleted or any(map(session.is_modified, session.dirty)):
         return True
-    with suppress(SQLAlchemyError):  # a transaction that has failed cannot commit, and its error was raised
-        if session.in_transaction() and session.get_bind().dialect.name == "postgresql":
-            return bool(session.scalar(text("select txid_current_if_assigned() is not null")))
-    return False
+    if (transaction := session.get_transaction()) is None or not transaction.is_active:
+        return False
+    has_written = _connections.get(transaction, {})
+    return any(has_written.values()) or any(map(_has_transaction_id, has_written))
+
+
+def _has_transaction_id(connection: Connection) -> bool:
+    if connection.dialect.name != "postgresql" or connection.invalidated:
+        return False
+    try:
+        return bool(connection.scalar(text("select txid_current_if_assigned() is not null")))
+    except DBAPIError as error:
+        if error.connection_invalidated:
+            raise
+        return False  # a transaction that has failed cannot commit, and its error was raised

@@ -100,16 +100,20 @@ def test_a_test_can_provide_its_application_and_a_second_call_replaces_the_first
         ("read", None),
     ],
 )
-def test_a_write_that_a_teardown_would_discard_makes_the_job_dead(stage, db, app, write, said):
+@pytest.mark.parametrize("bind", [None, "postgresql", "sqlite"])
+def test_a_write_that_a_teardown_would_discard_makes_the_job_dead(stage, db, app, tmp_path, write, said, bind):
     app.config["SQLALCHEMY_DATABASE_URI"] = url(db, "psycopg")
+    app.config["SQLALCHEMY_BINDS"] = {"postgresql": url(db, "psycopg"), "sqlite": f"sqlite:///{tmp_path}/notes"}
     orm = SQLAlchemy(app)
 
     class Note(orm.Model):
+        __bind_key__ = bind
         __tablename__ = f"note_{write}"
         id = orm.Column(orm.Integer, primary_key=True)
         text = orm.Column(orm.Text)
 
-    db.execute(f"create table note_{write} as select 1 as id, '' as text")
+    with app.app_context(), orm.engines[bind].begin() as conn:
+        conn.execute(text(f"create table note_{write} as select 1 as id, '' as text"))
     use_app(app)
 
     def step() -> None:
@@ -118,7 +122,7 @@ def test_a_write_that_a_teardown_would_discard_makes_the_job_dead(stage, db, app
         {
             "flushed": orm.session.flush,
             "committed": orm.session.commit,
-            "sql": lambda: orm.session.execute(text("delete from note_sql")),
+            "sql": lambda: orm.session.execute(text("delete from note_sql"), bind_arguments={"mapper": Note}),
             "inherited": lambda: setattr(g.note, "text", "changed"),
         }.get(write, lambda: write == "read" and orm.session.get(Note, 1))()
 
@@ -130,6 +134,6 @@ def test_a_write_that_a_teardown_would_discard_makes_the_job_dead(stage, db, app
 
     stage.play(flow)
     with app.app_context():
-        orm.engine.dispose()
-    db.execute(f"drop table note_{write}")
+        orm.engines[bind].dispose()
+    db.execute(f"drop table if exists note_{write}")
     assert stage.status == "done" if said is None else said in stage.error("step")
