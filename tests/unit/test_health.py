@@ -2,16 +2,19 @@
 
 import asyncio
 import contextlib
+import errno
 import http.client
 import json
 import socket
 import threading
 import time
 from collections.abc import Iterator
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from supervisor.core.runtime import health_server
 from supervisor.core.runtime.health_server import MAX_CONNECTIONS, STALE_S, HealthServer
 from supervisor.errors import SettingsInvalid
 from supervisor.service.parent.health import Degraded, HealthState, ServiceState
@@ -146,6 +149,21 @@ def test_a_slow_page_delays_no_probe_and_is_made_once_for_all_who_wait(served: S
         assert answer.startswith(b"HTTP/1.1 200")
         client.close()
     assert served.rendered == 1
+
+
+def test_the_server_pauses_while_no_descriptor_is_free(served: Served, monkeypatch) -> None:
+    accept, events = socket.socket.accept, []
+
+    def fail_twice(listener):
+        events.append("accept")
+        if events.count("accept") <= 2:
+            raise OSError(errno.EMFILE, "Too many open files")
+        return accept(listener)
+
+    monkeypatch.setattr(socket.socket, "accept", fail_twice)
+    monkeypatch.setattr(health_server, "time", SimpleNamespace(sleep=lambda _: events.append("pause")))
+    assert served.get("/livez")[0] == 200
+    assert events == ["accept", "pause", "accept", "pause", "accept"]
 
 
 def test_clients_that_never_finish_asking_cannot_keep_probes_out(served: Served) -> None:

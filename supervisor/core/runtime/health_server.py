@@ -20,6 +20,7 @@ import errno
 import json
 import socket
 import threading
+import time
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
@@ -33,6 +34,7 @@ STALE_S: Final = 10.0  # a main loop that has not run for so long is stuck
 CLIENT_TIMEOUT_S: Final = 10.0
 MAX_CONNECTIONS: Final = 64
 METRICS_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
+_NO_DESCRIPTOR_PAUSE_S: Final = 0.2
 
 
 class Health(Protocol):
@@ -96,6 +98,15 @@ class HealthServer(ThreadingTCPServer):  # HTTPServer would look up the machine'
                 self._page = self._renderer.submit(self._render)
             page = self._page
         return page.result(CLIENT_TIMEOUT_S)
+
+    def get_request(self) -> tuple[socket.socket, Any]:
+        """Accept a client. Without a free descriptor, pause: the library would try again at once."""
+        try:
+            return self.socket.accept()
+        except OSError as error:
+            if error.errno in (errno.EMFILE, errno.ENFILE):
+                time.sleep(_NO_DESCRIPTOR_PAUSE_S)
+            raise
 
     def process_request(self, request: Any, client_address: Any) -> None:
         """Start the thread of a new client, at the cost of the oldest one if there are too many."""
