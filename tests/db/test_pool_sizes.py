@@ -59,6 +59,12 @@ def test_pools_grow_above_a_quarter_of_free_connections_and_shrink_below_a_tenth
     assert share_of([ConnectionLimit(100, 35, 4), ConnectionLimit(20, 11, 4)]) == 1
 
 
+def test_slots_leave_at_most_thirty_connections_of_a_large_server_free() -> None:
+    assert share_of([ConnectionLimit(500, 380, 3)]) == 0
+    assert share_of([ConnectionLimit(500, 380, 3)], are_needed=True) == 30
+    assert share_of([ConnectionLimit(100, 35, 4)], are_needed=True) == 10
+
+
 @both_pools
 async def test_a_pool_grows_to_the_concurrency_and_shrinks_when_idle(
     db: Database, in_thread: bool, monkeypatch: pytest.MonkeyPatch

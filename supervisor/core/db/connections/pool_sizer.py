@@ -66,14 +66,18 @@ class ConnectionLimit(NamedTuple):
     """Whether it was read through one of SUPERVISOR_DIRECT_HOSTS that is not the server itself."""
 
 
-def share_of(limits: Sequence[ConnectionLimit]) -> float:
-    """How many more connections one worker may open under all *limits*. Negative if it should close some."""
+def share_of(limits: Sequence[ConnectionLimit], *, are_needed: bool = False) -> float:
+    """How many more connections one worker may open under all *limits*. Negative if it should close some.
+
+    A part of each limit stays free. If the connections *are_needed* to run jobs at all, it is small on a large server.
+    """
 
     def share_under(limit: ConnectionLimit) -> float:
         free = limit.allowed - limit.used
-        if free < _SHRINK_BELOW_FREE_SHARE * limit.allowed:
-            return (free - _SHRINK_BELOW_FREE_SHARE * limit.allowed) / max(1, limit.workers)
-        return max(0.0, free - _GROW_ABOVE_FREE_SHARE * limit.allowed) / max(1, limit.workers)
+        size = min(limit.allowed, _MAX_RESERVE / _GROW_ABOVE_FREE_SHARE) if are_needed else limit.allowed
+        if free < _SHRINK_BELOW_FREE_SHARE * size:
+            return (free - _SHRINK_BELOW_FREE_SHARE * size) / max(1, limit.workers)
+        return max(0.0, free - _GROW_ABOVE_FREE_SHARE * size) / max(1, limit.workers)
 
     return min(map(share_under, limits))
 

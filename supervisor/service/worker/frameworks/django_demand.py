@@ -121,7 +121,8 @@ class ConnectionGuard:
             slots = min(slots, self._slots)
         else:
             if demand.databases and not limits[0].is_pooled:
-                allowed = slots_for_server(demand.databases, django_threads.open_count() + share_of(limits))
+                connections = django_threads.open_count() + share_of(limits, are_needed=True)
+                allowed = slots_for_server(demand.databases, connections)
                 if allowed < slots:
                     slots, reason = allowed, "the server has too few free connections"
         if slots < self._slots:
