@@ -34,6 +34,8 @@ def test_the_next_job_commits_its_writes_and_a_warning_names_the_cause(db, start
 
     assert db.rows("select note, count(*) from effects group by 1") == [("written", len(WAYS))]
     assert [warning["job_id"] for warning in running.events("job.left_autocommit")] == ids[::2]
+    if kind in ("a.to_thread", "a.step"):  # its next call would not notice that the transaction is gone
+        assert db.statuses() == {"dead": len(WAYS), "done": len(WAYS)}
 
 
 def test_a_job_that_runs_beside_one_that_leaves_a_transaction_keeps_its_writes(db, start, tmp_path):

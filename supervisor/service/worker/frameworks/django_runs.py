@@ -143,7 +143,7 @@ def prepare_error_hooks() -> None:
             scope.thread = scope.caches = None
 
 
-def _end_scope() -> Future[None] | None:
+def _end_scope() -> Future[bool] | None:
     """Give back what the current run has borrowed. Return the cleanup of its thread, if that closes connections."""
     if (scope := _scope.get()) is None:
         return None
@@ -191,9 +191,15 @@ class SharedThreadCall(partial[Any]):
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
         django_threads.begin(self._run)
         try:
-            return super().__call__(*args, **kwargs)
+            result = super().__call__(*args, **kwargs)
         finally:
-            django_threads.end(self._run)
+            has_rolled_back = django_threads.end(self._run)
+        if has_rolled_back:  # or the run would continue as if its writes still counted
+            raise RuntimeError(
+                "a call in a thread has left Django's connection in a transaction, which was rolled back. "
+                "Put the whole transaction into one synchronous function"
+            )
+        return result
 
 
 def adopt_thread(run: Run) -> None:

@@ -106,23 +106,29 @@ def _check_pools() -> None:
         _pool_by_idle_connection.pop(connection, None)
 
 
-def end(run: Run | None) -> None:
-    """Clean up what *run* has left in the calling thread."""
-    thread = this_thread()
+def end(run: Run | None) -> bool:
+    """Clean up what *run* has left in the calling thread. Return whether that was a transaction."""
+    thread, has_rolled_back = this_thread(), False
     with thread.lock:
         thread.run = None
     for wrapper in thread.open() if thread.wrappers else ():
         try:
-            _release(wrapper, run)
+            has_rolled_back |= (is_open := _is_in_transaction(wrapper))
+            _release(wrapper, run, is_in_transaction=is_open)
         except Exception as error:  # a driver or a Django backend failed, and the job has its outcome already
             warn_not_closed(error)
+    return has_rolled_back
 
 
-def _release(wrapper: Any, run: Run | None) -> None:
+def _is_in_transaction(wrapper: Any) -> bool:
+    can_begin = wrapper.vendor == "postgresql" and wrapper.settings_dict["AUTOCOMMIT"]
+    return wrapper.in_atomic_block or (can_begin and _status(wrapper.connection) in _IN_TRANSACTION)
+
+
+def _release(wrapper: Any, run: Run | None, *, is_in_transaction: bool) -> None:
     driver, settings = wrapper.connection, wrapper.settings_dict
     is_postgresql = wrapper.vendor == "postgresql" and not driver.closed
-    has_begun = is_postgresql and settings["AUTOCOMMIT"] and driver.info.transaction_status in _IN_TRANSACTION
-    if has_begun or wrapper.in_atomic_block:
+    if is_in_transaction:
         _warn_left(run, wrapper.alias)
         for block in wrapper.atomic_blocks[::-1]:  # Django never reopens a connection that was closed inside a block
             block.__exit__(RuntimeError, RuntimeError("the job has ended"), None)
