@@ -298,7 +298,7 @@ def declare(task: interface.Task[..., Any]) -> Handler[Any]:
         run
     )
     task_handler.written = task.func
-    task_handler.keep_payload = True  # its result has its arguments, and the random part of its id
+    task_handler.keeps_arguments = True  # its result has its arguments, and the random part of its id
     if task_handler.steps is None:  # `run` takes the Job, but gives it only to a task that asks for it
         task_handler.expects_steps = task.takes_context
     return task_handler

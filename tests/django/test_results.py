@@ -126,6 +126,23 @@ def test_a_worker_keeps_the_arguments_and_the_id_of_a_successful_task(site, db, 
     assert (read.id, read.status, read.args) == (result.id, Status.SUCCESSFUL, [5])
 
 
+@declare_task(takes_context=True)
+def log_in(context, user):
+    context.job.step("token", lambda: "s3cret")
+
+
+@pytest.mark.parametrize("keep_payload", [False, True])
+def test_the_results_of_its_steps_are_kept_only_with_the_setting(site, db, service, keep_payload):
+    result = log_in.enqueue("ann")
+
+    env = {"DJANGO_SETTINGS_MODULE": "tests.support.project.settings"}
+    service(handlers=__name__, processes=1, env=env, keep_payload=keep_payload)
+    wait_done(db, 1)
+
+    assert log_in.get_result(result.id).args == ["ann"]
+    assert ("s3cret" in db.value("select steps::text from supervisor.history")) == keep_payload
+
+
 def test_an_id_cannot_be_derived_from_another(django_conn):
     first, second = add.enqueue(1), add.enqueue(2)
     number, secret = job_id_of(first.id), second.id.partition("-")[2]

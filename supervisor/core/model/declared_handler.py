@@ -116,8 +116,8 @@ class Handler(BoundHandler[P]):
         expects_steps: Whether the declaration indicates that the function may run steps.
         task_rules: The rules that workers apply to a Celery task, or `None` for other handlers.
         is_workflow: Whether it was declared with `@workflow`.
-        keep_payload: The value that was passed to `@workflow`, `True` for a Django task, or `None` to use the
-            supervisor's setting.
+        keep_payload: The value that was passed to `@workflow`, or `None` to use the supervisor's setting.
+        keeps_arguments: Whether the history keeps the payload even without that setting, as for a Django task.
         pass_on_priority: Whether child jobs and the compensation get the priority of the workflow's job.
         compensations: The functions in `compensate`, by step name.
         aliases, queue, priority, max_attempts, max_crashes, unique_key, version, steps, main_thread: The values
@@ -171,6 +171,7 @@ class Handler(BoundHandler[P]):
     is_workflow = False
     pass_on_priority = False
     keep_payload: bool | None = None
+    keeps_arguments: bool = False
     compensations: Mapping[str, Compensation] = {}
     _is_saga = False
     _compensate_after_s: float | None = None

@@ -283,9 +283,12 @@ class Run:
         return (rules := self.task_rules) is not None and rules.at_most_once and bool(self.started)
 
     def keep_level(self, usual: int) -> int:
-        """How much the history keeps of the job: 0 nothing, 1 its row, 2 also its payload and step results."""
-        keep_payload = None if self.handler is None else self.handler.keep_payload
-        return usual if keep_payload is None or not usual else 1 + keep_payload
+        """What the history keeps of the job: 0 nothing, 1 its row, 2 everything, 3 all but its step results."""
+        if self.handler is None or not usual:
+            return usual
+        if self.handler.keep_payload is not None:
+            return 1 + self.handler.keep_payload
+        return 3 if usual == 1 and self.handler.keeps_arguments else usual
 
     def ack(self) -> Ack:
         """The acknowledgement of this run, for the database."""
@@ -345,7 +348,7 @@ class Run:
         if (handler is not None and handler.returns is None and self.job.headers == "{}") or self.returns is None:
             # The first condition is a fast path. Only the worker knows `keep_payload`, hence `done_with_result()`.
             self.is_value_discarded = value is not None and not (self.finished and handler and _promises_value(handler))
-            if handler is not None and handler.keep_payload is not None:
+            if handler is not None and (handler.keep_payload is not None or handler.keeps_arguments):
                 return Outcome.done_with_result()
             return Outcome.done_with_discarded_value() if self.is_value_discarded else _SUCCESS
         if self.finished and not (self.must_store_result and self._is_gathered):

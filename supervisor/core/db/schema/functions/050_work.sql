@@ -45,7 +45,8 @@ $fn$;
 --          p_ids, p_claims, p_took: parallel arrays of job ids, tokens and run times in seconds. The ids must be unique
 --          and ascending, because tokens are found by binary search (a linear one would dominate for hundreds of ids).
 --          p_tids: the ctid of each acknowledged row, as its claim returned it; null: unknown.
---          p_keep: what history keeps of a finished job: 0 nothing, 1 its row without the payload, 2 everything.
+--          p_keep: what history keeps of a finished job: 0 nothing, 1 its row without the payload, 2 everything,
+--          3 everything but the results of its steps.
 --          p_queues, p_priorities, p_mark_at, p_mark_id: the lanes to claim from, best first, each with its mark.
 --          p_limit: the most jobs to claim, or 0. p_foreign: the foreign kinds, which claims and marks skip; may be
 --          '{}'.

@@ -187,7 +187,7 @@ exists (select from {schema}.paused_kind k where k.kind = $kind offset 0)
 --
 -- Params   gone: the rows that this statement has deleted from job. job: one of them. ids: an array with all their ids.
 case when $job.gated then
-     (select {schema}.take_steps(array_agg(x.id), $ids, $keep > 1) from $gone x where x.gated)[array_position($ids, $job.id)] end
+     (select {schema}.take_steps(array_agg(x.id), $ids, $keep = 2) from $gone x where x.gated)[array_position($ids, $job.id)] end
 
 
 -- done(ids, gated, started, now, admit, admitted): jobs have succeeded, and their rows are already deleted.
