@@ -419,7 +419,7 @@ create table key_bound (
     primary key (gate, key, made_by, id)
 );
 
--- A row is a key of an ended job, held by its follow-up or by a job that it gathered.
+-- A row is a key of an ended job, held by its follow-up or by a job that it gathered; or the place of a job that waits for its unique key.
 create table key_hold (
     key      text not null,
     ordering boolean not null,

@@ -143,9 +143,8 @@ def enqueue_many(
     **Large calls.** The jobs are sent in statements of up to 5,000 jobs or 512 KiB, so the server's memory does not
     grow with the call. If several statements are needed, they run in one savepoint, or in their own transaction if
     none is open. On a plain psycopg connection, more than 2,000 jobs without keys, prerequisite jobs or tags are sent
-    with `COPY`, provided that the role may insert into the table directly and the caller is not a job. If the jobs
-    have both unique keys and fair keys, one last statement orders all of them, and your `statement_timeout` must allow
-    for it.
+    with `COPY`, provided that the role may insert into the tables directly. If the jobs have both unique keys and fair
+    keys, one last statement orders all of them, and your `statement_timeout` must allow for it.
 
     **Unique keys.** Keys are locked in a fixed order, so concurrent calls do not deadlock. They are locked one at a
     time if a job is replaced, if `unique_states` omits `queued` or `running`, or under REPEATABLE READ or SERIALIZABLE.

@@ -64,7 +64,7 @@ DEPENDENT_WORK_ERROR: Final = (
 )
 """The error of a workflow that waits for this choice. Python and SQL both fill it in."""
 BEGUN_BY_RELEASE_HEADER: Final = "supervisor-begun-by"
-"""Marks a job whose steps were begun by release 0.2.0. It keeps that release's step keys and behaviour."""
+"""Marks a job whose steps were begun by release 0.2.0. Only a supervisor of 0.10.0 reads it."""
 COMPENSATION_SUFFIX: Final = ".compensate"
 """The kind of a compensation job is that of its workflow, followed by this."""
 HANDLER_MARK: Final = "h"
