@@ -75,8 +75,10 @@ def test_another_encoding_is_refused_with_the_remedy(tmp_path, encoding):
         ("A=${HOME:?hush}", "only shells"),
         (r'A="hush\ass"', "single quotes"),
         ("A=hush$HOME", "single quotes"),
-        (r'A="hush\$"', "single quotes"),
         (r'A="C:\new\hush"', "single quotes"),
+        (r'A=".\reports\hush"', "single quotes"),
+        (r'A="hush\tom"', "single quotes"),
+        (r'A="hush\$"', "single quotes and remove the backslash"),
     ],
 )
 def test_an_unclear_line_is_refused_if_it_is_a_setting_and_skipped_otherwise(tmp_path, line, words):

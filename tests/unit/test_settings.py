@@ -143,6 +143,7 @@ def test_the_variables_that_the_service_sets_itself_are_not_reported() -> None:
 def test_misspelt_variables_are_reported_and_unrelated_ones_are_not() -> None:
     lines = unknown_variables({"SUPERVISOR_CONCURENCY": "4", "SUPERVISOR_PORT": "tcp://1.2.3.4:1", "PATH": "/bin"})
     assert lines == ["SUPERVISOR_CONCURENCY is not a setting and has no effect: did you mean SUPERVISOR_CONCURRENCY?"]
+    assert "did you mean" not in unknown_variables({"SUPERVISOR_REPLAY": "strict"})[0]
 
 
 def test_queues() -> None:

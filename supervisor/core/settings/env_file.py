@@ -24,7 +24,8 @@ from supervisor.errors import SettingsInvalid
 # A line of ours or of libpq's. An unclosed quote can make it a part of another line's value.
 _SETTING: Final = re.compile(r"^(?![ \t]*[#;])[^=\n]*(?:(?i:SUPERVISOR_)|\bPG[A-Z]+\b)", re.MULTILINE)
 _NAME: Final = re.compile(r"[A-Za-z_][\w.-]*", re.ASCII)
-_UNCLEAR_ESCAPE: Final = re.compile(r"\\\$|[\a\b\f\v]|^[A-Za-z]:.*[\n\r\t]")  # as in "pa\$", "p\ass" and "C:\new"
+# As in "p\ass", "C:\new", ".\reports" and "CORP\tom".
+_UNCLEAR_ESCAPE: Final = re.compile(r"[\a\b\f\v]|^[A-Za-z]:.*[\n\r\t]|\r(?!\n)|^[\w.]+\t[a-z]")
 _QUOTING_HINT: Final = "put the value in single quotes if it is meant as it stands"
 
 
@@ -71,7 +72,9 @@ def _variable(binding: Binding, scope: Mapping[str, str]) -> dict[str, str]:
         return {name: re.split(r"(?<!\\)'|(?<=\\\\)'", written)[1].replace("\\'", "'")}
     if written.startswith(("\u201c", "\u201e", "\u2018")):
         raise ValueError(f"{name} has typographic quotes: write plain ones")
-    if _UNCLEAR_ESCAPE.search(value):
+    if "\\$" in value:
+        raise ValueError(f"{name} has \\$: for a plain $, use single quotes and remove the backslash")
+    if "\\" in written and _UNCLEAR_ESCAPE.search(value):
         raise ValueError(f"{name} has a backslash that tools read in different ways: {_QUOTING_HINT}")
     if scope.keys() & re.findall(r"(?<!\$)\$([A-Za-z_]\w+)", value):  # shells and Compose replace it, Docker does not
         raise ValueError(f"{name} has a $ before the name of a variable: write ${{NAME}}, or {_QUOTING_HINT}")

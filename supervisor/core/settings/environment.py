@@ -97,7 +97,11 @@ def unknown_variable_warnings(environ: Mapping[str, str], fields: Collection[str
         if _INTERNAL_VARIABLES.fullmatch(name):
             continue
         if normalized_name.startswith(PREFIX):
-            close_matches = difflib.get_close_matches(normalized_name, known_names, n=1, cutoff=0.75)
+            endings = [known.removeprefix(PREFIX) for known in known_names]  # the prefix makes all names look alike
+            close_matches = [
+                PREFIX + ending
+                for ending in difflib.get_close_matches(normalized_name.removeprefix(PREFIX), endings, n=1)
+            ]
         elif "SUPERV" in normalized_name:  # the prefix itself is misspelt
             close_matches = difflib.get_close_matches(normalized_name, known_names, n=1, cutoff=0.9)
             if not close_matches:
