@@ -6,7 +6,7 @@ from contextlib import suppress
 import psycopg
 import pytest
 
-from supervisor import Cancel, Job, cancel_jobs, delete_jobs, enqueue, handler, send
+from supervisor import Cancel, Job, cancel_jobs, delete_jobs, enqueue, handler, send, signal
 from supervisor.core.db.queries import messages as messages_sql
 from supervisor.core.model.steps import MAX_MESSAGES
 from supervisor.core.runtime import encryption
@@ -16,6 +16,11 @@ from tests.support.queue import pruning
 from tests.workflows.stage import DAY, db, key, shared_dbs, stage
 
 __all__ = ["db", "key", "shared_dbs", "stage"]
+
+ENTRIES_READ = """
+select (select value from supervisor.result where job_id = %s), sum(pg_stat_get_xact_tuples_returned(indexrelid))::int
+  from pg_index where indrelid in ('supervisor.message'::regclass, 'supervisor.step'::regclass)
+"""
 
 
 def post(stage, *messages):
@@ -299,6 +304,72 @@ def test_a_message_counts_when_it_is_committed_even_after_a_later_one(db):
         assert [one.event for one in drain(conn)] == ["waiting"]
     drain(conn)
     assert job.result(conn, timeout=0) == ["quick", "slow"]
+
+
+def test_a_transaction_that_commits_among_earlier_messages_keeps_its_order(db):
+    @handler("messages.overlap", result_for=DAY)
+    async def run(job: Job) -> list[str]:
+        got = [await job.receive("t")]
+        await job.wait_for("committed")
+        return got + [await job.receive("t") for _ in range(5)]
+
+    conn = db.connect()
+    job = run.enqueue(conn)
+    with db.connect(autocommit=False) as slow:
+        for sender, value in (slow, "a"), (conn, "1"), (slow, "b"), (conn, "2"), (conn, "3"):
+            send(sender, job, "t", value)
+        drain(conn)
+    send(conn, job, "t", "c")
+    signal(conn, "committed")
+    drain(conn)
+    assert job.result(conn, timeout=0) == ["1", "2", "3", "a", "b", "c"]
+
+
+def test_a_discarded_message_is_not_received(stage):
+    async def run(job: Job) -> list[str]:
+        first = await job.receive("t")
+        await job.wait_for("go")
+        return [first, await job.receive("t"), await job.receive("t")]
+
+    post(stage.start(run), "t a", "t b", "t c", "t d").go()
+    stage.conn.execute(
+        """select supervisor.discard_message(job_id, id) from supervisor.message where value::text = '"b"'"""
+    )
+    stage.signal("go")
+    assert stage.go().result == ["a", "c", "d"]
+
+
+def test_a_returned_message_comes_before_the_waiting_ones(stage):
+    """A compensation can remove an earlier step, and keep the latest one."""
+
+    async def run(job: Job) -> None:
+        for _ in range(2):
+            await job.receive("t")
+        await job.wait_for("go")
+
+    conn = post(stage.start(run), "t a", "t b", "t c").go().conn
+    conn.execute("select supervisor.leave_steps(job_id, array[min(place)], null) from supervisor.step group by job_id")
+    conn.execute("update supervisor.step set name = 't', number = 3, kind = 'message' where kind = 'signal'")
+    conn.execute("select supervisor.offer_messages(array[%s::bigint], '{t}', '{3}')", [stage.id])
+    assert conn.execute("select value from supervisor.message where step = 3").fetchall() == [("a",)]
+
+
+def test_a_message_costs_the_same_after_many_others_whose_dead_rows_are_kept(db):
+    @handler("messages.many", result_for=DAY)
+    async def run(job: Job, count: int) -> list[int]:
+        return [await job.receive("t") for _ in range(count)]
+
+    def entries_read(count):
+        with db.connect(autocommit=False) as conn:  # a transaction keeps its dead rows, as an old snapshot does
+            job = run.enqueue(conn, count)
+            for number in range(count):
+                send(conn, job, "t", number)
+            drain(conn)
+            [(result, entries)] = conn.execute(ENTRIES_READ, [job.id])
+        assert result == [*range(count)]
+        return entries
+
+    assert entries_read(300) <= 13 * entries_read(30)
 
 
 def test_a_job_that_cannot_receive_refuses_and_the_transaction_goes_on(stage):

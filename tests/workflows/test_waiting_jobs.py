@@ -291,3 +291,14 @@ def test_the_command_says_what_becomes_of_each_wait(db, holder, tmp_path):
     said = Cli(tmp_path, SUPERVISOR_DATABASE_URL=db.conninfo)("jobs", "reschedule", *map(str, jobs)).out.splitlines()
     endings = ("its sleep ends then", "still waits for its signal", "still waits for an unavailable dependency")
     assert [line.endswith(ending) for line, ending in zip(said, endings, strict=True)] == [True] * 3
+
+
+def test_a_wait_that_is_no_longer_listed_does_not_wake_the_suspended_job(db, holder):
+    held = running(db, holder)
+    wait(holder, held, "dropped")
+    signal(holder.conn, "over")
+    assert [ends for ends, _ in waits(holder, held, [("over", "signal", None), ("open", "signal", None)])] == [
+        "done",
+        None,
+    ]
+    assert db.rows("select name from supervisor.step where state = 'woken'") == [("dropped",)]

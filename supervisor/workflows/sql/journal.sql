@@ -88,7 +88,7 @@ begin
         end if;
     elsif p_step.kind = 'message' then
         select m.step, case when m.step = p_step.number then m.value end, m.sent_at into v_offered_to, value, at
-          from {schema}.message m where m.job_id = p_step.job_id and m.topic = p_step.name and not m.taken and m.step is not null;
+          from {schema}.offer_of(p_step.job_id, p_step.name) m;
         if v_offered_to <> p_step.number and at <= coalesce(p_step.until, 'infinity') then
             return;
         end if;
@@ -180,7 +180,8 @@ $fn$;
 -- Params   p_ids, p_claims: the runs, one per job. The other arrays are parallel, with one entry per wait. kinds:
 --          sleep, signal, jobs or message. untils or fors_s: the timeout, or both null for none. The timeout is used
 --          only when a wait begins, or begins again after it failed.
--- Others   Waiting steps that are not listed no longer wake their job.
+-- Others   Waiting steps that are not listed no longer wake their job. Finding them reads all its steps, so that is left
+--          to a later call if all listed waits are over: the run cannot suspend in those.
 -- Returns  for each wait: its job, its array position, and ends, value, ago_s and left_s as in read_journals. Each run
 --          that still holds its job also gets a row with position 0; other runs get no rows. If a signal or the child
 --          jobs have arrived, left_s is negative and gives the arrival time. The call is idempotent.
@@ -196,10 +197,6 @@ declare
     v_held constant bigint[] := array(select p_ids[i] from unnest({schema}.lock_runs(p_session, p_ids, p_claims, '{}')) as i);
 begin
     return query select unnest(v_held), 0, null::text, null::text, null::float8, null::float8;
-    update {schema}.step s set state = 'woken'
-     where s.job_id = any (v_held) and s.state || '' = 'waiting'
-       and (s.job_id, s.name, s.number) not in (
-           select w.job, w.name collate "C", w.number from unnest(p_jobs, p_names, p_numbers) as w (job, name, number));
     insert into {schema}.step as s (job_id, name, number, place, kind, state, began_at, until, signal, origin, identity, item)
     select w.job, w.name, w.number, w.place, w.kind, 'waiting', v_now,
            case when w.until is not null or w.for_s is not null
@@ -221,13 +218,21 @@ begin
           where w.kind = 'message' and w.job = any (v_held);
     end if;
     return query
-    select w.job, w.nth::integer, e.state, e.value::text, extract(epoch from v_now - e.at)::float8,
-           extract(epoch from coalesce(case when e.state = 'done' then {schema}.arrived_at(s.step) end, s.until) - v_now)::float8
-      from unnest(p_jobs, p_names, p_numbers) with ordinality as w (job, name, number, nth)
-     cross join lateral (select x as step, x.until from {schema}.step x
-                          where x.job_id = w.job and x.name = w.name collate "C" and x.number = w.number offset 0) s
-     cross join lateral {schema}.wait_end(s.step, v_now) e
-     where w.job = any (v_held);
+    with answers as materialized (
+        select w.job, w.nth::integer, e.state, e.value::text, extract(epoch from v_now - e.at)::float8,
+               extract(epoch from coalesce(case when e.state = 'done' then {schema}.arrived_at(s.step) end, s.until) - v_now)::float8
+          from unnest(p_jobs, p_names, p_numbers) with ordinality as w (job, name, number, nth)
+         cross join lateral (select x as step, x.until from {schema}.step x
+                              where x.job_id = w.job and x.name = w.name collate "C" and x.number = w.number offset 0) s
+         cross join lateral {schema}.wait_end(s.step, v_now) e
+         where w.job = any (v_held)),
+    others as (
+        update {schema}.step s set state = 'woken'
+         where s.job_id = any (array(select unnest(v_held) except select a.job from answers a group by a.job having every(a.state is not null)))
+           and s.state || '' = 'waiting'
+           and (s.job_id, s.name, s.number) not in (
+               select w.job, w.name collate "C", w.number from unnest(p_jobs, p_names, p_numbers) as w (job, name, number)))
+    select * from answers;
 end
 $fn$;
 

@@ -5,9 +5,12 @@
 --               '--the step is cancelled----'
 --
 -- What must hold   The step's row decides whether a message was received, so receipt commits atomically with the step.
---                  settle_offers copies that decision to the message before the next offer, and before steps are
+--                  That decision is copied to the message before the next offer of its topic, and before steps are
 --                  deleted.
 --                  Only a topic's first waiting message is offered, so a message that is returned is still the first.
+--                  An old snapshot keeps received messages ahead of the waiting ones in the index. So one scan lists
+--                  many (message.next_ids), and a message that commits after that scan comes after them. A lower bound
+--                  for the ids would skip such a message.
 --                  A sender locks nothing. It adds a timer, which wakes the job (signals_and_waking.sql).
 -- Rights           those of the caller, unless a function says otherwise.
 
@@ -36,29 +39,47 @@ begin
 end
 $fn$;
 
+-- offer_of: the message of a topic that is offered to a step, if there is one. Internal; inlined.
+--
+-- Index    message_latest_offer, backwards, because the dead entries are those of earlier steps.
+create or replace function {schema}.offer_of(p_job bigint, p_topic text) returns setof {schema}.message
+language sql stable as $fn$
+    select m.* from {schema}.message m
+     where m.job_id = p_job and m.topic = p_topic collate "C" and not m.taken and m.step is not null
+     order by m.step desc limit 1
+$fn$;
+
 -- offer_messages: offer each topic's first message to the first wait that had not timed out when it was sent. Internal;
 -- called by await_steps.
 --
 -- Params   parallel arrays, with one entry per wait.
--- Index    step_pkey, message_waiting.
+-- Index    step_pkey, message_pkey, message_waiting.
 create or replace function {schema}.offer_messages(p_jobs bigint[], p_names text[], p_numbers integer[]) returns void
 language plpgsql {pinned_joins} as $fn$
 declare
-    r record;
+    r     record;
+    v_ids bigint[];
 begin
-    perform {schema}.settle_offers(p_jobs);
     for r in
-        select distinct on (w.job, s.name) w.job, s.number, first.id
-          from unnest(p_jobs, p_names, p_numbers) as w (job, name, number)
-         cross join lateral (select x.name, x.number, x.kind, x.until, x.place from {schema}.step x
-                              where x.job_id = w.job and x.name = w.name collate "C" and x.number = w.number offset 0) s
-         cross join lateral (select x.id, x.sent_at from {schema}.message x
-                              where x.job_id = w.job and x.topic = s.name and not x.taken
-                              order by x.topic, x.id limit 1) first
-         where s.kind = 'message' and first.sent_at <= coalesce(s.until, 'infinity')
-         order by w.job, s.name, s.place
+        select w.job, w.topic, w.numbers, o.id, o.next_ids, o.is_taken
+          from (select u.job, u.name collate "C", array_agg(u.number)
+                  from unnest(p_jobs, p_names, p_numbers) as u (job, name, number) group by 1, 2) as w (job, topic, numbers)
+          left join lateral (select m.id, m.next_ids, {schema}.is_received(m) as is_taken from {schema}.offer_of(w.job, w.topic) m) o on true
     loop
-        update {schema}.message m set step = r.number where m.job_id = r.job and m.id = r.id;
+        update {schema}.message m set taken = r.is_taken, step = case when r.is_taken then m.step end, next_ids = null
+         where m.job_id = r.job and m.id = r.id;
+        v_ids := case when r.is_taken then r.next_ids end;
+        if (select m.taken from {schema}.message m where m.job_id = r.job and m.id = v_ids[1]) is not false then
+            v_ids := array(select m.id from {schema}.message m
+                            where m.job_id = r.job and m.topic = r.topic and not m.taken order by m.topic, m.id limit 100);
+        end if;
+        update {schema}.message m
+           set next_ids = v_ids[2:],
+               step = (select s.number from {schema}.step s
+                        where s.job_id = r.job and s.name = r.topic and s.number = any (r.numbers)
+                          and s.kind = 'message' and m.sent_at <= coalesce(s.until, 'infinity')
+                        order by s.place limit 1)
+         where m.job_id = r.job and m.id = v_ids[1];
     end loop;
 end
 $fn$;

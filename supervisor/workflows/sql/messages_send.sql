@@ -23,7 +23,8 @@ begin
         return coalesce(v_status, case when {schema}.done_at(array[p_job]) = '{}' then 'unknown' else 'done' end);
     end if;
     -- Counting is slow, and unnecessary if the ids span less than the limit.
-    if (select max(m.id) - min(m.id) + 1 from {schema}.message m where m.job_id = p_job) >= {max_messages} then
+    if (select m.id from {schema}.message m where m.job_id = p_job order by m.id desc limit 1)
+       - (select m.id from {schema}.message m where m.job_id = p_job order by m.id limit 1) + 1 >= {max_messages} then
         if (select count(*) from {schema}.message m where m.job_id = p_job and not m.taken) >= {max_messages} then
             return 'full';
         end if;
@@ -73,7 +74,8 @@ begin
     if v_refusal is null then
         insert into {schema}.message (job_id, topic, value, unique_key, starts)
         values (p_job, p_topic, coalesce(p_value, 'null'), p_key, p_starts);
-        perform {schema}.add_message_timers(array[p_job]);
+        {core.add_timer({step_gate}, {job_prefix} || p_job)};
+        perform {schema}.announce_timer(date_trunc('second', clock_timestamp()));
     end if;
     return v_refusal;
 end

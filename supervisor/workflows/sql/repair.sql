@@ -128,6 +128,7 @@ begin
         update {schema}.message m set taken = false, step = null
          where m.job_id = p_id and (m.topic, m.step) in (select g.name, g.number from deleted g where g.kind = 'message'))
     select array(select unnest(g.jobs) from deleted g) into v_members;
+    update {schema}.message m set next_ids = null where m.job_id = p_id and not m.taken and m.step is not null;  -- returned ones come first
     perform {schema}.mark_replaced(p_id, v_members);
     if exists (select from {schema}.job_after l where l.child = p_id) then  -- it reads all steps, and a saga calls this for each
         perform {schema}.drop_gathered(p_id);
