@@ -238,3 +238,37 @@ def test_marks_and_bounds_are_deleted_after_an_hour_although_a_snapshot_is_old(d
     assert db.rows("select key from supervisor.key_bound where id = any (%s)", [stored]) == []
     assert db.rows("select key from supervisor.key_mark where made_at < now() - interval '1 hour'") == []
     assert db.value(MARKS)
+
+
+def test_pruning_does_not_read_the_rows_that_it_has_deleted(db, backup):
+    def pages_read(count):
+        conn = db.connect()
+        conn.execute("insert into supervisor.key_mark (gate, key, made_at) values (0, '', now() - interval '2 hours')")
+        for table in ("key_mark", "key_bound"):
+            keys = "select 2, sha256(int4send(n)) from generate_series(1, %s) n"
+            conn.execute(f"insert into supervisor.{table} (gate, key) {keys}", [count])
+        pages, deleted = 0, None
+        while deleted != 0:
+            with conn.transaction():
+                [(before,)] = conn.execute(PAGES)
+                [(deleted,)] = conn.execute("select supervisor.prune_marks(100)")
+                [(after,)] = conn.execute(PAGES)
+            pages += after - before
+        assert db.rows("select key from supervisor.key_mark union all select key from supervisor.key_bound") == []
+        return pages
+
+    small = pages_read(1000)
+    assert pages_read(10_000) <= 13 * small
+
+
+def test_no_key_gets_a_mark_while_bounds_are_being_deleted(db, backup):
+    conn = db.connect()
+    mark(db, conn, ORDERED)
+    waiting = [job_id for _ in range(10) for job_id in add(conn, **ORDERED)]
+    db.execute("update supervisor.key_mark set made_at = now() - interval '2 hours'")
+    while db.value(MARKS):
+        db.execute("select supervisor.prune_marks(2)")
+    conn.execute("select supervisor.mark_keys(2, '{k}', -1000, 0)")
+    assert db.value(MARKS) == 0
+    assert db.value(PRUNE)
+    assert [finish(db, conn)[0] for _ in waiting] == [[job_id] for job_id in waiting]

@@ -5,6 +5,7 @@
 --   bound   a row of key_bound: the first position of some waiting jobs of a key, or the ids of some of its holders
 --   mark    a row of key_mark. Its transaction has stored the bounds of all jobs of the key that its snapshot saw
 --   switch  the row of key_mark with the gate 0. While it exists, each write to the key's tables stores its own bounds
+--   cursor  a row of key_mark with the gate -1: how far prune_marks has got. While one exists, no key gets a mark
 --
 --   a gate check reads too many pages --mark_keys--> the switch, and a mark for each of its keys
 --   a scan --key_bounds--> the lowest bounds of the latest mark, and of each transaction that the mark did not see
@@ -22,6 +23,12 @@
 create or replace function {schema}.marks_key() returns bigint
 language sql immutable as $fn$
     select hashtextextended('pg-supervisor key marks ' || {schema_literal}, 0)
+$fn$;
+
+-- key_digest: a key as its marks and bounds store it. Internal; inlined, which needs it to be stable as convert_to is.
+create or replace function {schema}.key_digest(p_key text) returns bytea
+language sql stable as $fn$
+    select sha256(convert_to(p_key, 'UTF8'))
 $fn$;
 
 -- holds_key: whether a job at the gate p_at holds its key of the gate p_gate. Internal; inlined.
@@ -49,12 +56,12 @@ begin
         end if;
     end if;
     if tg_table_name = 'rate' then
-        insert into {schema}.key_bound (gate, key, start_id) select {rate_gate}, sha256(convert_to(w.key, 'UTF8')), min(w.id) from written w group by w.key;
+        insert into {schema}.key_bound (gate, key, start_id) select {rate_gate}, {schema}.key_digest(w.key), min(w.id) from written w group by w.key;
     elsif tg_table_name = 'rate_owed' then
-        insert into {schema}.key_bound (gate, key, debts) select {rate_gate}, sha256(convert_to(w.key, 'UTF8')), array_agg(w.id) from written w group by w.key;
+        insert into {schema}.key_bound (gate, key, debts) select {rate_gate}, {schema}.key_digest(w.key), array_agg(w.id) from written w group by w.key;
     else
         insert into {schema}.key_bound (gate, key, priority, due_at, job_id, turn, undealt_at, undealt_id, holders)
-        select k.gate, sha256(convert_to(k.key, 'UTF8')), case when k.waits then w.priority end, min(w.due_at) filter (where k.waits),
+        select k.gate, {schema}.key_digest(k.key), case when k.waits then w.priority end, min(w.due_at) filter (where k.waits),
                min(w.job_id) filter (where k.waits), min(w.turn) filter (where k.waits), min(w.due_at) filter (where k.undealt),
                min(w.job_id) filter (where k.undealt), array_agg(w.job_id) filter (where k.holds)
           from written w
@@ -135,7 +142,7 @@ language sql stable as $fn$
       from (select) one
       left join (select r.*
                    from (select m from {schema}.key_mark m
-                          where m.gate = p_gate and m.key = sha256(convert_to(p_key, 'UTF8')) and m.server_start = pg_postmaster_start_time()
+                          where m.gate = p_gate and m.key = {schema}.key_digest(p_key) and m.server_start = pg_postmaster_start_time()
                             and m.made_by is distinct from pg_current_xact_id_if_assigned()
                           order by m.made_by desc limit 1) as latest (mark)
                   cross join lateral {schema}.read_mark(latest.mark, p_level) r offset 0) b on true

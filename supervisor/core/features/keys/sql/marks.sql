@@ -7,12 +7,10 @@ language sql volatile as $fn$
          + pg_stat_get_xact_blocks_fetched('{schema}.rate'::regclass) + pg_stat_get_xact_blocks_fetched('{schema}.rate_owed'::regclass)
 $fn$;
 
--- expired_switch: the switch, if it is an hour old. Internal; inlined.
---
--- A database may never be without an old snapshot. No key gets a mark until prune_marks has deleted such a switch.
-create or replace function {schema}.expired_switch() returns setof {schema}.key_mark
+-- pruning_cursor: the latest cursor, if prune_marks has begun and not finished. Internal; inlined.
+create or replace function {schema}.pruning_cursor() returns setof {schema}.key_mark
 language sql stable as $fn$
-    select m.* from {schema}.key_mark m where m.gate = 0 and m.made_at < statement_timestamp() - interval '1 hour'
+    select m.* from {schema}.key_mark m where m.gate = -1 order by m.key desc, m.server_start desc, m.made_by desc limit 1
 $fn$;
 
 -- mark_keys: give keys a new mark, if their gate check has read more pages than its jobs explain. Internal.
@@ -26,12 +24,10 @@ declare
 begin
     if {schema}.key_pages() - p_pages <= 20 * cardinality(p_keys) + 10 * p_jobs then
         return;
-    elsif exists (select from {schema}.expired_switch()) then
-        return;
     end if;
     v_locked := pg_try_advisory_xact_lock({schema}.marks_key());
     insert into {schema}.key_mark (gate, key) select 0, '' where not exists (select from {schema}.key_mark m where m.gate = 0);
-    if v_locked then
+    if v_locked and not exists (select from {schema}.pruning_cursor()) then
         perform {schema}.store_marks(p_gate, p_keys);
     end if;
 end
@@ -46,11 +42,11 @@ declare
     c_range constant bigint := {schema}.turns_per_priority();
 begin
     with marked as (insert into {schema}.key_mark (gate, key)
-                    select p_gate, sha256(convert_to(k, 'UTF8')) from unnest(p_keys) k on conflict do nothing returning key)
+                    select p_gate, {schema}.key_digest(k) from unnest(p_keys) k on conflict do nothing returning key)
     insert into {schema}.key_bound (gate, key, priority, due_at, job_id, turn, undealt_at, undealt_id, holders, start_id, debts)
     select p_gate, k.digest, x.*
-      from (select distinct u.key, sha256(convert_to(u.key, 'UTF8')) as digest from unnest(p_keys) as u (key)
-             where sha256(convert_to(u.key, 'UTF8')) = any (array(select m.key from marked m))) k
+      from (select distinct u.key, d.digest from unnest(p_keys) as u (key), {schema}.key_digest(u.key) as d (digest)
+             where d.digest = any (array(select m.key from marked m))) k
      cross join lateral {schema}.key_bounds(p_gate, k.key, null) b
      cross join lateral (
            select null::smallint, null::timestamptz,
@@ -98,32 +94,52 @@ begin
 end
 $fn$;
 
--- prune_marks: delete the marks, and then the bounds and the switch, if no snapshot is old or the switch has expired. Internal.
+-- prune_marks: delete the marks, and then the bounds and the switch, if no snapshot is old or the switch is an hour old.
+-- Internal.
 --
+-- A database may never be without an old snapshot. So each batch continues after the dead rows of the previous one.
 -- Params   p_limit: the most rows to delete from each table.
 -- Locks    shares marks_key, because a mark that is not committed yet needs the bounds too.
 create or replace function {schema}.prune_marks(p_limit integer) returns bigint
 language plpgsql {pinned_scans} as $fn$
 declare
-    c_old     constant integer := 1000;  -- transactions
-    c_expired constant boolean := exists (select from {schema}.expired_switch());
-    v_marks   bigint;
-    v_bounds  bigint := 0;
+    c_old       constant integer := 1000;  -- transactions
+    c_start     constant tid := '(0,0)';
+    v_marks_to  tid;
+    v_bounds_to tid;
+    v_marks     bigint := 0;
+    v_bounds    bigint := 0;
 begin
-    if not c_expired and exists (
-           select from pg_stat_activity a
-            where coalesce(a.datname = current_database(), true) and greatest(age(a.backend_xmin), age(a.backend_xid)) > c_old)
-       or current_setting('transaction_isolation') <> 'read committed' or not pg_try_advisory_xact_lock_shared({schema}.marks_key()) then
+    if current_setting('transaction_isolation') <> 'read committed' or not pg_try_advisory_xact_lock_shared({schema}.marks_key()) then
         return 0;
     end if;
-    delete from {schema}.key_mark m where m.ctid = any (array(select x.ctid from {schema}.key_mark x where x.gate > 0 limit p_limit));
-    get diagnostics v_marks = row_count;
-    if not exists (select from {schema}.key_mark m where m.gate > 0) then
-        delete from {schema}.key_bound b where b.ctid = any (array(select x.ctid from {schema}.key_bound x where x.gate > 0 limit p_limit));
-        get diagnostics v_bounds = row_count;
-        -- An expired switch goes last, because a new mark would keep the remaining bounds for another hour.
-        delete from {schema}.key_mark m where m.gate = 0 and (not c_expired or v_bounds < p_limit);
+    select c.marks_to, c.bounds_to into v_marks_to, v_bounds_to from {schema}.pruning_cursor() c;
+    if not found and not exists (select from {schema}.key_mark m where m.gate = 0 and m.made_at < statement_timestamp() - interval '1 hour')
+       and exists (select from pg_stat_activity a
+                    where coalesce(a.datname = current_database(), true) and greatest(age(a.backend_xmin), age(a.backend_xid)) > c_old) then
+        return 0;
     end if;
+    if v_bounds_to is null then
+        with deleted as (
+            delete from {schema}.key_mark m where m.ctid = any (array(
+                select x.ctid from {schema}.key_mark x where x.ctid > coalesce(v_marks_to, c_start) and x.gate + 0 > 0 limit p_limit))
+            returning m.ctid)
+        select count(*), max(d.ctid) into v_marks, v_marks_to from deleted d;
+        if v_marks < p_limit then
+            v_bounds_to := (select c_start where not exists (select from {schema}.key_mark m where m.gate > 0));
+        end if;
+    end if;
+    if v_bounds_to is not null then
+        with deleted as (
+            delete from {schema}.key_bound b where b.ctid = any (array(select x.ctid from {schema}.key_bound x where x.ctid > v_bounds_to limit p_limit))
+            returning b.ctid)
+        select count(*), max(d.ctid) into v_bounds, v_bounds_to from deleted d;
+        if v_bounds < p_limit then
+            delete from {schema}.key_mark m where m.gate <= 0;
+            return v_marks + v_bounds;
+        end if;
+    end if;
+    insert into {schema}.key_mark (gate, key, marks_to, bounds_to) values (-1, '', v_marks_to, v_bounds_to) on conflict do nothing;
     return v_marks + v_bounds;
 end
 $fn$;
