@@ -107,7 +107,7 @@ def test_no_statement_reads_more_when_there_are_more_rows(db: Database) -> None:
             + pages_read(conn, "find_jobs", {**look(statuses=("running",)), "among": among})
         )
         read.setdefault("depths", []).append(pages_read(conn, "lane_depths", {"limit": 200}))
-        read.setdefault("one", []).append(pages_read(conn, "show_job", {"id": ids["dead"], "most": 1000}))
+        read.setdefault("one", []).append(pages_read(conn, "show_job", {"ids": [ids["dead"]], "most": 1000}))
         read.setdefault("holder", []).append(pages_read(conn, "holder", {"id": ids["running"]}))
     for name, (few, many) in read.items():
         assert many <= few * 1.5 + 60, f"{name}: {few} pages of {ROWS // 10} rows, {many} of {ROWS}: {read}"

@@ -155,8 +155,9 @@ CASES = [
 
     # One job, in each table.
     *(one for job in ("$waiting", "$dead", "$done", "$old") for one in each(OF_ONE_JOB, id=job, ids=f"{{{job}}}")),
-    *each("show_job try_send", id="$unknown", grows=DAYS),  # only all days can tell that there is no such job
-    *(case("job_steps", id=job, grows=UNTIL_ANALYZED) for job in ("$waiting", "$done", "$old")),
+    # Only all days can tell that there is no such job.
+    *each("show_job try_send", id="$unknown", ids="{$unknown}", grows=DAYS),
+    *(case("job_steps", ids=f"{{{job}}}", grows=UNTIL_ANALYZED) for job in ("$waiting", "$done", "$old")),
     *(case("job_gate", id=job, lenders="{}", grows=UNTIL_ANALYZED) for job in ("$gated", "$child", "$dead")),
     *each("jobs_before claim_one", id="$plain"),
     case("claim_one", id="$unknown"),

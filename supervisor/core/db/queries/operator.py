@@ -103,7 +103,7 @@ def show_job(conn: Connection, schema: str, job_id: int, *, max_bytes: int | Non
     """
     with conn.cursor(row_factory=dict_row) as cur:
         set_json_loads(read_json, cur)
-        row = cur.execute(_lookup(conn, schema, "show_job"), {"id": job_id, "most": max_bytes}).fetchone()
+        row = cur.execute(_lookup(conn, schema, "show_job"), {"ids": [job_id], "most": max_bytes}).fetchone()
     remove_hidden(row and row["payload"])
     return row
 
@@ -122,7 +122,8 @@ def job_steps(
     `supervisor.story` puts them into words.
     """
     with conn.cursor(row_factory=dict_row) as cur:
-        return cur.execute(_lookup(conn, schema, "job_steps"), {"id": job_id, "most": limit, "chars": chars}).fetchall()
+        steps = cur.execute(_lookup(conn, schema, "job_steps"), {"ids": [job_id], "most": limit, "chars": chars})
+        return [{name: value for name, value in step.items() if name != "job_id"} for step in steps]
 
 
 def _lookup(conn: Connection, schema: str, name: str) -> bytes:

@@ -46,11 +46,10 @@ _UNKNOWN_LIMIT_S: Final = 86_400.0
 _LANES: Final = """
 select distinct j.queue, j.priority
   from {schema}.job j
- where j.lease is null and j.run_at <= clock_timestamp() and (%s::text is null or j.queue = %s::text)
+ where j.lease is null and j.run_at <= coalesce(%s::timestamptz, clock_timestamp())
+   and (%s::text is null or j.queue = %s::text)
  order by j.priority, j.queue
 """
-
-_ALL_LANES: Final = _LANES.replace(" and j.run_at <= clock_timestamp()", "")
 
 _WRITES: Final = """
 select pg_current_xact_id_if_assigned()::text,
@@ -366,7 +365,7 @@ def let_in(schema: str) -> Operation[None]:
 
 def lanes(schema: str, queue: str | None) -> Operation[list[Lane]]:
     """The lanes that have due jobs."""
-    rows = yield from send(schema, _LANES, queue, queue)
+    rows = yield from send(schema, _LANES, None, queue, queue)
     return [Lane(row[0], row[1]) for row in rows]
 
 
@@ -390,7 +389,7 @@ def claim(schema: str, session: int, queue: str | None, position: Position) -> O
     if (transaction, writes) == position.writes:
         job = yield from _claim_from(schema, session, position.marks)
     if job is None:  # another transaction may have added one before the marks
-        rows = yield from send(schema, _ALL_LANES, queue, queue)
+        rows = yield from send(schema, _LANES, "infinity", queue, queue)
         position.marks = {Lane(row[0], row[1]): Mark() for row in rows}
         job = yield from _claim_from(schema, session, position.marks)
     position.writes = None if job is None or transaction is None else (transaction, writes + 1)
