@@ -35,6 +35,25 @@ def reused(text: str = "") -> None:
     """Run in a reused process."""
 
 
+@handler("isolated", isolated=True)
+def isolated(text: str = "") -> None:
+    """Run in a process of its own."""
+
+
+@handler("flaky", backoff=lambda *_: 0.01)
+async def flaky(job: Job, text: str = "") -> None:
+    """Fail once."""
+    if job.attempt == 1:
+        raise ValueError(text)
+
+
+@handler("writes")
+async def writes(job: Job, text: str = "") -> None:
+    """Commit with the job."""
+    async with job.transaction() as conn:
+        await conn.execute("select 1")
+
+
 @handler("clean_up")
 async def clean_up(ended: Ended) -> None:
     """Follow a failure."""

@@ -145,6 +145,8 @@ ROWS: Final = {
     "results": _running("stored results", 1000, lambda site: site.add("echo")),
     "logs": _running("log lines", 1000, lambda site: site.add("logs")),
     "batches": _running("a batch handler", 2000, lambda site: site.add("batched")),
+    "isolated": _running("isolated jobs", 30, lambda site: site.add("isolated")),
+    "deadlines": _keyed("deadlines and tags", lambda site: {"finish_within": 3600, "tags": [site.key(50)]}),
     "reused": _running("isolated jobs in a reused process", 50, lambda site: site.add("reused")),
     "failures": _running("dead jobs with failure handlers", 200, lambda site: site.add("fails")),
     "ordering": _keyed("50 ordering keys", lambda site: {"ordering_key": site.key(50)}),
@@ -154,6 +156,8 @@ ROWS: Final = {
     "prerequisites": _running(
         "a job after all others", 1000, lambda site: supervisor.enqueue_batch(site.conn, site.jobs(), jobs.empty)
     ),
+    "retries": _running("jobs that succeed at their second attempt", 200, lambda site: site.add("flaky")),
+    "transactions": _running("jobs with a transaction each", 200, lambda site: site.add("writes")),
     "chain": _running("jobs that enqueue their successors", 100, _chain),
     "fan-out": _running("a job that enqueues many", 2000, _fan_out),
     "steps": _running("steps in a loop", 500, _flow("steps")),
@@ -190,6 +194,7 @@ ROWS: Final = {
     "cancel": Row(
         "Python", "cancel_jobs", 1000, lambda site: supervisor.cancel_jobs(site.conn, kind="empty"), Site.add
     ),
+    "list-done": Row("Python", "list_jobs of done jobs, all pages", 500, _list_all, _finished(Site.add)),
     "drain": Row("Python", "drain, in a test", 100, _drained(Site.add)),
     "drain-children": Row("Python", "drain of child jobs", 100, _drained(_flow("children"))),
     "sql-enqueue": Row("SQL", "enqueue in a loop", 1000, lambda site: site.conn.execute(_SQL_LOOP, [site.size])),
@@ -238,6 +243,7 @@ ROWS: Final = {
     ),
     "django": _running("tasks", 300, _django_tasks, "Django"),
     "celery-group": _running("a group with results", 200, _celery(lambda celery, tasks: celery.group(tasks)), "Celery"),
+    "celery-chain": _running("a chain", 20, _celery(lambda celery, tasks: celery.chain(tasks)), "Celery"),
     "celery-chord": _running(
         "a chord", 200, _celery(lambda celery, tasks: celery.chord(tasks[1:], tasks[0])), "Celery"
     ),
