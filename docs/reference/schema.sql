@@ -429,7 +429,7 @@ create table key_hold (
 );
 create index key_hold_job on key_hold (job_id);
 
--- A row is the snapshot in which the bounds of a busy key were read; unlogged.
+-- A row is the snapshot in which the bounds of a busy key were read, or how far they are pruned; unlogged.
 create unlogged table key_mark (
     gate         smallint not null,
     key          bytea not null,
@@ -437,6 +437,8 @@ create unlogged table key_mark (
     made_by      xid8 not null default pg_current_xact_id(),
     seen         pg_snapshot not null default pg_current_snapshot(),
     made_at      timestamptz not null default statement_timestamp(),
+    marks_to     tid,
+    bounds_to    tid,
     primary key (gate, key, server_start, made_by)
 );
 
@@ -470,10 +472,12 @@ create table message (
     check_at   timestamptz not null default (clock_timestamp() + '1 day'::interval),
     unique_key text,
     starts     jsonb,
+    next_ids   bigint[],
     primary key (job_id, id)
 );
 create index message_check on message (check_at);
 create index message_key on message (unique_key) where unique_key is not null and not taken;
+create index message_latest_offer on message (job_id, topic, step) where not taken and step is not null;
 create index message_offered on message (job_id, topic) where not taken and step is not null;
 create index message_waiting on message (job_id, topic, id) where not taken;
 
