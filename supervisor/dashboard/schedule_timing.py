@@ -18,7 +18,8 @@ from supervisor.core.db.connections.dashboard_pool import Conn
 from supervisor.core.features.cron import listing
 from supervisor.core.features.cron.api import set_schedule, unset_schedule
 from supervisor.core.features.cron.queries import Schedule
-from supervisor.core.model.cron import Timetable, read_timing
+from supervisor.core.features.cron.timetable import Timetable
+from supervisor.core.model.cron import read_timing
 from supervisor.core.runtime.durations import parse_seconds, parse_with_units
 from supervisor.dashboard import parameters
 from supervisor.dashboard.error_pages import RequestRefused

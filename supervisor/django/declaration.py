@@ -36,7 +36,7 @@ from typing import (
 
 from supervisor.core.model.job import Job
 from supervisor.core.model.keys import key_templates, template_arguments
-from supervisor.core.model.options import OPTIONS, DeclaredOptions, OptionScope, merge_options
+from supervisor.core.model.options import OPTIONS, AfterFailed, DeclaredOptions, OnConflict, OptionScope, merge_options
 from supervisor.core.model.task_parameters import TaskParameters, own_signature
 from supervisor.django import backport, immediate, interface
 from supervisor.django.context import TaskContext
@@ -48,7 +48,6 @@ if TYPE_CHECKING:
     from supervisor.core.model.handler import Handler
     from supervisor.core.model.job_options import Enqueued, Seconds
     from supervisor.core.model.new_job import NewJob
-    from supervisor.core.model.options import AfterFailed, OnConflict
     from supervisor.core.model.retry_on import RetryOn
 
     DjangoTask = interface.Task

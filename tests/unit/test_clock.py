@@ -22,7 +22,7 @@ def test_before_any_reply_the_wall_clock_is_taken_and_said_to_be_a_guess() -> No
     clock, _ = make()
     assert not clock.known
     assert clock.uncertainty_s == math.inf
-    assert clock.to_monotonic(1_000_007.0) == 107.0
+    assert clock.to_database(107.0) == 1_000_007.0
 
 
 def test_a_reply_bounds_the_offset_by_half_its_round_trip() -> None:
@@ -32,7 +32,6 @@ def test_a_reply_bounds_the_offset_by_half_its_round_trip() -> None:
     assert clock.known
     assert math.isclose(clock.uncertainty_s, 0.1)
     assert math.isclose(clock.now(), 2_000_000.1)
-    assert math.isclose(clock.to_monotonic(clock.to_database(123.4)), 123.4, abs_tol=1e-6)
 
 
 def test_a_slow_reply_does_not_spoil_a_good_estimate() -> None:
@@ -69,8 +68,6 @@ def test_invalid_samples_are_ignored() -> None:
 
 def test_infinity_stays_infinity() -> None:
     """A parked job has run_at = infinity."""
-    clock, _ = make()
-    assert clock.to_monotonic(math.inf) == math.inf
     assert to_ns(math.inf) == 2**63 - 1
     assert to_ns(1.5) == 1_500_000_000
 

@@ -15,16 +15,23 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Coroutine, Iterator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, contextmanager
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
+from typing import Any, ClassVar, Final, TypeVar
 
 from psycopg.pq import TransactionStatus
 
-from supervisor.core.adapters.operation import RunAtomically, RunShielded, Statement, drive, drive_async
+from supervisor.core.adapters.operation import (
+    DriverInstruction,
+    Instruction,
+    Operation,
+    Rows,
+    RunAtomically,
+    RunShielded,
+    Statement,
+    drive,
+    drive_async,
+)
 from supervisor.core.model.steps import inside_own_statement
 from supervisor.errors import InvalidJob, SchemaMissing
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import DriverInstruction, Instruction, Operation, Rows
 
 T = TypeVar("T")
 

@@ -32,13 +32,12 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from supervisor.core.adapters import psycopg
 from supervisor.core.adapters.base import OrmAdapter, inline_job_db_alias
-from supervisor.core.adapters.operation import Statement, sqlstate
+from supervisor.core.adapters.operation import Rows, Statement, sqlstate
 from supervisor.core.adapters.transaction_state import in_transaction
 from supervisor.core.patches.django_internals import allow_durable_in, never_closed, other_connections
 from supervisor.errors import InvalidJob, NotExactlyOnce, SchemaMissing
 
 if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Rows
     from supervisor.core.model.job import Job
 
 _IDENTITY_QUERY: Final = "select current_database(), pg_postmaster_start_time()"

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Generator, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
+from typing import Any, Final, Generic, Self, TypeVar
 
 from psycopg import AsyncConnection, AsyncCursor, AsyncTransaction, Connection, Cursor, ProgrammingError, pq
 from psycopg.conninfo import make_conninfo
@@ -26,15 +26,14 @@ from supervisor.core.adapters.base import IN_TRANSACTION, MAX_DOCUMENT_BYTES, Ad
 from supervisor.core.adapters.operation import (
     AwaitNotification,
     Copy,
+    DriverInstruction,
     Listen,
+    Rows,
     Statement,
     Unlisten,
     direct_connection_query,
 )
 from supervisor.core.patches.connection_twin import open_blocks
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import DriverInstruction, Rows
 
 C = TypeVar("C", bound=Connection[Any] | AsyncConnection[Any])
 

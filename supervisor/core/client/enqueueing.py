@@ -29,7 +29,7 @@ from itertools import repeat
 from typing import TYPE_CHECKING, Any, Final, Unpack, cast
 
 from supervisor.core import adapters
-from supervisor.core.adapters.operation import RunAtomically
+from supervisor.core.adapters.operation import Operation, RunAtomically
 from supervisor.core.client import conflicts
 from supervisor.core.client.inheriting import caller, calling_jobs, with_caller, with_inherited_headers
 from supervisor.core.client.tracing import EnqueueSpan, trace_enqueue
@@ -55,7 +55,6 @@ from supervisor.errors import InvalidJob
 
 if TYPE_CHECKING:
     from supervisor.core.adapters import Adapter
-    from supervisor.core.adapters.operation import Operation
     from supervisor.core.db.queries.enqueue import EnqueueAnswer, Reservation
     from supervisor.core.model.handler import Handler
     from supervisor.core.model.payload import JsonText

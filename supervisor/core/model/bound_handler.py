@@ -23,7 +23,7 @@ from typing import (
 )
 
 from supervisor.core.model.job_options import Enqueued
-from supervisor.core.model.keys import fill_keys, fill_keys_many, key_templates
+from supervisor.core.model.keys import Arguments, fill_keys, fill_keys_many, key_templates
 from supervisor.core.model.new_job import UNDECLARED_PRIORITY, NewJob, SimilarJobs, explain_unknown_option, job_options
 from supervisor.core.model.options import EnqueueOptions, merge_handler_and_job_options
 from supervisor.core.model.payload import EMPTY_JSON_OBJECT, JsonText
@@ -31,7 +31,6 @@ from supervisor.errors import InvalidJob
 
 if TYPE_CHECKING:
     from supervisor.core.model.connections import AsyncUserConn, UserConn
-    from supervisor.core.model.keys import Arguments
     from supervisor.core.model.signature import Signature
 
 P = ParamSpec("P")

@@ -12,28 +12,8 @@ from typing import Any, Final, Literal, NamedTuple
 
 from supervisor.core.features.cron.intervals import check_jitter, interval_text
 from supervisor.core.features.cron.pitfalls import year_field_warning
-from supervisor.core.features.cron.timetable import (
-    CRON_FIELDS_HELP,
-    SKIP_AFTER_S,
-    DueTicks,
-    Timetable,
-    check_zone,
-    misleading_step,
-)
+from supervisor.core.features.cron.timetable import CRON_FIELDS_HELP, Timetable, misleading_step
 from supervisor.errors import InvalidSchedule
-
-__all__ = [
-    "MAX_MISSED",
-    "SKIP_AFTER_S",
-    "Cron",
-    "CronEntry",
-    "DueTicks",
-    "Timetable",
-    "check_missed",
-    "check_zone",
-    "read_line",
-    "read_timing",
-]
 
 MAX_MISSED: Final = 1000
 _NICKNAMES: Final = {

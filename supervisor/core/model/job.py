@@ -17,7 +17,7 @@ Elsewhere: the services (run_services.py); the outcome of a run (outcome.py).
 from __future__ import annotations
 
 from asyncio import CancelledError
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, TypeVarTuple, Unpack, overload
@@ -27,7 +27,6 @@ from supervisor.core.model.steps import FIND_AFTER_S
 from supervisor.core.model.streams import DEFAULT_STREAM_NAME, StreamWriter
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Coroutine, Iterable, Sequence
     from uuid import UUID
 
     from supervisor.core.model.backoff import Backoff, BackoffFunction

@@ -7,7 +7,7 @@ workflows/calls/steps.py).
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from datetime import datetime
 from types import TracebackType
@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Any, NoReturn, Protocol, TypeAlias
 from supervisor.core.model.streams import StreamWriter
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
     from uuid import UUID
 
     from supervisor.core.model.backoff import Backoff, BackoffFunction

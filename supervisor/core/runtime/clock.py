@@ -9,9 +9,8 @@ contain the database's current time.
     sent |------ database reads T -----| received      T lies in between:
           offset = T - middle, wrong by at most half the round trip
 
-Always true: `to_monotonic` and `to_database` are inverses under one offset. A new
-estimate replaces the old one if it is more exact, or if it contradicts the old one:
-then the database's clock was set, or another server answers now.
+Always true: a new estimate replaces the old one if it is more exact, or if it contradicts the old one: then the
+database's clock was set, or another server answers now.
 
 Elsewhere: what is due when (parent); the times in the tables (db).
 """
@@ -84,10 +83,6 @@ class DbClock:
             return False
         self._offset, self._error, self._observed_at = offset, error, received
         return True
-
-    def to_monotonic(self, database_s: float) -> float:
-        """The monotonic point of a database time (seconds since 1970); an infinite time stays infinite."""
-        return database_s - self._offset
 
     def to_database(self, monotonic_s: float) -> float:
         """The database time (seconds since 1970) of a monotonic point."""

@@ -12,11 +12,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from supervisor.core.adapters.operation import RunAtomically
+from supervisor.core.adapters.operation import Operation, RunAtomically
 from supervisor.core.db.sending import send
 
 if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation
     from supervisor.core.model.new_event import NewEvent
 
 PublishAnswer: TypeAlias = "tuple[int, str]"

@@ -14,10 +14,9 @@ from typing import TYPE_CHECKING
 from supervisor.core.model.outcome import InDoubt
 from supervisor.core.model.steps import Waiting
 from supervisor.errors import InvalidStep
-from supervisor.workflows.branches.tree import upwards
+from supervisor.workflows.branches.tree import Branch, Tree, upwards
 
 if TYPE_CHECKING:
-    from supervisor.workflows.branches.tree import Branch, Tree
     from supervisor.workflows.host import HostedRun
 
 

@@ -15,11 +15,10 @@ from supervisor.core.model.steps import Waiting
 from supervisor.core.model.transitions import JobEvent
 from supervisor.workflows.branches.tree import upwards
 from supervisor.workflows.journal.adopted import is_adopted
-from supervisor.workflows.journal.call import OrderedEvent, Unsure
+from supervisor.workflows.journal.call import Call, OrderedEvent, Timer, Unsure
 
 if TYPE_CHECKING:
     from supervisor.workflows.branches.conductor import Conductor
-    from supervisor.workflows.journal.call import Call, Timer
 
 AT_ONCE: Final = Outcome(JobEvent.SNOOZED, None, 0.0)
 _NEXT_CALL_GRACE_S: Final = 1.0

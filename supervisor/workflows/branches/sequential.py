@@ -23,11 +23,10 @@ from collections.abc import Awaitable
 from typing import TYPE_CHECKING
 
 from supervisor.errors import InvalidStep
-from supervisor.workflows.journal.call import Unsure
+from supervisor.workflows.journal.call import Call, Unsure
 
 if TYPE_CHECKING:
     from supervisor.workflows.branches.conductor import Conductor
-    from supervisor.workflows.journal.call import Call
     from supervisor.workflows.journal.journal import Journal
 
 

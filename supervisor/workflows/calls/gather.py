@@ -34,10 +34,9 @@ from supervisor.core.model.steps import MAX_CHILD_JOBS, MAX_CHILD_RESULTS_BYTES,
 from supervisor.core.runtime.log import get_logger
 from supervisor.core.runtime.suggestions import retry_preview_command
 from supervisor.errors import FailedJob, InvalidJob, InvalidStep, JobsFailed
-from supervisor.workflows.host import Store
+from supervisor.workflows.host import HostedRun, Store
 
 if TYPE_CHECKING:
-    from supervisor.workflows.host import HostedRun
     from supervisor.workflows.queries.gathering import GatheredJob
 
 _STORED_APART_PREFIX: Final = '{"apart":'

@@ -24,11 +24,10 @@ from supervisor.core.db.queries.streams import StreamChange
 from supervisor.core.model.payload import encode_value
 from supervisor.core.model.streams import MAX_CHUNK_BYTES, MAX_TRY_BYTES
 from supervisor.errors import InvalidJob, SupervisorError
-from supervisor.workflows.journal.call import CANCELLED
+from supervisor.workflows.journal.call import CANCELLED, Call
 
 if TYPE_CHECKING:
     from supervisor.workflows.host import HostedRun, Store
-    from supervisor.workflows.journal.call import Call
 
 current_step_attempt: Final[ContextVar[object]] = ContextVar("trying", default=None)
 """The `Call.this_try` of the attempt in which the caller was started."""

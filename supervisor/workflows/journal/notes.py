@@ -12,13 +12,12 @@ from copy import copy
 from typing import TYPE_CHECKING, Final
 
 from supervisor.workflows.calls.stream import Streams
-from supervisor.workflows.journal.call import CANCELLED
+from supervisor.workflows.journal.call import CANCELLED, Call
 from supervisor.workflows.journal.origin import FORGOTTEN
 from supervisor.workflows.queries.steps import StepNote
 
 if TYPE_CHECKING:
     from supervisor.workflows.host import HostedRun, Store
-    from supervisor.workflows.journal.call import Call
 
 _STREAMS_LOCK: Final = threading.Lock()
 

@@ -15,7 +15,8 @@ from psycopg import errors
 
 from supervisor.core.features.cron import queries as schedules_sql
 from supervisor.core.features.cron.queries import ActiveSchedule, FireResult, NextDue
-from supervisor.core.model.cron import CronEntry, DueTicks, Timetable
+from supervisor.core.features.cron.timetable import DueTicks, Timetable
+from supervisor.core.model.cron import CronEntry
 from supervisor.errors import InvalidSchedule
 from tests.db.shared import shares_db
 from tests.support.database import Database

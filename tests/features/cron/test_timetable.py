@@ -14,7 +14,8 @@ import pytest
 
 from supervisor import Cron, handler
 from supervisor.core.features.cron.api import check_command, format_missed, read_missed
-from supervisor.core.model.cron import MAX_MISSED, SKIP_AFTER_S, DueTicks, Timetable, check_missed
+from supervisor.core.features.cron.timetable import SKIP_AFTER_S, DueTicks, Timetable
+from supervisor.core.model.cron import MAX_MISSED, check_missed
 from supervisor.errors import InvalidHandler, InvalidSchedule
 from tests.support.sizes import FULL
 

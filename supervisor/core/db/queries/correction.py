@@ -7,13 +7,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from supervisor.core.adapters.operation import database_message, sqlstate
+from supervisor.core.adapters.operation import Operation, Row, database_message, sqlstate
 from supervisor.core.db.fetch import rows_sync
 from supervisor.core.db.sending import ask
 from supervisor.errors import InvalidJob
 
 if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation, Row
     from supervisor.core.model.connections import SyncConn
 
 _INVALID_PARAMETER: Final = "22023"

@@ -16,7 +16,7 @@ from itertools import groupby
 from string import Template
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from supervisor.core.db.fetch import rows_sync
+from supervisor.core.db.fetch import FetchedRow, rows_sync
 from supervisor.core.db.schema.constants import ENCRYPTED
 from supervisor.core.db.statements import statement
 from supervisor.errors import CannotDecrypt
@@ -24,7 +24,6 @@ from supervisor.errors import CannotDecrypt
 if TYPE_CHECKING:
     from psycopg import Connection
 
-    from supervisor.core.db.fetch import FetchedRow
     from supervisor.core.runtime.encryption import Keyring
 
 _PAGES_PER_SCAN: Final = 128

@@ -17,15 +17,15 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from psycopg import AsyncConnection
 
-from supervisor.core.adapters.operation import database_message, sqlstate
+from supervisor.core.adapters.operation import Operation, Row, Rows, database_message, sqlstate
 from supervisor.core.adapters.psycopg import PsycopgAdapter
 from supervisor.core.db.fetch import rows, rows_sync, value
 from supervisor.core.db.sending import ask, parse_timestamp
-from supervisor.core.model.cron import CronEntry, DueTicks
+from supervisor.core.features.cron.timetable import DueTicks
+from supervisor.core.model.cron import CronEntry
 from supervisor.errors import InvalidSchedule, SchemaMissing
 
 if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation, Row, Rows
     from supervisor.core.model.connections import SyncConn
 
 
