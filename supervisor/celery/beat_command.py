@@ -3,8 +3,6 @@
 The two schedulers keep the times of the last runs in different places, so they could not even take turns safely.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Any, Final
 

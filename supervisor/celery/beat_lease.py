@@ -1,7 +1,5 @@
 """The lease that lets one supervisor of an application run beat. It is a key in `celery_state`."""
 
-from __future__ import annotations
-
 import json
 import threading
 import time

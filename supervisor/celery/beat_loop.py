@@ -12,8 +12,6 @@ The lease belongs to the application's name. Two applications of one name look l
 during a deploy, which must not both tick. So a supervisor on standby only reports the entries that the holder lacks.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from contextlib import suppress

@@ -3,8 +3,6 @@
 Elsewhere: the scheduler that stores those (beat.py); skipping (features/cron/skipping.py).
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from functools import cache
 from typing import Any

@@ -3,8 +3,6 @@
 Always true: the application's decoder is never used to make arguments readable, because it may decrypt them.
 """
 
-from __future__ import annotations
-
 import importlib
 import json
 from typing import Any, Final

@@ -10,8 +10,6 @@ Elsewhere: the classifications and their texts (allow_list/); queues and routes 
 application and scheduler (check_guesses.py).
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final

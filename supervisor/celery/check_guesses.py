@@ -5,8 +5,6 @@ Celery's command line names the application and often the scheduler. A superviso
 Always true: each finding names the setting that replaces the guess, and setting it lets the check pass.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from importlib import import_module

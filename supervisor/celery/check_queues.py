@@ -1,7 +1,5 @@
 """The part of the check that reads an application's queues, and follows its tasks, routes and schedules to them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple

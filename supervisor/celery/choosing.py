@@ -4,8 +4,6 @@ It is Celery's current application, if that sends its tasks here. Otherwise it i
 sends its tasks here, and was current until another one was created. Any other may be a client of another service.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from typing import Any

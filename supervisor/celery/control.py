@@ -5,8 +5,6 @@ A revoke cancels jobs, and remembers ids and stamps for the tasks that are sent 
 Elsewhere: the commands that only read (inspection.py).
 """
 
-from __future__ import annotations
-
 import signal
 import time
 from collections.abc import Mapping, Sequence

@@ -6,8 +6,6 @@ Only `before_task_publish` has the arguments as they were before serialization, 
 Always true: a hidden value is stored only inside the message, and no view shows that (model/hidden_arguments.py).
 """
 
-from __future__ import annotations
-
 import ast
 from contextvars import ContextVar
 from typing import Any, Final

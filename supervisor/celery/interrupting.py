@@ -10,8 +10,6 @@ Always true: a signal that is sent from here reaches the task that it is meant f
 else still drains the worker and lets the task finish.
 """
 
-from __future__ import annotations
-
 import signal
 import threading
 from collections.abc import Iterator

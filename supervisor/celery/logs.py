@@ -6,8 +6,6 @@ become part of the supervisor's log (runtime/application_log.py), with the filte
 Always true: without such a receiver, no handler is added or removed.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import Iterator

@@ -6,8 +6,6 @@ Always true: tasks stay in memory only if the settings or the process show that 
 lost, so a producer gets an error. A supervisor's own processes enqueue jobs.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from typing import Any, Final

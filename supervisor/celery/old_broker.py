@@ -1,7 +1,5 @@
 """The broker that an application still uses for the queues that have not moved."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any
 

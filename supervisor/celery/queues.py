@@ -1,7 +1,5 @@
 """Counts and purges the Celery tasks of a queue. Other jobs in the same queue are neither counted nor changed."""
 
-from __future__ import annotations
-
 import math
 from functools import partial
 from typing import Final

@@ -1,7 +1,5 @@
 """Stands in for `channel.client`, with which applications on Redis monitor their queues."""
 
-from __future__ import annotations
-
 from typing import Any, Final, NoReturn
 
 from kombu.utils.encoding import bytes_to_str

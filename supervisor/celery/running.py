@@ -11,8 +11,6 @@ Always true: a task without `acks_late` starts again after a run that was cut sh
 The next step of its chain is sent once, however often it runs. So is a link, if it gets the same arguments.
 """
 
-from __future__ import annotations
-
 import hashlib
 from asyncio import CancelledError
 from collections import Counter

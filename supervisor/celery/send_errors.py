@@ -7,8 +7,6 @@ Always true: kombu sends a task again only if the first attempt certainly has no
 a transaction keeps its class, because the caller must roll back and cannot just carry on without the task.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager

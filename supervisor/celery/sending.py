@@ -3,8 +3,6 @@
 Always true: a job has one attempt until its task asks for another (running.py).
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Callable
 from contextlib import nullcontext, suppress

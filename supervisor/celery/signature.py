@@ -1,7 +1,5 @@
 """The signature of a Celery task, for `supervisor check`, edits and filters. Workers leave the call to Celery."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final

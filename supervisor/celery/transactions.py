@@ -4,8 +4,6 @@ Always true: one that has failed or is ending takes none. Nor does one that SQLA
 `commit_with`, until it has changes: nobody would commit it.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager

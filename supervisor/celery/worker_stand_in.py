@@ -4,8 +4,6 @@ It describes the supervisor, but cannot change it. Anything that it lacks raises
 replacement, so `hasattr` and `getattr` with a default work.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from datetime import UTC, datetime

@@ -10,8 +10,6 @@ Always true: the listeners are called once if the job is done, and otherwise not
 that is *will_roll_back*, such as a rehearsal.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, ExitStack
 from copy import copy

@@ -3,8 +3,6 @@
 Counts and waits come from model/transitions.py and model/backoff.py. Tests compare both with the database.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from typing import Final, ParamSpec

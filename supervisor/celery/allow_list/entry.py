@@ -1,7 +1,5 @@
 """One row of the allow-list: what happens to a feature of Celery, and when `supervisor check` reports it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 

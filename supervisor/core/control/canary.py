@@ -11,8 +11,6 @@ Always true: a round starts only when every job of the previous one has finished
 Elsewhere: the statements (db/queries/job_commands.py); the callers (cli/trial.py, dashboard/trials.py).
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Sequence

@@ -11,8 +11,6 @@ cancels or deletes jobs handles waiting jobs before the jobs that they wait for,
 Elsewhere: the commands (job_commands.py); the filter (selection.py); the batches (paging.py).
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace

@@ -5,8 +5,6 @@ To add a command, write its class here, list it in COMMANDS, and give it a funct
 Elsewhere: the base class (commands.py); the Python API (jobs.py); the statements (db/queries/job_commands.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime

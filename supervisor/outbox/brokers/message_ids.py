@@ -10,8 +10,6 @@ looks the same as another message with the same content that was never handled, 
 Always true: no two unacknowledged messages have the same id.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from hashlib import blake2b
 from typing import Final

@@ -14,8 +14,6 @@ Always true: only valid subjects are sent, because the server or its protocol co
 Elsewhere: the connection (nats_connection.py), consuming (nats_subscriber.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -10,8 +10,6 @@ at position 1 again.
 Elsewhere: the connection (nats_connection.py); events that were handled under another pattern (nats_handled.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

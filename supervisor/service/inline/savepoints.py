@@ -9,8 +9,6 @@ Elsewhere: the statements (db/queries/commits.py); lending the connection (job_s
 block leaves behind (session_check.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, nullcontext
 from functools import lru_cache

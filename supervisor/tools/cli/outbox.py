@@ -1,7 +1,5 @@
 """`supervisor outbox status`, `list`, `replay` and `drop`: print the events of the outbox, and change parked ones."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Annotated, Any
 
