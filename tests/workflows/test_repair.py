@@ -134,3 +134,18 @@ def test_a_refusal_names_the_steps_that_can_be_answered(db, conn):
             answer_step(conn, job_id, name, 1)
     with pytest.raises(InvalidJob, match=r"no step 'task', only fine, wait, broken, huge$"):
         retry_jobs(conn, job_id, from_step="task")
+
+
+def test_removing_a_compensated_step_reads_the_journal_once(db):
+    read = "select pg_stat_get_xact_tuples_returned('supervisor.step_pkey'::regclass)"
+    with db.connect(autocommit=False) as conn:
+        conn.execute("""
+            insert into supervisor.step (job_id, name, number, place, kind, state)
+            select 1, 'call', n, n, 'step', 'done' from generate_series(1, 500) n""")
+        conn.execute("set local enable_seqscan = off")
+        [(before,)] = conn.execute(read)
+        conn.execute("select supervisor.leave_steps(1, '{500}', 2)")
+        [(after,)] = conn.execute(read)
+        assert conn.execute("select number from supervisor.past_step").fetchall() == [(500,)]
+        conn.rollback()
+    assert after - before == 500

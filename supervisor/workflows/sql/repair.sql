@@ -110,24 +110,27 @@ $fn$;
 -- received again, and their stream chunks are retracted. Internal.
 --
 -- Params   p_follow_up: as in past_step. If it is null, the steps' values are dropped and only their keys are kept.
+-- Plans    `is true` makes the server hash a list, however long it is, instead of joining it.
 create or replace function {schema}.leave_steps(p_id bigint, p_places integer[], p_follow_up bigint) returns void
-language plpgsql set plan_cache_mode = force_custom_plan as $fn$
+language plpgsql {pinned_scans} as $fn$
 declare
     v_now     constant timestamptz := clock_timestamp();
     v_members bigint[];
+    v_names   text[];
+    v_numbers integer[];
 begin
-    perform {schema}.take_back_step(p_id, s.name, s.number) from {schema}.step s
-     where s.job_id = p_id and s.place = any (p_places) and s.kind = 'step';
-    update {schema}.step s set value = null where p_follow_up is null and s.job_id = p_id and s.place = any (p_places);
-    with deleted as (delete from {schema}.step s where s.job_id = p_id and s.place = any (p_places) returning s.*),
+    update {schema}.step s set value = null where p_follow_up is null and s.job_id = p_id and (s.place in (select unnest(p_places))) is true;
+    with deleted as (delete from {schema}.step s where s.job_id = p_id and (s.place in (select unnest(p_places))) is true returning s.*),
     archived as (
         insert into {schema}.past_step ({step_columns}, left_at, follow_up, renewed)
         select {step_columns}, v_now, p_follow_up, false from deleted
          where kind in ('step', 'transaction', 'jobs') or kind <> 'branch' and p_follow_up is not null),
     returned as (
         update {schema}.message m set taken = false, step = null
-         where m.job_id = p_id and (m.topic, m.step) in (select g.name, g.number from deleted g where g.kind = 'message'))
-    select array(select unnest(g.jobs) from deleted g) into v_members;
+         where m.job_id = p_id and ((m.topic, m.step) in (select g.name, g.number from deleted g where g.kind = 'message')) is true)
+    select array(select unnest(g.jobs) from deleted g), array_agg(d.name order by d.place), array_agg(d.number order by d.place)
+      into v_members, v_names, v_numbers from deleted d where d.kind = 'step';
+    perform {schema}.take_back_step(p_id, s.name, s.number) from unnest(v_names, v_numbers) as s (name, number);
     update {schema}.message m set next_ids = null where m.job_id = p_id and not m.taken and m.step is not null;  -- returned ones come first
     perform {schema}.mark_replaced(p_id, v_members);
     if exists (select from {schema}.job_after l where l.child = p_id) then  -- it reads all steps, and a saga calls this for each
