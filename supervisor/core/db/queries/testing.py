@@ -46,7 +46,7 @@ _UNKNOWN_LIMIT_S: Final = 86_400.0
 _LANES: Final = """
 select distinct j.queue, j.priority
   from {schema}.job j
- where j.lease is null and j.run_at <= coalesce(%s::timestamptz, clock_timestamp())
+ where j.lease is null and j.run_at <= coalesce(%s::text::timestamptz, clock_timestamp())
    and (%s::text is null or j.queue = %s::text)
  order by j.priority, j.queue
 """
