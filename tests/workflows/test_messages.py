@@ -7,6 +7,7 @@ import psycopg
 import pytest
 
 from supervisor import Cancel, Job, cancel_jobs, delete_jobs, enqueue, handler, send, signal
+from supervisor.core.db.fetch import rows_sync
 from supervisor.core.db.queries import messages as messages_sql
 from supervisor.core.model.steps import MAX_MESSAGES
 from supervisor.core.runtime import encryption
@@ -337,6 +338,17 @@ def test_a_discarded_message_is_not_received(stage):
     )
     stage.signal("go")
     assert stage.go().result == ["a", "c", "d"]
+
+
+def test_received_messages_of_other_topics_do_not_hide_a_waiting_one(stage):
+    async def run(job: Job) -> None:
+        for topic in "abc":
+            await job.receive(topic)
+        await job.wait_for("go")
+
+    conn = post(stage.start(run), "a 1", "b 2", "c 3", "d 4").go().conn
+    listed = rows_sync(conn, "supervisor", "listed_messages", id=stage.id, most=2)
+    assert [row[1:3] for row in listed] == [("b", "received"), ("c", "received"), ("d", "waiting")]
 
 
 def test_a_returned_message_comes_before_the_waiting_ones(stage):

@@ -50,7 +50,9 @@ select m.id, m.topic, case when {schema}.is_received(m) then 'received' else 'wa
        case when m.value::text ~ ('^' || {encrypted_start}) then '(encrypted)' else left(m.value::text, 200) end
   from {schema}.message m
  where m.job_id = %(id)s::bigint and m.id = any (array(
-       (select x.id from {schema}.message x where x.job_id = %(id)s::bigint and x.taken order by x.id desc limit %(most)s::integer)
+       (select x.id from {schema}.message x where x.job_id = %(id)s::bigint and (x.taken or x.step is not null and {schema}.is_received(x))
+         order by x.id desc limit %(most)s::integer)
         union all
-       (select x.id from {schema}.message x where x.job_id = %(id)s::bigint and not x.taken order by x.id limit %(most)s::integer)))
+       (select x.id from {schema}.message x where x.job_id = %(id)s::bigint and not x.taken and (x.step is null or not {schema}.is_received(x))
+         order by x.id limit %(most)s::integer)))
  order by m.id
