@@ -19,8 +19,9 @@ declare
     v_recheck_keys text[];
     v_passed       record;
     v_pages        constant bigint := {schema}.key_pages();
+    v_has_holds    constant boolean := exists (select from {schema}.key_hold h where h.key = any (p_keys) and h.ordering);
 begin
-    if exists (select from {schema}.key_hold h where h.key = any (p_keys) and h.ordering) then
+    if v_has_holds then
         p_keys := {schema}.unheld_orders(p_keys);
     end if;
     select array_agg(k.key) filter (where w.job_id is not null), array_agg(w.job_id) filter (where w.job_id is not null),
@@ -37,6 +38,10 @@ begin
                   select from {schema}.gated h
                    where h.ordering_key = k.key
                      and (h.gate is null or h.gate in ({after_order_gate}) or (h.gate = {dead_gate} and h.ordering_hold)) offset 0))
+              -- In the same snapshot, because the holder may have finished since unheld_orders.
+              and not (v_has_holds and exists (select from {schema}.key_hold h
+                                                where h.key = k.key and h.ordering and h.ended = h.job_id
+                                                  and {schema}.is_rejoining(h.job_id, k.key) offset 0))
             order by g.job_id limit 1) w on true;
     perform {schema}.mark_keys({order_gate}, p_keys, v_pages, 0);
     if v_recheck_keys is not null then
