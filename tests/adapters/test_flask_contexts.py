@@ -98,6 +98,7 @@ def test_a_test_can_provide_its_application_and_a_second_call_replaces_the_first
         ("inherited", "an object of its caller's db.session"),
         ("committed", None),
         ("read", None),
+        ("no_row", None),
     ],
 )
 @pytest.mark.parametrize("bind", [None, "postgresql", "sqlite"])
@@ -123,6 +124,7 @@ def test_a_write_that_a_teardown_would_discard_makes_the_job_dead(stage, db, app
             "flushed": orm.session.flush,
             "committed": orm.session.commit,
             "sql": lambda: orm.session.execute(text("delete from note_sql"), bind_arguments={"mapper": Note}),
+            "no_row": lambda: orm.session.execute(orm.delete(Note).where(Note.id == 7)),
             "inherited": lambda: setattr(g.note, "text", "changed"),
         }.get(write, lambda: write == "read" and orm.session.get(Note, 1))()
 
@@ -137,3 +139,20 @@ def test_a_write_that_a_teardown_would_discard_makes_the_job_dead(stage, db, app
         orm.engines[bind].dispose()
     db.execute(f"drop table if exists note_{write}")
     assert stage.status == "done" if said is None else said in stage.error("step")
+
+
+def test_a_write_in_autocommit_needs_no_commit(stage, app, tmp_path):
+    app.config["SQLALCHEMY_DATABASE_URI"] = f"sqlite:///{tmp_path}/notes"
+    orm = SQLAlchemy(app, engine_options={"isolation_level": "AUTOCOMMIT"})
+    use_app(app)
+
+    def write() -> None:
+        orm.session.execute(text("create table note (id)"))
+        orm.session.execute(text("insert into note values (1)"))
+
+    def flow(job: SyncJob) -> None:
+        job.step("write", write)
+
+    assert stage.play(flow).status == "done"
+    with app.app_context():
+        orm.engine.dispose()
