@@ -128,19 +128,23 @@ def test_a_worker_keeps_the_arguments_and_the_id_of_a_successful_task(site, db, 
 
 @declare_task(takes_context=True)
 def log_in(context, user):
-    context.job.step("token", lambda: "s3cret")
+    for _ in range(100 if user == "with a long journal" else 1):
+        context.job.step("token", lambda: "s3cret")
+    if user == "in a transaction":
+        with job_atomic(context.job):
+            pass
 
 
 @pytest.mark.parametrize("keep_payload", [False, True])
 def test_the_results_of_its_steps_are_kept_only_with_the_setting(site, db, service, keep_payload):
-    result = log_in.enqueue("ann")
+    results = {user: log_in.enqueue(user) for user in ("ann", "with a long journal", "in a transaction")}
 
     env = {"DJANGO_SETTINGS_MODULE": "tests.support.project.settings"}
     service(handlers=__name__, processes=1, env=env, keep_payload=keep_payload)
-    wait_done(db, 1)
+    wait_done(db, 3)
 
-    assert log_in.get_result(result.id).args == ["ann"]
-    assert ("s3cret" in db.value("select steps::text from supervisor.history")) == keep_payload
+    assert all(log_in.get_result(result.id).args == [user] for user, result in results.items())
+    assert db.rows("select distinct steps::text ~ 's3cret' from supervisor.history") == [(keep_payload,)]
 
 
 def test_an_id_cannot_be_derived_from_another(django_conn):

@@ -182,3 +182,9 @@ regexp_replace($branch, '(~[^/#]*)?#[0-9]+', '', 'g')
 
 -- has_started_work(id): whether a workflow has started a step or a child job, and has not only slept or waited.
 exists (select from {schema}.step s where s.job_id = $id and s.kind in ('step', 'transaction', 'jobs') offset 0)
+
+
+-- note_keep_level(): tell steps_ended if the history keeps the payloads of the finished jobs, but not their step results.
+if p_keep = 3 then
+    perform set_config('pg_supervisor.drops_step_results', 'on', true);
+end if;

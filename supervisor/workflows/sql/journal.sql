@@ -349,10 +349,11 @@ begin
     delete from {schema}.job_after l where l.child = any (p_ids) and l.failed = 'gather';
     -- With known times, the plan locks only today's partition. The range allows for a clock that was set back.
     execute 'update {schema}.history h
-                set steps = case when h.payload is null then k.steps else (select v.steps from {schema}.kept_steps(array[h.id], true) v) end
+                set steps = case when h.payload is null or $4 then k.steps else (select v.steps from {schema}.kept_steps(array[h.id], true) v) end
                from {schema}.kept_steps($1, false) k
               where k.steps is not null and h.id = k.id and h.finished_at between $2 and $3'
-      using p_ids, least(now(), v_now - interval '1 minute'), greatest(now(), v_now) + interval '1 hour';
+      using p_ids, least(now(), v_now - interval '1 minute'), greatest(now(), v_now) + interval '1 hour',
+            current_setting('pg_supervisor.drops_step_results', true) = 'on';
     perform {schema}.delete_steps(p_ids);
 end
 $fn$;

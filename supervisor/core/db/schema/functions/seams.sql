@@ -198,6 +198,7 @@ if exists (select from {schema}.job_after l where l.parent = any ($ids)) then
     perform {schema}.parents_ended($ids);
 end if;
 if $gated is not null then
+    {durable.note_keep_level()}
     $admitted := {schema}.free_keys($gated, $started, $admit);
 end if;
 if exists (select from {schema}.awaited a where a.until > $now) then
@@ -207,6 +208,7 @@ end if;
 
 -- done_in_transaction(id, gated, started): as done, for one job in its handler's transaction, with one statement fewer.
 if $gated then
+    {durable.note_keep_level()}
     perform {schema}.free_keys(array[$id], array[$started], false);
 end if;
 if exists (select from {schema}.job_after l where l.parent = $id) or exists (select from {schema}.awaited a where a.job_id = $id) then
