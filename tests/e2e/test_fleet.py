@@ -173,8 +173,9 @@ def test_a_rollout_passes_a_database_that_is_down_and_migrates_it_later(
     assert cli(*late, "--json").document["named"] == "eu"
 
     blank_db.execute("insert into supervisor.migration (version, name) values (9999, 'of a later release')")
-    assert cli("migrate", "--skip-down").code == exit_codes.CONFIG  # only an outage is passed over
-    assert "newer than this release" in cli(*late).out
+    for words in (("migrate", "--skip-down"), late):
+        ran = cli(*words)
+        assert (ran.code, "newer than this release" in ran.out) == (exit_codes.OK, True)
 
 
 def test_a_server_that_refuses_the_login_is_not_down_but_one_without_a_free_connection_is(
