@@ -127,8 +127,8 @@ def test_any_plain_name_works_reserved_words_too(canary: Database, schema: str) 
     named = sql.Identifier(schema).as_string(None)
     assert canary.rows(f"select id, status from {named}.jobs") == [(job, "done")]
     for call in (
-        "discover()", "prune('7 days', '30 days', 10)", "make_partitions(4)", "drop_partitions('1 day')", "reap()",
-        "cancel_job('{1}')", "retry_job('{1}')",
+        "discover()", "prune_piece('sessions', '{}', 10)", "make_partitions(4)", "drop_partitions('1 day')",
+        "reap(now(), '{}', '{}')", "cancel_job('{1}')", "retry_job('{1}')",
         """enqueue_many('[{"kind": "k"}, {"kind": "k", "unique_key": "v"}]')""",
         "sweep_lanes('{default}', '{0}', '{1970-01-01}', '{0}', '{infinity}', '{0}', '{2001-01-01}', 1, 1, 10)",
     ):  # fmt: skip
@@ -189,7 +189,7 @@ def test_after_a_rollback_every_way_of_migrating_at_the_start_goes_on(db: Databa
 @pytest.mark.slow
 def test_a_newer_schema_is_left_alone(db: Database) -> None:
     db.execute("insert into supervisor.migration (version, name) values (9999, 'from the future')")
-    db.execute("drop function supervisor.reap()")
+    db.execute("drop function supervisor.reap")
     before = objects(db)
     with pytest.raises(SchemaTooNew) as error:
         migrate(db.conninfo)
