@@ -138,6 +138,7 @@ def test_ticks_missed_during_downtime_follow_each_entrys_policy(db: Database, se
     assert one.stop() == 0
     db.execute("delete from supervisor.job")
     db.execute("delete from supervisor.history")
+    db.execute("delete from supervisor.cause")  # a tick that has had a job is not fired again
     db.execute("update supervisor.schedule set next_at = next_at - interval '10 minutes', skipped = 0, fired = 0")
     first = {name: stored(db, f"k:{name}", "next_at") for name in policies}
     again = service(**QUICK, env=env, health_port="auto")
@@ -211,9 +212,10 @@ def test_keys_and_limits_of_a_handler_count_for_the_jobs_of_its_ticks(db: Databa
     starts = [row[0] for row in db.rows("select at from claimed where kind = 'paced' order by at")]
     assert min(later - earlier for earlier, later in pairwise(starts)) >= 2 * SECOND
     added = db.rows(
-        "select created_at, at from supervisor.jobs join inserted using (id) where kind = 'once' order by 1"
+        "select (headers ->> 'tick')::timestamptz, at from supervisor.jobs join inserted using (id)"
+        " where kind = 'once' order by 1"
     )
-    assert min(inserted - previous for (previous, _), (_, inserted) in pairwise(added)) >= 3 * SECOND
+    assert min(inserted - tick for (tick, _), (_, inserted) in pairwise(added)) >= 3 * SECOND
     assert stored(db, "once", "skipped") > 0, "a tick whose key is taken adds nothing"
 
 

@@ -112,7 +112,7 @@ async def branch(job: Job, place: str, note: str) -> None:
     async def one() -> None:
         await job.step("hang", in_await, note)
 
-    await asyncio.gather(one())
+    await job.wait_all([job.spawn("one", one)])
 
 
 @handler("hang.batch", batch=2, max_attempts=1)
