@@ -54,6 +54,11 @@ async def writes(job: Job, text: str = "") -> None:
         await conn.execute("select 1")
 
 
+@handler("calls", needs="api")
+async def calls(text: str = "") -> None:
+    """Depend on a service."""
+
+
 @handler("clean_up")
 async def clean_up(ended: Ended) -> None:
     """Follow a failure."""

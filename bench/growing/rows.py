@@ -2,6 +2,7 @@
 
 import json
 import tempfile
+import time
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from importlib import import_module
@@ -76,6 +77,19 @@ def _chain(site: Site) -> None:
     site.job_id = jobs.chain.enqueue(site.conn, site.size).id
 
 
+def _limited_queue(site: Site) -> None:
+    site.command("queues", "set", "default", "--max-running", 5)
+    site.add()
+
+
+def _outage(site: Site) -> None:
+    site.conn.execute("select supervisor.close_need('api')")
+    site.add("calls")
+    while site.conn.execute("select from supervisor.job where run_at <= now() limit 1").rowcount:
+        time.sleep(0.2)
+    site.conn.execute("select supervisor.open_need('api')")
+
+
 def _add_schedules(site: Site) -> None:
     for number in range(site.size):
         schedules.add_schedule(site.conn, f"bill:{number}", "empty", cron=f"{site.random.randrange(60)} 3 1 1 *")
@@ -140,6 +154,7 @@ _DEAD: Final = _finished(lambda site: site.add("fails"))
 _SQL_LOOP: Final = (
     "select count(*) from generate_series(1, %s) n, supervisor.enqueue('empty', ordering_key => (n %% 50)::text)"
 )
+_SQL_INBOX: Final = "select count(supervisor.first_seen('shop', md5(n::text))) from generate_series(1, %s) n"
 ROWS: Final = {
     "empty": _running("empty jobs", 2000, Site.add),
     "results": _running("stored results", 1000, lambda site: site.add("echo")),
@@ -156,6 +171,8 @@ ROWS: Final = {
     "prerequisites": _running(
         "a job after all others", 1000, lambda site: supervisor.enqueue_batch(site.conn, site.jobs(), jobs.empty)
     ),
+    "queue-limit": _running("a queue with a limit", 500, _limited_queue),
+    "outage": _running("jobs that wait out an outage", 1000, _outage),
     "retries": _running("jobs that succeed at their second attempt", 200, lambda site: site.add("flaky")),
     "transactions": _running("jobs with a transaction each", 200, lambda site: site.add("writes")),
     "chain": _running("jobs that enqueue their successors", 100, _chain),
@@ -198,6 +215,7 @@ ROWS: Final = {
     "drain": Row("Python", "drain, in a test", 100, _drained(Site.add)),
     "drain-children": Row("Python", "drain of child jobs", 100, _drained(_flow("children"))),
     "sql-enqueue": Row("SQL", "enqueue in a loop", 1000, lambda site: site.conn.execute(_SQL_LOOP, [site.size])),
+    "sql-inbox": Row("SQL", "first_seen in a loop", 2000, lambda site: site.conn.execute(_SQL_INBOX, [site.size])),
     "sql-many": Row(
         "SQL",
         "enqueue_many with unique keys",
