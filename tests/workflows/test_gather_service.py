@@ -101,12 +101,22 @@ def test_a_parent_waits_for_what_a_child_returns_after_its_own_transaction(db, c
     assert result(conn, parent) == ["6"]
 
 
-@pytest.mark.parametrize("then", ["raise", "die"])
-def test_a_child_that_never_returns_after_its_own_transaction_is_a_failure(db, conn, start, then):
+def test_a_child_that_never_returns_after_its_own_transaction_is_a_failure(db, conn, start):
     start()
-    parent = gather(conn, spec("g.commits", {"then": then}), max_attempts=5)
+    parent = gather(conn, spec("g.commits", {"then": "die"}), max_attempts=5)
     becomes(db, parent, "dead")
     assert "has left no result" in error(db, parent, "jobs")
+
+
+def test_the_advice_for_a_child_that_raises_after_its_own_transaction_runs_it_again(db, conn, start):
+    start()
+    parent = gather(conn, spec("g.commits", {"then": "raise"}), max_attempts=5)
+    becomes(db, parent, "dead")
+    text = error(db, parent, "jobs")
+    assert "is dead, committed: ValueError: after the commit. A committed job cannot be retried" in text
+    assert text.endswith("retry this job --from this step")
+    assert retry_jobs(conn, parent, from_step="parts").retried == 1
+    db.wait_for("select count(*) from supervisor.jobs where kind = 'g.commits' and status = 'dead'", 2)
 
 
 def test_a_retry_waits_until_a_cancelled_child_has_stopped_and_runs_it_again(db, conn, start, tmp_path):

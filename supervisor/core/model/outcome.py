@@ -574,10 +574,13 @@ def _format_frames(trace: TracebackType | None) -> str:
 def _with_one_remedy(error: JobsFailed) -> str:
     """The error without the advice that it quotes from child workflows. Its own text is fixed: steps may record it."""
     if_compensated = "Once this job is compensated, retry it without them: it enqueues new child jobs"
-    headline = _headline(error)
-    text = headline.replace(f". {error._REMEDY}", "").replace(f". {if_compensated}", "")
+    if_committed = "A committed job cannot be retried. To run all of them again, retry this job --from this step"
+    text = headline = _headline(error)
+    for quoted in (error._REMEDY, if_compensated, if_committed):
+        text = text.replace(f". {quoted}", "")
     if headline.endswith(error._REMEDY):
-        text += f". {if_compensated if error._is_compensated else error._REMEDY}"
+        remedy = if_committed if any(child.reason == COMMITTED for child in error.failed) else error._REMEDY
+        text += f". {if_compensated if error._is_compensated else remedy}"
     return _storable_text(text)
 
 
