@@ -78,7 +78,7 @@ def test_a_job_that_ends_in_an_open_transaction_wakes_a_gather_that_came_meanwhi
     ("cause", "said"),
     [
         ("alter table supervisor.job add constraint own_rule check (kind <> 'g.brief')", "own_rule"),
-        ("revoke execute on function supervisor.begin_gather from {prefix}_worker", "permission denied"),
+        ("revoke execute on function supervisor.start_gather from {prefix}_worker", "permission denied"),
     ],
     ids=["constraint", "right"],
 )
