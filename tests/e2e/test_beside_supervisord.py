@@ -205,7 +205,7 @@ reveal_type(SupervisorError("x"))
 
 def test_the_second_name_has_the_same_modules_fixtures_and_types(db: Database, tmp_path: Path) -> None:
     user = Machine(tmp_path, "ours theirs")
-    user.python(SAME.format(names=["testing", "django", "queues", "settings", "model.handler"]))
+    user.python(SAME.format(names=["testing", "django", "queues", "settings", "core.model.handler"]))
 
     (user.directory / "conftest.py").write_text('pytest_plugins = ["pg_supervisor.testing.pytest"]')
     (user.directory / "test_it.py").write_text(TEST)
