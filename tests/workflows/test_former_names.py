@@ -3,6 +3,7 @@
 import pytest
 
 from supervisor import Job
+from supervisor.core.model.steps import HELD_PREFIX
 from tests.db.shared import shares_db
 from tests.workflows.stage import DAY, db, shared_dbs, stage, turned  # noqa: F401
 
@@ -82,9 +83,14 @@ def test_two_stored_steps_cannot_become_one(stage, has_origins):
         await job.sleep("rest", DAY)
 
     stage.start(order)
-    if not has_origins:
+    if has_origins:
+        error = stage.finish().error("step")
+    else:  # release 0.2.0 has begun the job, so it is held instead of dead
         stage.conn.execute("update supervisor.step set origin = null, seen = null")
-    assert "a name of its own" in stage.finish().error("step")
+        assert stage.go(DAY + 30).status == "queued"
+        [(error,)] = stage.conn.execute("select last_error from supervisor.jobs")
+        assert error.startswith(HELD_PREFIX)
+    assert "a name of its own" in error
     assert stage.effects == ["a", "b"]
 
 
