@@ -180,19 +180,19 @@ def test_the_history_has_each_object_that_an_action_has_changed(ann):
 
 
 def test_the_history_has_the_new_values_and_no_action_that_changed_nothing(ann, db):
-    job = enqueue(connection, "mail", {"to": "secret"}).id
+    job = enqueue(connection, "undeclared", {"to": "secret"}).id
 
     for _ in range(2):
         send(ann, "queues/order", order="pause", queue="default")
         send(ann, "queues/order", order="limit", queue="default", max_running=3, rate="10 / s")
-        send(ann, "kinds/order", order="pause_kind", kind="mail")
+        send(ann, "kinds/order", order="pause_kind", kind="undeclared")
         send(ann, "jobs/order", order="correct", id=job, arguments='{"to": "new secret"}', to_priority=4)
         send(ann, "needs/order", order="open_need", need="stripe")
 
     assert history() == [
         ("ann", "queue default", "In the dashboard: pause."),
         ("ann", "queue default", "In the dashboard: limit (max running: 3; rate: 10/s)."),
-        ("ann", "kind mail", "In the dashboard: pause kind."),
+        ("ann", "kind undeclared", "In the dashboard: pause kind."),
         ("ann", f"job {job}", "In the dashboard: correct (arguments: to; priority: 4)."),
     ]
     assert "Unknown content" not in ann.get("/office/0/").text
