@@ -9,10 +9,12 @@ import psycopg
 import pytest
 
 from supervisor.core.db.queries import sessions as sessions_sql
+from supervisor.core.model.transitions import JobEvent
 from supervisor.errors import DatabaseUnavailable
 from supervisor.service.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.service.parent.workers.recovery import leases
 from supervisor.service.wire.scoreboard import Scoreboard
+from supervisor.service.worker.lifecycle.vitals import WorkerStatusPublisher
 from supervisor.service.worker.state.session import Session, keep_alive
 from supervisor.settings import Settings
 from tests.support.virtual_time import in_virtual_time, running, stand_still
@@ -77,8 +79,7 @@ class Worker:
     """Notes what the parent does to it, with the seconds since it was made."""
 
     ids: tuple[int, ...] = (1,)
-    busy: bool = True
-    load: int = 0
+    must_be_fenced: bool = True
     runs_at_most_once: bool = False
     until: float = 0.0
     fenced: list[float] = field(default_factory=list)
@@ -100,7 +101,7 @@ class Worker:
     def kill(self, reason):
         assert reason == "fence", "any other reason could count as a crash of its jobs"
         self.killed.append(round(time.monotonic() - self.born, 1))
-        self.busy = False
+        self.must_be_fenced = False
 
     @property
     def left_s(self):
@@ -121,7 +122,7 @@ def parent(database, *workers, on_fenced=lambda fenced: None, **settings):
 
 @in_virtual_time
 async def test_all_sessions_are_renewed_three_times_per_lease_and_no_job_is_stopped(database):
-    workers = [Worker((1,)), Worker((2,), busy=False), Worker((3, 4))]
+    workers = [Worker((1,)), Worker((2,), must_be_fenced=False), Worker((3, 4))]
     async with parent(database, *workers):
         for _ in range(50):
             await asyncio.sleep(7)
@@ -144,12 +145,12 @@ async def test_the_lease_of_a_worker_is_counted_from_the_request_and_not_from_th
 @pytest.mark.parametrize("trouble", ["silent", "unreachable", "rejecting", "losing replies"])
 @in_virtual_time
 async def test_without_a_renewal_jobs_are_interrupted_at_70_percent_and_killed_at_90(database, trouble):
-    deaf, obedient, idle = Worker((1,)), Worker((2,)), Worker((3,), busy=False)
+    deaf, obedient, idle = Worker((1,)), Worker((2,)), Worker((3,), must_be_fenced=False)
     async with parent(database, deaf, obedient, idle):
         await asyncio.sleep(1)
         database.trouble = trouble
         await asyncio.sleep(85)
-        obedient.busy = False
+        obedient.must_be_fenced = False
         await asyncio.sleep(LEASE_S)
     assert (deaf.fenced, obedient.fenced, idle.fenced) == ([70], [70], [])
     [killed_at] = deaf.killed
@@ -166,13 +167,50 @@ async def test_a_worker_with_a_task_that_runs_at_most_once_is_not_killed(databas
     assert (worker.fenced, worker.killed) == ([70], [])
 
 
+def process_with(board):
+    """A real worker as the parent sees it, which only notes what the parent does to it."""
+    process, noted = object.__new__(WorkerProcess), Worker()
+    process.board, process.fence, process.kill = board, noted.fence, noted.kill
+    board.set_header(session=1)
+    return process, noted
+
+
+def start_run(board, *, at_most_once, ticked=True):
+    entry = board.claim(7, 1, "kind")
+    if at_most_once:
+        board.protect(entry, at_most_once=True, unrepeatable=False)
+    board.start(entry)
+    if ticked:
+        jobs = SimpleNamespace(running={7: SimpleNamespace(at_most_once=at_most_once)})
+        WorkerStatusPublisher.publish_counts_and_rss(
+            SimpleNamespace(_board=board, _jobs=jobs, _claim_loop=SimpleNamespace(jobs_done=0))
+        )
+    return entry
+
+
+@pytest.mark.parametrize("state", ["only waits for its threads", "has started since the last tick"])
 @in_virtual_time
-async def test_a_worker_whose_runs_only_wait_for_their_threads_is_fenced_too(database):
-    worker, database.trouble = Worker(busy=False, load=1), "unreachable"
-    async with parent(database, worker):
+async def test_a_worker_is_fenced_for_a_run_that(database, board, state):
+    (process, noted), database.trouble = process_with(board), "unreachable"
+    entry = start_run(board, at_most_once=False, ticked="threads" in state)
+    if "threads" in state:
+        board.note_returned(entry, JobEvent.DONE)
+    async with parent(database, process):
         await asyncio.sleep(2 * LEASE_S)
-    assert worker.fenced == [70]
-    assert worker.killed
+    assert noted.fenced == [70]
+    assert noted.killed
+
+
+@pytest.mark.parametrize("ends_at", [60, 150])
+@in_virtual_time
+async def test_a_worker_is_not_stopped_for_a_task_that_ran_at_most_once_at_its_last_tick(database, board, ends_at):
+    (process, noted), database.trouble = process_with(board), "unreachable"
+    entry = start_run(board, at_most_once=True)
+    async with parent(database, process):
+        await asyncio.sleep(ends_at)
+        board.note_returned(entry, JobEvent.DONE)
+        await asyncio.sleep(LEASE_S)
+    assert noted.fenced == noted.killed == []
 
 
 @in_virtual_time

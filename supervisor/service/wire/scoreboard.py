@@ -58,6 +58,7 @@ from supervisor.service.wire.scoreboard_layout import (
     PID,
     POOL_FAULT,
     PROTECTED,
+    REPEATABLE,
     RETURN_FIELDS,
     RSS,
     RUNNING,
@@ -445,6 +446,15 @@ class Scoreboard:
     @is_computing.setter
     def is_computing(self, is_computing: bool) -> None:
         self._words[COMPUTING] = is_computing
+
+    @property
+    def has_repeatable_run(self) -> bool:
+        """Whether the worker had a run at its last tick that is not an at-most-once task. The worker sets it."""
+        return bool(self._words[REPEATABLE])
+
+    @has_repeatable_run.setter
+    def has_repeatable_run(self, has_one: bool) -> None:
+        self._words[REPEATABLE] = has_one
 
     @property
     def last_no_slot_release_ns(self) -> int:

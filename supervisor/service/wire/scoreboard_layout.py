@@ -4,12 +4,13 @@ Layout, little endian, offsets in bytes:
 
     0     <4sIQQQ magic "BRD1", entries; lease_until (monotonic ns); flags;   written by the parent
                   claims sent before this are void (monotonic ns)
-    64    <QqQQQQqQQQQQQQ pid, session, tick (monotonic ns), state, owed      written by the worker
+    64    <QqQQQQqQQQQQQQQ pid, session, tick (monotonic ns), state, owed     written by the worker
                   (since when the database owes an answer, monotonic ns; 0: it
                   owes none), running, next session (0: none), jobs ended, rss
                   (bytes), runs counted, open database connections,
                   bottleneck (model/bottleneck.py), when it last released jobs
-                  for lack of a slot (monotonic ns), whether it computes
+                  for lack of a slot (monotonic ns), whether it computes,
+                  whether it has a repeatable run
     240   <8s8s  the faults of its last claim and of its pools                 written by the worker
                   (runtime/database_faults.py)
     256   entries of 320 bytes:
@@ -101,7 +102,7 @@ PID, SESSION, TICK, STATE, WAITING_SINCE, RUNNING, NEXT_SESSION, ENDED, RSS, RUN
     16,
     17,
 )
-CONNECTIONS, BOTTLENECK, NO_SLOT, COMPUTING = 18, 19, 20, 21
+CONNECTIONS, BOTTLENECK, NO_SLOT, COMPUTING, REPEATABLE = 18, 19, 20, 21, 22
 CLAIM_FAULT, POOL_FAULT = 30, 31
 
 

@@ -55,6 +55,7 @@ class WorkerStatusPublisher:
     def publish_counts_and_rss(self) -> None:
         """Write the number of running and ended jobs and the memory to the scoreboard."""
         self._board.set_header(running=len(self._jobs.running), ended=self._claim_loop.jobs_done)
+        self._board.has_repeatable_run = any(not run.at_most_once for run in self._jobs.running.values())
         try:
             self._board.set_header(rss=resident_bytes())
         except OSError as error:

@@ -158,6 +158,14 @@ class WorkerProcess:
         return bool(self.board.read_summary().started)
 
     @property
+    def must_be_fenced(self) -> bool:
+        """Whether it has a run that could overlap with another run of the job once its lease has expired.
+
+        Only the last tick shows a run that waits for its threads to end.
+        """
+        return self.board.has_repeatable_run or any(not entry.at_most_once for entry in self.board.started())
+
+    @property
     def has_protected_run(self) -> bool:
         """Whether it has a protected run (worker/state/run.py). Only a shutdown then cuts its drain short."""
         return bool(self._protected_entries())

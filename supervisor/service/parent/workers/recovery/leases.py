@@ -47,12 +47,8 @@ class LeaseHolder(Protocol):
     """A worker with leases."""
 
     @property
-    def busy(self) -> bool:
-        """Whether it runs jobs now."""
-
-    @property
-    def load(self) -> int:
-        """How many runs it had at its last tick, including those that only wait for their threads to end."""
+    def must_be_fenced(self) -> bool:
+        """Whether it has a run that another worker would repeat, even one that only waits for its threads to end."""
 
     @property
     def runs_at_most_once(self) -> bool:
@@ -184,7 +180,7 @@ class Leases:
                 self._fence()
             if self._seconds_until_share(_KILL_AT) <= 0:
                 for holder in self._holders():
-                    if (holder.busy or holder.load) and not holder.runs_at_most_once:
+                    if holder.must_be_fenced and not holder.runs_at_most_once:
                         holder.kill("fence")
             await asyncio.sleep(step)
 
@@ -200,5 +196,5 @@ class Leases:
             remedy="see why the database does not answer; raise SUPERVISOR_LEASE_S to survive longer outages",
         )
         for holder in self._holders():
-            if holder.busy or holder.load:
+            if holder.must_be_fenced:
                 holder.fence()
