@@ -41,16 +41,17 @@ def _note_connection(_session: Session, transaction: SessionTransaction, connect
     has_written[connection] = False
 
     def note_statement(cursor: Any, context: DefaultExecutionContext, **_: Any) -> None:
-        has_written[connection] |= cursor.rowcount > 0 if cursor.description is None else context.is_crud
+        if not _has_committed(connection):
+            has_written[connection] |= cursor.rowcount > 0 if cursor.description is None else context.is_crud
 
-    if connection.dialect.name != "postgresql" and not _commits_at_once(connection):
+    if connection.dialect.name != "postgresql":
         event.listen(connection, "after_cursor_execute", note_statement, named=True)
 
 
-def _commits_at_once(connection: Connection) -> bool:
-    """Whether *connection* is in autocommit. SQLite's driver has an attribute for that, and MySQL's have a method."""
+def _has_committed(connection: Connection) -> bool:
+    """Whether the last statement ran in autocommit. SQLite's driver has an attribute for that, MySQL's a method."""
     driver = connection.connection.driver_connection
-    return getattr(driver, "isolation_level", "") is None or getattr(driver, "get_autocommit", bool)()
+    return not getattr(driver, "in_transaction", True) or getattr(driver, "get_autocommit", bool)()
 
 
 def has_uncommitted_writes(session: Session) -> bool:

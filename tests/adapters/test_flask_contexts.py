@@ -4,7 +4,7 @@ import pytest
 from flask import Flask, current_app, g, has_app_context
 from flask.globals import app_ctx
 from flask_sqlalchemy import SQLAlchemy
-from sqlalchemy import text
+from sqlalchemy import event, text
 
 from supervisor import AsyncJob, Job, SyncJob, middleware
 from supervisor.core.model.hooks import hooks
@@ -141,10 +141,14 @@ def test_a_write_that_a_teardown_would_discard_makes_the_job_dead(stage, db, app
     assert stage.status == "done" if said is None else said in stage.error("step")
 
 
-def test_a_write_in_autocommit_needs_no_commit(stage, app, tmp_path):
+@pytest.mark.parametrize("listener_begins", [False, True])
+def test_a_write_in_autocommit_needs_a_commit_only_after_a_begin(stage, app, tmp_path, listener_begins):
     app.config["SQLALCHEMY_DATABASE_URI"] = f"sqlite:///{tmp_path}/notes"
     orm = SQLAlchemy(app, engine_options={"isolation_level": "AUTOCOMMIT"})
     use_app(app)
+    if listener_begins:
+        with app.app_context():
+            event.listen(orm.engine, "begin", lambda connection: connection.exec_driver_sql("begin"))
 
     def write() -> None:
         orm.session.execute(text("create table note (id)"))
@@ -153,6 +157,6 @@ def test_a_write_in_autocommit_needs_no_commit(stage, app, tmp_path):
     def flow(job: SyncJob) -> None:
         job.step("write", write)
 
-    assert stage.play(flow).status == "done"
+    assert stage.play(flow).status == ("dead" if listener_begins else "done")
     with app.app_context():
         orm.engine.dispose()
