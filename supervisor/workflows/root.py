@@ -109,7 +109,10 @@ class Root:
                         await self._read_first(coroutine.close)
                 value = await follow(root, coroutine)
                 if self._may_leave_tasks:
-                    await asyncio.sleep(0)  # so that its step is refused while that can still fail the job
+                    try:  # noqa: SIM105 - `suppress` costs three calls for each job
+                        await asyncio.sleep(0)  # so that its step is refused while that can still fail the job
+                    except asyncio.CancelledError:  # the handler has returned, so there is nothing to interrupt
+                        pass
             except BaseException as error:
                 if isinstance(error, Exception):
                     self._open_if_recorded()
