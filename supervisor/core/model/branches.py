@@ -38,7 +38,7 @@ class JobBranch(Protocol[Result_co]):
         ...
 
     def cancel(self) -> None:
-        """Cancel the branch and any branches that it has spawned, without waiting for them to stop.
+        """Cancel the branch, its own branches and the child jobs that they gather, without waiting for them to stop.
 
         The branch is interrupted in its current or next call to a `job` method, as with `job.timeout`. It can still run
         steps in a `finally` block. If it returns without calling another `job` method, it keeps its result.
