@@ -116,7 +116,11 @@ class SpawnedBranch:
             running[task] = branch
             task.add_done_callback(self._task_done)
         else:
-            threading.Thread(target=self._context.run, args=[self._in_thread], name=self.name, daemon=True).start()
+            try:
+                threading.Thread(target=self._context.run, args=[self._in_thread], name=self.name, daemon=True).start()
+            except (RuntimeError, MemoryError) as error:  # a replay would not meet it, so the handler must not see it
+                self.spawns.steps.conductor.halt(error)
+                return
         self._started, branch.tree.others[branch] = True, None
 
     async def _awaited(self) -> Any:
