@@ -41,15 +41,15 @@ def _note_connection(_session: Session, transaction: SessionTransaction, connect
     has_written[connection] = False
 
     def note_statement(cursor: Any, context: DefaultExecutionContext, **_: Any) -> None:
-        if not _has_committed(connection):
-            has_written[connection] |= cursor.rowcount > 0 if cursor.description is None else context.is_crud
+        has_written[connection] |= cursor.rowcount > 0 if cursor.description is None else context.is_crud
+        has_written[connection] &= not _has_committed(connection)
 
     if connection.dialect.name != "postgresql":
         event.listen(connection, "after_cursor_execute", note_statement, named=True)
 
 
 def _has_committed(connection: Connection) -> bool:
-    """Whether the last statement ran in autocommit. SQLite's driver has an attribute for that, MySQL's a method."""
+    """Whether the last statement left no transaction. SQLite's driver says so, and MySQL's reports autocommit."""
     driver = connection.connection.driver_connection
     return not getattr(driver, "in_transaction", True) or getattr(driver, "get_autocommit", bool)()
 

@@ -153,6 +153,8 @@ def test_a_write_in_autocommit_needs_a_commit_only_after_a_begin(stage, app, tmp
     def write() -> None:
         orm.session.execute(text("create table note (id)"))
         orm.session.execute(text("insert into note values (1)"))
+        with orm.session.begin_nested():
+            orm.session.execute(text("insert into note values (2)"))
 
     def flow(job: SyncJob) -> None:
         job.step("write", write)
