@@ -1,6 +1,7 @@
 """An interruption that comes after a handler's last statement does not change the outcome of its run."""
 
 import asyncio
+from contextlib import nullcontext
 from contextvars import Context
 
 import pytest
@@ -31,7 +32,7 @@ async def ends(job: Job, before: str, commits: bool) -> None:
     elif before == "branch":
         await job.spawn("branch", job.step, "one", nothing)
     if commits:
-        async with job.transaction() as conn:
+        async with job.timeout(60) if before == "timeout" else nullcontext(), job.transaction() as conn:
             await conn.execute("select 1")
     interrupt_soon()
 
@@ -47,7 +48,7 @@ async def in_session(job: Job) -> None:
     ("kind", "payload"),
     [
         ("late.ends", {"before": "", "commits": False}),
-        *(("late.ends", {"before": before, "commits": True}) for before in ("", "step", "branch")),
+        *(("late.ends", {"before": before, "commits": True}) for before in ("", "step", "branch", "timeout")),
         ("late.session", {}),
     ],
 )

@@ -164,7 +164,8 @@ async def test_a_worker_with_a_task_that_runs_at_most_once_is_not_killed(databas
     worker, database.trouble = Worker(runs_at_most_once=True), "unreachable"
     async with parent(database, worker):
         await asyncio.sleep(2 * LEASE_S)
-    assert (worker.fenced, worker.killed) == ([70], [])
+    assert (worker.fenced[0], worker.killed) == (70, [])
+    assert worker.fenced[-1] > LEASE_S, "the jobs that it has started since must stop too"
 
 
 def process_with(board):

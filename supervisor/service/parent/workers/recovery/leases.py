@@ -178,10 +178,12 @@ class Leases:
                 continue
             if not self._fenced:
                 self._fence()
-            if self._seconds_until_share(_KILL_AT) <= 0:
-                for holder in self._holders():
-                    if holder.must_be_fenced and not holder.runs_at_most_once:
-                        holder.kill("fence")
+            is_late = self._seconds_until_share(_KILL_AT) <= 0
+            for holder in self._holders():
+                if holder.must_be_fenced and holder.runs_at_most_once:
+                    holder.fence()  # it is never killed, and may have started more jobs
+                elif holder.must_be_fenced and is_late:
+                    holder.kill("fence")
             await asyncio.sleep(step)
 
     def _fence(self) -> None:
