@@ -168,13 +168,36 @@ async def test_the_outcome_of_a_run_is_dropped_if_another_worker_has_its_job(db,
 
 async def test_a_fence_stops_the_running_jobs_and_they_are_queued_again_without_a_charge(db, runs):
     ids = enqueue(db, "g.gated", count=2)
-    async with worker(db.conninfo) as inside:
+    async with worker(db.conninfo, lease_s=SHORT_LEASE_S) as inside:
+        renew(inside)
         await until(lambda: runs.started == ids)
         inside.claim_loop.stop_claiming()
+        await expire(inside)
         inside.executor.fence()
         await until(lambda: db.statuses() == {"queued": 2})
     assert runs.stopped == ids
     assert db.rows("select distinct attempts, crashes from supervisor.job") == [(0, 0)]
+
+
+async def test_a_fence_spares_the_jobs_of_a_session_that_the_worker_has_just_opened(db, runs):
+    [job] = enqueue(db, "g.gated")
+    async with worker(db.conninfo, lease_s=3600) as inside:
+        await until(lambda: runs.started)
+        inside.executor.fence()
+        runs.end(job)
+        await until(lambda: db.statuses() == {"done": 1})
+    assert (runs.started, runs.stopped) == ([job], [])
+
+
+async def test_after_a_fence_no_job_starts_until_the_lease_is_renewed(db, runs):
+    async with worker(db.conninfo, lease_s=3600) as inside:
+        inside.session.note_renewal(time.monotonic() - 3000)
+        inside.executor.fence()
+        [job] = enqueue(db, "g.gated")
+        inside.claim_loop.wake()
+        assert await until(lambda: phases(inside)) == {job: Phase.CLAIMED}
+        renew(inside)
+        await until(lambda: runs.started == [job])
 
 
 # ---- lost replies and outages

@@ -31,6 +31,7 @@ from supervisor.core.model.transitions import JobEvent
 from supervisor.service.wire.hand_over_messages import HandOverMessage, ProcessNeeds
 
 MAX_TEXT: Final = 100_000  # characters of a traceback; so the longest message stays far below channel.MAX_MESSAGE_BYTES
+FENCE_AT: Final = 0.7  # the fraction of a lease after which its jobs are interrupted
 
 
 class LaneName(NamedTuple):

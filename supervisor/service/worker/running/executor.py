@@ -122,7 +122,8 @@ class Executor:
         self._counts = common.counts
         self._handlers = handlers
         self._sink = sink
-        self._lease_until = common.session.lease_until
+        self._session = common.session
+        self._lease_until: Callable[[], float] = common.session.lease_until
         self._needs = needs
         self._recorder = recorder
         self._recorded_kinds = frozenset[str]() if recorder is None else recorder.kinds
@@ -638,7 +639,14 @@ class Executor:
             run.stop("recycle" if recycled else "drain")
 
     def fence(self) -> None:
-        """Ask running jobs to stop because the lease is about to expire. At-most-once tasks continue."""
+        """If the lease is about to expire, ask running jobs to stop, and start none until it is renewed.
+
+        At-most-once tasks continue.
+        """
+        if not self._session.is_expiring():
+            return  # the parent does not know that this worker has opened a new session
+        ends_at = self._session.lease_until()
+        self._lease_until = lambda: until if (until := self._session.lease_until()) > ends_at else 0.0
         for run in list(self.running.values()):
             if not run.at_most_once:
                 run.stop("drain")

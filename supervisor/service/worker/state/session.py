@@ -23,6 +23,7 @@ from supervisor.core.db.connections.link import DatabaseError, Link
 from supervisor.core.db.queries import sessions as sessions_sql
 from supervisor.core.settings import Settings
 from supervisor.errors import DatabaseUnavailable
+from supervisor.service.wire.messages import FENCE_AT
 from supervisor.service.wire.scoreboard import Scoreboard
 
 
@@ -62,6 +63,10 @@ class Session:
         renewed_until = self._board.lease_until_ns / 1e9
         # Called for each job, and max() is slow.
         return renewed_until if renewed_until > self._own_lease_until else self._own_lease_until
+
+    def is_expiring(self) -> bool:
+        """Whether so much of the lease has passed that its jobs must stop."""
+        return self.lease_until() - time.monotonic() <= (1 - FENCE_AT) * self._lease_s
 
     def note_renewal(self, sent_at: float) -> None:
         """Note that this worker itself renewed the session, with a statement sent at *sent_at* (monotonic)."""

@@ -33,8 +33,8 @@ from supervisor.core.runtime.platform.machine import Suspensions
 from supervisor.core.settings import Settings
 from supervisor.errors import DatabaseUnavailable
 from supervisor.service.parent.workers.recovery import lease_renewal
+from supervisor.service.wire.messages import FENCE_AT
 
-_FENCE_AT: Final = 0.7
 _KILL_AT: Final = 0.9
 _MAX_LOOP_GAP: Final = 0.2  # fraction of a lease; a longer gap in the event loop means that the process was stopped
 _SLEEP_STEP: Final = 0.05  # fraction of a lease
@@ -135,7 +135,7 @@ class Leases:
         """Return the seconds until *share* of the lease has passed, allowing for one renewal after a resume."""
         self._detect_suspension()
         lease_s = self._settings.lease_s
-        grace_ends_at = self._resumed_at + (_MAX_LOOP_GAP + share - _FENCE_AT) * lease_s
+        grace_ends_at = self._resumed_at + (_MAX_LOOP_GAP + share - FENCE_AT) * lease_s
         return max(self.renewed_at + share * lease_s, grace_ends_at) - time.monotonic()
 
     async def renew(self) -> bool:
@@ -173,7 +173,7 @@ class Leases:
         """While no renewal succeeds, stop the running jobs before others can take them."""
         step = _SLEEP_STEP * self._settings.lease_s
         while True:
-            if (remaining_s := self._seconds_until_share(_FENCE_AT)) > 0:
+            if (remaining_s := self._seconds_until_share(FENCE_AT)) > 0:
                 await asyncio.sleep(min(remaining_s, step))
                 continue
             if not self._fenced:
