@@ -213,6 +213,10 @@ class Host(Protocol):
         """Report that the calling thread, which has run a branch or a tool, is about to exit."""
         ...
 
+    def exit_if_forked(self, error: BaseException | None) -> None:
+        """Exit if this process is a fork that has left its handler, before it runs the worker's event loop."""
+        ...
+
     def watch_statements(self) -> None:
         """Make ORMs report their statements to the workflow that sends them, from this thread too."""
         ...

@@ -46,11 +46,6 @@ class Root:
             host.watch_statements()
 
     @property
-    def _may_leave_tasks(self) -> bool:
-        """Whether a task that the handler has just created may still call a step."""
-        return self._run.handler is not None and self._run.handler.expects_steps
-
-    @property
     def _has_history(self) -> bool:
         """Whether earlier runs may have recorded steps. A call in any task or thread must know them at once."""
         job, handler = self._run.job, self._run.handler
@@ -108,9 +103,10 @@ class Root:
                     with awaiting_journal(self._run):
                         await self._read_first(coroutine.close)
                 value = await follow(root, coroutine)
-                if self._may_leave_tasks:
+                if self._run.handler is not None and self._run.handler.expects_steps:
+                    self._host.exit_if_forked(None)
                     try:  # noqa: SIM105 - `suppress` costs three calls for each job
-                        await asyncio.sleep(0)  # so that its step is refused while that can still fail the job
+                        await asyncio.sleep(0)  # so that a new task's step is refused while that can still fail the job
                     except asyncio.CancelledError:  # the handler has returned, so there is nothing to interrupt
                         pass
             except BaseException as error:
@@ -135,9 +131,14 @@ class Root:
                 inside_workflow.set(None)  # `reset` would fail if the garbage collector closes this coroutine
 
     async def _end(self, steps: WorkerSteps, error: BaseException | None, task: asyncio.Task[Any]) -> Any:
+        self._host.exit_if_forked(error)
         for _ in range(steps.conductor.unwinding.root_cancel_count):
             task.uncancel()  # otherwise a middleware's timeout would mistake these cancellations for its own
         return await ending.end(steps, error)
+
+    def _end_in_thread(self, steps: WorkerSteps, error: BaseException | None) -> Any:
+        self._host.exit_if_forked(error)
+        return steps.conductor.finish(ending.end(steps, error))
 
     def call_handler(self, call: Callable[[], Any]) -> Any:
         """Call a synchronous handler in the current thread. If the handler returns an awaitable, so does this."""
@@ -160,14 +161,14 @@ class Root:
                     self._open_if_recorded()
                 if self._steps is None or isinstance(error, KeyboardInterrupt):
                     raise
-                if (final_error := self._steps.conductor.finish(ending.end(self._steps, error))) is error:
+                if (final_error := self._end_in_thread(self._steps, error)) is error:
                     raise
             else:
                 if is_awaitable := inspect.isawaitable(value):
                     return self.awaited(value if inspect.iscoroutine(value) else _awaiting(value))
                 if self._steps is None or ending.needs_no_cleanup(self._steps):
                     return value
-                if (final_error := self._steps.conductor.finish(ending.end(self._steps, None))) is None:
+                if (final_error := self._end_in_thread(self._steps, None)) is None:
                     return value
             assert final_error is not None
             raise final_error

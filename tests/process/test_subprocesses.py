@@ -184,9 +184,8 @@ def test_a_fork_has_no_socket_lock_or_scoreboard_of_the_worker(db: Database, ser
     assert [target[:7] for target in held(fork)] == ["socket:"]
 
 
-@pytest.mark.slow
 @shares_service
-@pytest.mark.parametrize("kind", ["l.raw_fork", "l.raw_fork_async"])
+@pytest.mark.parametrize("kind", [f"l.raw_fork{way}{step}" for way in ("", "_async") for step in ("", "_after_step")])
 @pytest.mark.parametrize(("how", "code"), [("return", "0"), ("exit", "7"), ("raise", "1")])
 def test_a_fork_that_leaves_the_handler_exits(db: Database, service: Start, kind: str, how: str, code: str) -> None:
     service(**ONE)

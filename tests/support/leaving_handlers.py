@@ -149,6 +149,18 @@ async def raw_fork_async(job: Job, how: str) -> None:
     _fork_and_leave(job, how)
 
 
+@handler("l.raw_fork_after_step")
+def raw_fork_after_step(job: Job, how: str) -> None:
+    job.step("pid", os.getpid)
+    _fork_and_leave(job, how)
+
+
+@handler("l.raw_fork_async_after_step")
+async def raw_fork_async_after_step(job: Job, how: str) -> None:
+    await job.step("pid", os.getpid)
+    _fork_and_leave(job, how)
+
+
 def _divide(job: Job, digits: int | None) -> None:
     if digits:
         decimal.getcontext().prec = digits

@@ -23,6 +23,7 @@ from supervisor.service.worker.frameworks import ORM_MODULE, frameworks
 from supervisor.service.worker.frameworks.connections import atomic_blocks, close_all_connections
 from supervisor.service.worker.hooks.running_hooks import RunningHooks
 from supervisor.service.worker.hooks.tracing import Traces
+from supervisor.service.worker.leftovers import forks
 from supervisor.service.worker.services.timeouts import RunTimeouts
 from supervisor.service.worker.services.transactions import StepCommit, Transactions
 from supervisor.service.worker.state.run import Run
@@ -146,6 +147,11 @@ class SharedServices:
     def open_connections(self) -> set[object]:
         """The connections of Django on which the handler has entered `atomic()` in this thread."""
         return {block[0] for block in atomic_blocks() if block not in self.outer_blocks}
+
+    def exit_if_forked(self, error: BaseException | None) -> None:
+        """Exit a fork that has returned from its handler, or raised *error*."""
+        if forks.in_fork:
+            forks.exit_fork(error)
 
     def watch_statements(self) -> None:
         """Make ORMs report their statements to workflows."""
