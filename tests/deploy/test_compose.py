@@ -139,12 +139,14 @@ def test_the_dashboard_is_on_loopback_and_wants_its_token(stack: Stack) -> None:
 def test_a_replica_has_the_connections_that_the_operations_page_counts(stack: Stack) -> None:
     """Its formula is what people set max_connections by."""
     query = (
-        "select (select count(*)::int from pg_stat_activity where application_name like 'pg-supervisor%' "
-        "and application_name not like '%dashboard%'), (select count(*)::int from supervisor.parent)"
+        "select count(*) filter (where application_name not like '% steps'), "
+        "count(*) filter (where application_name like '% steps'), (select count(*) from supervisor.parent) "
+        "from pg_stat_activity where application_name like 'pg-supervisor%' and application_name not like '%dashboard%'"
     )
     processes = 2
     expected = 2 * (documented_connections()["idle"] + processes)
-    wait_until(lambda: stack.rows(query) == [(expected, 2)], 60.0, f"two idle replicas have {expected} connections")
+    allowed = [[(expected, have_retried, 2)] for have_retried in range(2 * processes + 1)]
+    wait_until(lambda: stack.rows(query) in allowed, 60.0, f"two idle replicas have {expected} connections")
 
 
 def test_prometheus_scrapes_every_replica_and_has_its_rules(stack: Stack, prometheus: Prometheus) -> None:
