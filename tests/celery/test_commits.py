@@ -2,6 +2,7 @@
 
 import json
 
+import celery.app.task
 import pytest
 from celery import chord, group
 
@@ -35,7 +36,8 @@ def test_each_state_costs_one_commit(db, service, tracks_starts):
         return db.value("select count(distinct xid) from public.writers")
 
     per_run = 1 + tracks_starts
-    assert commits(shop.echo.s().set(ignore_result=True)) == 0
+    stores_start = tracks_starts and not hasattr(celery.app.task, "get_actual_ignore_result")  # as in Celery 5.3
+    assert commits(shop.echo.s().set(ignore_result=True)) == int(stores_start)
     assert commits(shop.echo.s()) == per_run
     assert commits(shop.order.s(False)) == per_run, "a failure"
     assert commits(shop.measure.s({"text": "a"})) == 2 * per_run, "a retry"
