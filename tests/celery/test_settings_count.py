@@ -241,6 +241,15 @@ def test_hidden_arguments_reach_only_the_task_even_after_a_retry(db, service, op
     assert SECRET not in text + str(running.log) + str(db.rows("select payload from supervisor.jobs"))
 
 
+def test_the_log_of_a_failed_task_does_not_have_its_arguments(db, service):
+    result = stateful.log_in.delay("ann", SECRET)
+    running = service(celery=stateful.APP, handlers="", processes=1)
+    job_of(db, result, "dead")
+    running.stop()
+    assert "raised unexpected" in str(running.log)
+    assert SECRET not in str(running.log)
+
+
 def test_decrypting_a_job_does_not_reveal_hidden_arguments(db, monkeypatch):
     key = Fernet.generate_key().decode()
     monkeypatch.setattr(encryption, "keyring", lambda: encryption.Keyring(key))

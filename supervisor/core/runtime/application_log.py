@@ -212,6 +212,8 @@ class BridgeHandler(logging.Handler):
         fields: dict[str, Any] = {}
         if not _STANDARD_RECORD_FIELDS.issuperset(vars(record)):
             fields = {key: value for key, value in vars(record).items() if key not in _STANDARD_RECORD_FIELDS}
+            if record.name == "celery.app.trace":
+                fields.pop("data", None)  # it has the task's arguments, which Celery's own format does not show
         try:
             fields["event"] = record.getMessage()
         except Exception as error:
