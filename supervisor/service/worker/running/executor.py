@@ -643,9 +643,9 @@ class Executor:
 
         At-most-once tasks continue.
         """
+        ends_at = self._session.lease_until()
         if not self._session.is_expiring():
             return  # the parent does not know that this worker has opened a new session
-        ends_at = self._session.lease_until()
         self._lease_until = lambda: until if (until := self._session.lease_until()) > ends_at else 0.0
         for run in list(self.running.values()):
             if not run.at_most_once:

@@ -150,7 +150,7 @@ class SharedServices:
 
     def exit_if_forked(self, error: BaseException | None) -> None:
         """Exit a fork that has returned from its handler, or raised *error*."""
-        if forks.in_fork:
+        if forks.in_fork and not self.steps.in_test:  # a fork may run a handler of its own inline
             forks.exit_fork(error)
 
     def watch_statements(self) -> None:
