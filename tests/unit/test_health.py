@@ -143,6 +143,7 @@ def test_a_slow_page_delays_no_probe_and_is_made_once_for_all_who_wait(served: S
     began = time.monotonic()
     assert served.get("/livez")[0] == 200
     assert time.monotonic() - began < within(1, busy_s=8)
+    wait_until(lambda: len(served.server._page._condition._waiters) == len(waiting), what="each request waits")
     served.gate.set()
     for client in waiting:
         answer = client.makefile("rb").read()
