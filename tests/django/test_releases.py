@@ -22,13 +22,20 @@ FOR_TESTS: Final = (
 )  # fmt: skip
 LONGEST: Final = [
     Path(__file__).parent / name
-    for name in ("promises/test_commands.py", "test_projects.py", "test_databases.py", "test_dashboard.py")
+    for name in (
+        "promises/test_commands.py",
+        "test_projects.py",
+        "test_databases.py",
+        "test_dashboard.py",
+        "test_admin.py",
+        "test_every_action.py",
+    )
 ]
-"""These take half of the time. They come first, so that each part gets one of them."""
+"""These take most of the time. They come first, so that each part gets one of them."""
 FILES: Final = LONGEST + sorted(
     {*Path(__file__).parent.rglob("test_*.py"), ROOT / "tests/adapters/test_django.py"} - {Path(__file__), *LONGEST}
 )
-PARTS: Final = 4  # each has its own time limit
+PARTS: Final = len(LONGEST)  # each has its own time limit
 CONTRACT: Final = ("tests/contract/test_guarantees.py", "-k", "django")
 
 
