@@ -12,12 +12,14 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from importlib.metadata import version
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
 from bench.tools.option_rows import ROWS
 from bench.tools.readme import BEGIN, END
 from bench.tools.server import BenchServer
+from supervisor.core.model.handler import _registry
 from tests.support import servers, warm
 from tests.support.sizes import FULL
 
@@ -107,7 +109,8 @@ def bench(
         return capsys.readouterr().out
 
     on_sigterm = signal.getsignal(signal.SIGTERM)
-    yield run
+    with patch.dict(_registry):  # a bench declares kinds such as "fails", which later tests use too
+        yield run
     signal.signal(signal.SIGTERM, on_sigterm)
     configure(bench_server, "reset all")  # the bench idle, for one, makes it log every statement
 
