@@ -17,6 +17,7 @@ import pytest
 from supervisor.core.client.enqueueing import enqueue, enqueue_many
 from supervisor.core.model.new_job import NewJob
 from supervisor.core.runtime import exit_codes
+from supervisor.queues import set_queue
 from tests.support import warm
 from tests.support.dashboard import Dashboard
 from tests.support.database import Database
@@ -173,6 +174,7 @@ def test_the_dashboard_works_with_a_reader_or_operator_role(
     service(processes=1, queues="other")  # so that the pages have something to show
     [job] = enqueue_many(db.connect(), [NewJob("t.noop", in_=timedelta(hours=1))])
     db.execute("select supervisor.pause_queue('mail')")
+    set_queue(db.connect(), "bulk", max_running=5)  # so that there is a limit to remove
     address = roles.login(purpose)
     with Dashboard(db, env={"SUPERVISOR_DATABASE_URL": address}) as dashboard:
         for path in ("/", "/jobs", f"/jobs/{job.id}", "/queues", "/health"):
@@ -196,9 +198,9 @@ def test_the_dashboard_works_with_a_reader_or_operator_role(
         assert db.statuses() == {"queued": 1}
         assert db.value("select run_at > now() + interval '90 min' from supervisor.job") is True
     else:
-        assert all(answer.status_code >= 400 for answer in ordered)
+        assert [answer.status_code for answer in ordered if answer.status_code < 400] == []
         assert db.value("select run_at < now() + interval '90 min' from supervisor.job") is True
-        assert db.rows("select name from supervisor.queue") == [("mail",)]
+        assert db.rows("select name, max_running from supervisor.queue order by name") == [("bulk", 5), ("mail", None)]
 
 
 def test_the_services_of_all_tests_have_only_the_rights_of_a_worker(db: Database, service: Start) -> None:
