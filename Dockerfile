@@ -10,7 +10,7 @@
 #
 # How to add your own handlers: docs/kubernetes.md.
 
-FROM python:3.13-slim AS build
+FROM python:3.15-slim AS build
 ARG EXTRAS="dashboard,nats,webhook"
 ARG PIP_INDEX_URL
 ENV PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1 PIP_NO_INPUT=1 PIP_ROOT_USER_ACTION=ignore
@@ -38,7 +38,7 @@ RUN --mount=type=secret,id=pip.conf,target=/etc/pip.conf,required=false \
     && echo "$EXTRAS" > /opt/supervisor/image-extras \
     && cp deploy/docker/livez.py /opt/supervisor/
 
-FROM python:3.13-slim AS runtime
+FROM python:3.15-slim AS runtime
 ARG VERSION=0.11.0
 ARG REVISION=""
 LABEL org.opencontainers.image.title="pg-supervisor" \

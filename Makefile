@@ -1,5 +1,5 @@
 # Every target makes what it needs: a fresh clone and `make demo` is all there is to it.
-# PYTHON=/path/to/python3.12 picks the interpreter .venv is made with.
+# PYTHON=/path/to/python3.15 picks the interpreter .venv is made with.
 
 .DEFAULT_GOAL := help
 .PHONY: help help-all demo run test verify test-all check lowest portable chaos mixer bench docs site words lock release clean deploy-tools
@@ -43,11 +43,10 @@ More tests (see tests/README.md)
 
 Compatibility tests
   make forms          what users write, on the last release and on this tree (about 10 minutes)
-  make newest-python  the demo and make test on Python 3.15
   make upgrades       rolling upgrades with kills, and 20 migrations of each kind under load; TEST_ROUNDS=2 for less
   make lowest         some tests on the oldest dependencies that pyproject.toml allows (about 15 minutes)
   make portable       the demo, crashes and shutdowns without Linux-only features, as on macOS
-  make neighbours     handlers with Sentry, ddtrace, gevent and others, on Python 3.11 and 3.14
+  make neighbours     handlers with Sentry, ddtrace, gevent and others
   make celery         Celery's own tests and a benchmark, here and on Redis; 10,000 tasks with kills (needs Redis)
   make celery-apps    move seven open-source applications from Celery (downloads them once)
   make debezium       send events through Debezium, with kills (needs a JDK 17 or newer; downloads 200 MB once)
@@ -92,10 +91,6 @@ test:
 verify:
 	@sh scripts/venv.sh dev
 	@exec .venv/bin/python -m tests.verify $(ARGS)
-
-.PHONY: newest-python
-newest-python:
-	@sh scripts/on-python.sh 3.15 demo test
 
 test-all:
 	@sh scripts/venv.sh dev

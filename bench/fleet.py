@@ -115,7 +115,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
 
 
 @contextmanager
-def _fleet(ground: Ground, tree: Path, seconds: float, settle_s: float) -> Iterator["Fleet"]:
+def _fleet(ground: Ground, tree: Path, seconds: float, settle_s: float) -> Iterator[Fleet]:
     with tempfile.TemporaryDirectory(prefix="bench-fleet-") as place, ground.database("fleet", schema=False) as url:
         migrate = [sys.executable, "-m", "supervisor", "migrate"]
         subprocess.run(migrate, cwd=tree, env={"SUPERVISOR_DATABASE_URL": url}, check=True, capture_output=True)

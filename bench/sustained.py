@@ -57,7 +57,7 @@ class Step:
     wal: float
 
     @classmethod
-    def between(cls, one: Look, other: Look) -> "Step":
+    def between(cls, one: Look, other: Look) -> Step:
         """Compute the figures between two samples."""
         finished = other.finished - one.finished
         if finished <= 0:

@@ -157,8 +157,8 @@ async def _deliver(job: Job, message_id: str, url: str, event: str, data: dict[s
 
 @contextlib.asynccontextmanager
 async def _post(
-    target: "httpx.URL", address: Address, headers: dict[str, str], body: bytes
-) -> "AsyncGenerator[httpx.Response]":
+    target: httpx.URL, address: Address, headers: dict[str, str], body: bytes
+) -> AsyncGenerator[httpx.Response]:
     """Post to *address*. The Host header and the check of the TLS certificate use the host of *target*."""
     httpx = _httpx()
     # One connection per delivery. A shared pool would be keyed by address, and so reuse a connection whose certificate
@@ -181,7 +181,7 @@ async def _post(
         yield response
 
 
-async def _judge(response: "httpx.Response", host: str) -> None:
+async def _judge(response: httpx.Response, host: str) -> None:
     """Return if the response means that the event was delivered. Otherwise raise Retry or Cancel."""
     status = response.status_code
     if 200 <= status < 300:
@@ -194,7 +194,7 @@ async def _judge(response: "httpx.Response", host: str) -> None:
     raise Cancel(f"{refusal}: redirects are not followed; enqueue with the new URL")
 
 
-async def _quote(response: "httpx.Response") -> str:
+async def _quote(response: httpx.Response) -> str:
     """The start of the response body, if WEBHOOK_QUOTE_ANSWERS allows it in errors."""
     if os.environ.get("WEBHOOK_QUOTE_ANSWERS") != "1":
         return ""
@@ -245,7 +245,7 @@ def _decoded(text: str) -> bytes | None:
     """*text* from base64, with or without its padding; None if it is not base64."""
     try:
         return base64.b64decode(text + "=" * (-len(text) % 4), validate=True)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         return None
 
 
@@ -276,7 +276,7 @@ def retry_after(value: str | None, date: str | None = None) -> float | None:
 def _http_date(text: str) -> datetime | None:
     try:
         found = parsedate_to_datetime(text)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
     return found if found.tzinfo else found.replace(tzinfo=UTC)
 

@@ -31,7 +31,7 @@ class Block(NamedTuple):
     line: int
 
     @classmethod
-    def of(cls, fence: re.Match[str]) -> "Block":
+    def of(cls, fence: re.Match[str]) -> Block:
         """The block that FENCE has found."""
         language, *words = fence["info"].split() or [""]
         code = re.sub(rf"(?m)^{fence['indent']}", "", fence["code"])

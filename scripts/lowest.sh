@@ -39,7 +39,6 @@ install "$extras" --requirement "$work/tools.txt" \
     tests/features/cron/test_timetable.py tests/features/forecast/test_estimate.py \
     tests/features/needs/test_model.py tests/features/needs/test_outage_errors.py tests/outbox/test_driver.py \
     tests/outbox/test_event_buffer.py tests/outbox/test_event_content.py tests/features/queue_limits/test_parent.py \
-    tests/features/stacks/test_reading_threads.py \
     tests/adapters \
     tests/testing/test_drain.py tests/testing/test_durable.py tests/testing/test_run.py \
     tests/workflows/test_branches.py tests/workflows/test_gather.py tests/workflows/test_unseen_changes.py \
@@ -54,7 +53,7 @@ install "$extras" --requirement "$work/tools.txt" \
 
 # Celery needs newer time zones.
 .venv/bin/python scripts/lowest.py celery | grep -v '^tzdata==' > "$work/lowest.txt"
-install celery kombu==5.3.0 "$(grep '^django-celery-beat==' constraints.txt)" "$(grep '^redis==' constraints.txt)"
+install celery kombu==5.3.0 "$(grep '^redis==' constraints.txt)"
 if [ -n "$quick" ]; then
     run_tests "$@" -n 0 tests/celery/test_allow_list.py tests/celery/test_check.py tests/celery/test_sending.py
     exit

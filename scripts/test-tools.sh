@@ -9,7 +9,7 @@
 set -eu
 cd "$(dirname "$0")/.."
 
-PACKAGES="ca-certificates make mount openssl passwd procps python3 python3-venv git postgresql-15 pgbouncer faketime
+PACKAGES="ca-certificates make mount openssl passwd procps git postgresql-15 pgbouncer faketime
     chromium chromium-driver chromium-headless-shell fonts-dejavu-core default-jdk-headless prometheus nats-server
     rabbitmq-server redis-server runsc systemd tini gcc libc6-dev"
 POLICY=/usr/sbin/policy-rc.d

@@ -28,14 +28,15 @@ installed() {
     return 1
 }
 
-# The system's own comes first: distributions optimize their builds, and version managers by default do not.
-candidates=${PYTHON:-/usr/bin/python3 python3.13 python3.12 python3.11 python3}
+candidates=${PYTHON:-python3.15 python3}
+new_enough='import sys; sys.exit(sys.version_info < (3, 15))'
 
 # A name on the path proves nothing (version managers put failing shims there): run it.
+# Its real path is used, because a version manager's link is in a private home, where other accounts cannot follow it.
 pick_python() {
     for candidate in $candidates; do
-        if "$candidate" -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then
-            echo "$candidate"
+        if "$candidate" -c "import venv, ensurepip; $new_enough" >/dev/null 2>&1; then
+            "$candidate" -c 'import os, sys; print(os.path.realpath(sys.executable))'
             return 0
         fi
     done
@@ -44,19 +45,19 @@ pick_python() {
 
 explain_missing() {
     for candidate in $candidates; do
-        if "$candidate" -c 'import sys; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then
+        if "$candidate" -c "$new_enough" >/dev/null 2>&1; then
             version=$("$candidate" -c 'import sys; print("%d.%d" % sys.version_info[:2])')
             echo "$candidate (Python $version) has no venv/ensurepip module. On Debian or Ubuntu:" \
-                 "apt install python3-venv (or python$version-venv); then run make again." >&2
+                 "apt install python$version-venv; then run make again." >&2
             return
         fi
     done
     found=$(python3 --version 2>/dev/null || echo "nothing that runs")
-    echo "Python 3.11 or newer is needed; tried $candidates (python3 is $found). On Debian 12 or newer:" \
-         "apt install python3 python3-venv; or name an interpreter: make PYTHON=/path/to/python3.12 ..." >&2
+    echo "Python 3.15 or newer is needed; tried $candidates (python3 is $found). Install it, for example with" \
+         "'uv python install 3.15', or name an interpreter: make PYTHON=/path/to/python3.15 ..." >&2
 }
 
-if [ -x .venv/bin/python ] && .venv/bin/python -c 'import pip' >/dev/null 2>&1; then
+if [ -x .venv/bin/python ] && .venv/bin/python -c "import pip; $new_enough" >/dev/null 2>&1; then
     if installed; then exit 0; fi
 else
     if ! python=$(pick_python); then

@@ -57,7 +57,7 @@ def pytest_configure(config: pytest.Config) -> None:
     once.directory()
     if not config.getoption("new_schema") and releases.has_history():
         Database.before_migration = releases.create_schema
-    # From Python 3.13 on, this destructor can fail after its asyncio server has closed, during some unrelated test.
+    # This destructor can fail after its asyncio server has closed, during some unrelated test.
     in_destructor = r"Exception ignored.*_SelectorTransport\.__del__"
     config.addinivalue_line("filterwarnings", f"default:{in_destructor}:pytest.PytestUnraisableExceptionWarning")
 

@@ -13,19 +13,12 @@ jobs:
   test:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.11", "3.15"]
-    env:
-      PYTHON: python${{ matrix.python }}
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
         with:
-          python-version: ${{ matrix.python }}
+          python-version-file: .python-version
       - run: make check
-        if: matrix.python == '3.11'
       - run: make demo
       # The runner lacks Debian's PostgreSQL 15. With an empty CI, the test that needs it is skipped.
       - run: make test CI=

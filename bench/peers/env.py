@@ -11,7 +11,7 @@ import re
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
@@ -24,8 +24,7 @@ from bench.tools.workload import NOTHING, Workload
 ROOT: Final = Path(__file__).resolve().parents[2]
 HOME: Final = ROOT / ".venv-peers"
 # The Node version that the peers need. If the one on the path is older, Node is installed from npm.
-_NODE: Final = (22, 18)
-_NODE_PACKAGE: Final = "24"
+_NODE: Final = 26
 _INSTALL_TIMEOUT_S: Final = 300
 
 
@@ -89,45 +88,14 @@ def _python(peer: Peer, home: Path) -> None:
     _run([str(home / "bin" / "python"), "-m", "pip", "install", "--quiet", "--no-input", *peer.packages], home)
 
 
-def python_for(least: tuple[int, int]) -> str | None:
-    """Find a Python that is new enough. Prefer the running one."""
-    return next((one for one in _pythons() if _version_of(one) >= least), None)
-
-
-def _pythons() -> Iterator[str]:
-    """Yield the running Python, those on the path, and those in pyenv, even if its shims do not select them."""
-    yield sys.executable
-    names = ("python3.12", "python3.13", "python3.14")
-    yield from filter(None, map(shutil.which, names))
-    if pyenv := shutil.which("pyenv"):
-        for name in names:
-            for found in _output([pyenv, "whence", name]).split():
-                yield str(Path(_output([pyenv, "prefix", found]).strip()) / "bin" / name)
-
-
-def _output(command: Sequence[str]) -> str:
-    try:
-        return subprocess.run(command, capture_output=True, text=True, timeout=20, check=False).stdout
-    except (OSError, subprocess.TimeoutExpired):
-        return ""
-
-
-def _version_of(python: str) -> tuple[int, int]:
-    try:
-        output = _output([python, "-c", "import sys, venv; print(*sys.version_info[:2])"]).split()
-        return int(output[0]), int(output[1])
-    except (ValueError, IndexError):
-        return (0, 0)
-
-
 def _node(peer: Peer, home: Path) -> None:
     npm = shutil.which("npm")
     if npm is None:
         raise PeerMissing(f"{peer.name} needs npm: apt install npm")
     packages = [f"{package}@latest" for package in peer.packages]
-    if _node_version("node") < _NODE:
+    if _node_version("node") < (_NODE,):
         arch = {"x86_64": "x64", "aarch64": "arm64"}.get(platform.machine(), platform.machine())
-        packages.append(f"node-linux-{arch}@{_NODE_PACKAGE}")
+        packages.append(f"node-linux-{arch}@{_NODE}")
     (home / "package.json").write_text('{"private": true}')
     _run([npm, "install", "--no-audit", "--no-fund", "--loglevel=error", *packages], home)
 

@@ -44,7 +44,7 @@ class Size:
         """The highest id of a job."""
         return self.done + self.dead + self.waiting
 
-    def scaled(self, share: float, days: int | None = None) -> "Size":
+    def scaled(self, share: float, days: int | None = None) -> Size:
         """*share* of the rows, in as many days unless *days* is given."""
         rows = {name: max(1, round(count * share)) for name, count in asdict(self).items()}
         return Size(**rows | {"days": days or self.days})

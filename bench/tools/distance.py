@@ -103,7 +103,7 @@ class _End:
 
     sock: socket.socket
     is_client: bool
-    other: "_End" = field(init=False)
+    other: _End = field(init=False)
     spoke_last: bool = False
     counted: bool = False
     unparsed: bytearray = field(default_factory=bytearray)

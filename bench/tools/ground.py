@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import psycopg
 
@@ -22,7 +22,6 @@ from bench.tools.server import BenchServer
 from bench.tools.service import BenchService
 from supervisor.core.runtime.platform.cgroup import usable_cpus
 
-T = TypeVar("T")
 Conn = psycopg.Connection[Any]
 
 
@@ -80,7 +79,7 @@ def opened(options: argparse.Namespace, say: Say) -> Iterator[Ground]:
         yield ground
 
 
-def in_turns(names: Sequence[str], rounds: int, measure: Callable[[str, int], T]) -> dict[str, list[T]]:
+def in_turns[T](names: Sequence[str], rounds: int, measure: Callable[[str, int], T]) -> dict[str, list[T]]:
     """Measure each of *names* once a round, in an order that is reversed each time."""
     found: dict[str, list[T]] = {name: [] for name in names}
     for number in range(1, rounds + 1):

@@ -80,7 +80,7 @@ def _commit() -> str:
     try:
         changed = git("status", "--porcelain", "--", "supervisor", "bench")
         return git("rev-parse", "--short", "HEAD") + (" plus changes" if changed else "")
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return "unknown"
 
 

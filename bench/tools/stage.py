@@ -42,7 +42,7 @@ class Measured:
 
 
 @contextmanager
-def staged(ground: Ground, proxy: Distance | None, processes: int) -> Iterator["Stage"]:
+def staged(ground: Ground, proxy: Distance | None, processes: int) -> Iterator[Stage]:
     """Yield a stage with a fresh database. Its service starts with the first row that needs one."""
     with ExitStack() as stack:
         url = stack.enter_context(ground.database("options"))

@@ -17,7 +17,7 @@ class Summary:
     rounds: int
 
     @classmethod
-    def of(cls, values: Sequence[float]) -> "Summary":
+    def of(cls, values: Sequence[float]) -> Summary:
         """Summarise *values*; at least one, all finite."""
         if not values or not all(map(math.isfinite, values)):
             raise ValueError(f"no figure in {list(values)!r}")

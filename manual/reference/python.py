@@ -14,7 +14,7 @@ from functools import cache
 from typing import Final
 
 import griffe
-from griffe import Attribute, Class, Function, Module, Object, ParameterKind
+from griffe import Attribute, Class, Function, Module, Object, ParameterKind, TypeAlias
 
 from manual.pages import ROOT, anchor
 from manual.reference import markdown
@@ -109,7 +109,7 @@ def _ours(name: griffe.ExprName) -> Object | None:
     first, _, rest = name.canonical_path.partition(".")
     try:
         return _resolved(_package()[rest]) if first == "supervisor" and rest else None
-    except (KeyError, griffe.AliasResolutionError):  # a parameter, or a name of another package that is handed on
+    except KeyError, griffe.AliasResolutionError:  # a parameter, or a name of another package that is handed on
         return None
 
 
@@ -145,7 +145,7 @@ def other_types() -> dict[str, Object]:
     return {name: _resolved(found[name]) for name in sorted(found)}
 
 
-def _is_type_alias(one: Attribute) -> bool:
+def _is_type_alias(one: Attribute | TypeAlias) -> bool:
     return bool(re.fullmatch(r"(?:[A-Z][a-z]+)+", one.name)) and not str(one.value).startswith("TypeVar(")
 
 
@@ -154,6 +154,8 @@ def _names_in(one: Object) -> Iterator[griffe.ExprName]:
     if isinstance(one, Function):
         shown = _shown(one)
         expressions = [shown.returns, *(parameter.annotation for parameter in shown.parameters)]
+    elif isinstance(one, TypeAlias):
+        expressions = [one.value]
     elif isinstance(one, Attribute):
         expressions = [one.value if _is_type_alias(one) else one.annotation]
     for expression in expressions:
@@ -274,7 +276,7 @@ def _source(expression: object) -> str:
 
 def _spelled_out(part: object) -> str:
     named = _ours(part) if isinstance(part, griffe.ExprName) else None
-    if isinstance(named, Attribute) and named.path not in _homes():
+    if isinstance(named, Attribute | TypeAlias) and named.path not in _homes():
         if _is_type_alias(named):
             return _source(named.value).strip('"').replace('"', "'")
         value = re.fullmatch(r"(?:Usual\w+\()?('[^']*'|[\d._]+)\)?", str(named.value))
@@ -319,7 +321,7 @@ def _entry(one: Object) -> Iterator[str]:
     yield f"### {_homes()[one.path][0]}"
     if isinstance(one, Function):
         yield from (_signature(one.name, one), *_text(one), _types_in(one))
-    elif isinstance(one, Attribute):
+    elif isinstance(one, Attribute | TypeAlias):
         if isinstance(one.value, str) or _is_type_alias(one):
             yield "" if one.name == "VERSION" else markdown.code("python", f"{one.name} = {_source(one.value)}")
         yield from (*_text(one), _types_in(one))

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class _Finder:
-    def find_spec(self, name: str, path: object = None, target: object = None) -> "ModuleSpec | None":
+    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
         if name != "supervisor":
             return None
         from importlib import import_module
@@ -37,7 +37,7 @@ class _Finder:
             shared = any(os.path.isfile(os.path.join(place, sign)) for sign in signs)
             if shared and PathFinder.find_spec("pg_supervisor"):  # an editable installation may have lost its clone
                 file = os.path.join(place, "__init__.py")
-                return spec_from_file_location(name, file, loader=Loader(name, file))
+                return spec_from_file_location(name, file, loader=Loader(name, file))  # type: ignore[arg-type]  # the stub wants load_module
         return None
 
 

@@ -28,7 +28,7 @@ class ReadableArguments(NamedTuple):
     digests: tuple[list[str], dict[str, str]] | None
 
     @classmethod
-    def of(cls, args: Any, kwargs: Any) -> "ReadableArguments":
+    def of(cls, args: Any, kwargs: Any) -> ReadableArguments:
         """Show what a task is sent. If jsonb cannot hold that, it is shown as Python writes it."""
         try:
             args, kwargs = json.loads(encode({"both": [args, kwargs]}))["both"]

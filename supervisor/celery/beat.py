@@ -72,7 +72,7 @@ def uses_our_transport(app: Any) -> bool:
     try:
         with app.connection_for_write() as conn:
             return issubclass(conn.get_transport_cls(), Transport)
-    except (ImportError, AttributeError):  # the library of its broker is not installed
+    except ImportError, AttributeError:  # the library of its broker is not installed
         return False
 
 

@@ -111,7 +111,7 @@ class BeatLoop:
                     self._lead()
                 else:
                     self._compare_with_peer()
-            except (_Deposed, DatabaseUnavailable):
+            except _Deposed, DatabaseUnavailable:
                 pass
             except BaseException as error:  # a receiver may call sys.exit
                 self._record_failure(error)

@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from contextvars import ContextVar
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from supervisor.celery.send_errors import as_kombu_errors
 from supervisor.celery.transactions import CommitWithConnection, adapter_of, has_failed
@@ -34,7 +34,6 @@ from supervisor.errors import DatabaseUnavailable
 if TYPE_CHECKING:
     from supervisor.core.model.connections import UserConn
 
-T = TypeVar("T")
 
 _RETRY_DELAY_S: Final = 0.25
 _URL_VARIABLE: Final = "SUPERVISOR_DATABASE_URL"
@@ -46,7 +45,7 @@ retry_check: Final[ContextVar[Callable[[], None] | None]] = ContextVar("celery_p
 """If it is set, `run_with_retry` waits out an outage, until this function raises."""
 
 
-class set_context_var(Generic[T]):
+class set_context_var[T]:
     """Gives *variable* the *value* in a block. Each run has several, and a class costs less than a generator."""
 
     __slots__ = ("_reset_token", "_value", "_variable")
@@ -152,7 +151,7 @@ def ping() -> None:
         adapter_of(conn).fetch(Statement("select 1"))
 
 
-def run_with_retry(work: Callable[[Any], T]) -> T:
+def run_with_retry[T](work: Callable[[Any], T]) -> T:
     """Call *work* with a connection; in a worker, until the database answers. It must do no harm if it runs twice."""
     while True:
         try:
@@ -165,7 +164,7 @@ def run_with_retry(work: Callable[[Any], T]) -> T:
             time.sleep(_RETRY_DELAY_S)
 
 
-def run_atomically(work: Callable[[], T]) -> T:
+def run_atomically[T](work: Callable[[], T]) -> T:
     """Do the same as `run_with_retry`, so that all states and tasks that *work* writes commit together."""
 
     def in_transaction(conn: Any) -> T:

@@ -115,7 +115,7 @@ def _read_limit(setting: str) -> int:
     try:
         value = _app.conf.get(setting) or 0
         return max(0, int(float(value)))
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         log.warning("celery.limit_ignored", reason=f"{setting} must be a number, not {value!r}")
         return 0
 

@@ -54,5 +54,5 @@ def shown_kwargs(kwargs: dict[str, Any], text: str) -> dict[str, Any]:
 def _parse(text: str) -> object:
     try:
         return ast.literal_eval(text) if len(text) <= _MAX_PARSED_CHARS else None
-    except (ValueError, SyntaxError, TypeError, RecursionError, MemoryError):  # any text is allowed
+    except ValueError, SyntaxError, TypeError, RecursionError, MemoryError:  # any text is allowed
         return None

@@ -239,7 +239,7 @@ def _message_and_arguments(row: Mapping[str, Any]) -> tuple[TaskMessage, Any, An
             parts = {name: payload[name] for name in ("args", "kwargs", "celery") if name in payload}
             message = TaskMessage.of_job(row["id"], row["kind"], **parts)
         args, kwargs, _ = message.decoded(None)
-    except (CannotDecrypt, DecodeError, ValueError):
+    except CannotDecrypt, DecodeError, ValueError:
         return message, [], {}
     return message, args if isinstance(args, list | tuple) else [], kwargs
 

@@ -213,7 +213,7 @@ def announce_dead_or_cancelled(app: Any, job: Job, ended: Ended) -> None:
     error = ended.error or ended.reason
     try:
         _read_body(task, message, request)
-    except (KombuError, InvalidJob):  # the caller still gets the state, although the errbacks are unknown
+    except KombuError, InvalidJob:  # the caller still gets the state, although the errbacks are unknown
         request |= {"args": (), "kwargs": {}}
     with _database_context(job):
         if _has_succeeded(task, request):

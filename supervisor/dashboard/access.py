@@ -97,7 +97,7 @@ class AccessGuard:
             return False
         try:
             user, _, password = base64.b64decode(encoded, validate=True).decode().partition(":")
-        except (binascii.Error, ValueError):
+        except binascii.Error, ValueError:
             return False
         user_matches = _secrets_equal(user, self._user)
         return _secrets_equal(password, self._password) and user_matches

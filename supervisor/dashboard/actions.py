@@ -203,7 +203,7 @@ def when(fields: Mapping[str, str]) -> dict[str, Any]:
     if delay:
         try:
             seconds = float(delay) * SECONDS_PER_UNIT[fields.get("unit", "s")]
-        except (ValueError, KeyError):
+        except ValueError, KeyError:
             raise RequestRefused(400, "The delay must be a number, its unit one of s, min, h, d.") from None
         if not 0 <= seconds <= _MAX_DELAY_S:
             raise RequestRefused(400, "The delay must be between 0 and ten years.")

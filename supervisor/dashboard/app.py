@@ -230,7 +230,7 @@ class Dashboard:
         async def guarded_endpoint(request: Request) -> Response:
             try:
                 return await endpoint(request)
-            except (HTTPException, SupervisorError):
+            except HTTPException, SupervisorError:
                 raise
             except Exception as error:
                 log.error("dashboard.fault", path=_relative_path(request), exc_info=error)

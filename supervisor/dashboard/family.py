@@ -32,9 +32,9 @@ class Member:
     step: str | None = None
     fate: str | None = None
     counts: dict[str, int] | None = None
-    children: list["Member"] = field(default_factory=list)
+    children: list[Member] = field(default_factory=list)
 
-    def descendants(self) -> Iterator["Member"]:
+    def descendants(self) -> Iterator[Member]:
         """Yield the jobs below this one."""
         for child in self.children:
             yield child

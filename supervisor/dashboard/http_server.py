@@ -42,7 +42,7 @@ def bind(settings: Settings) -> socket.socket:
     port = DEFAULT_PORT if settings.dashboard_port is None else settings.dashboard_port
     try:
         address_infos = socket.getaddrinfo(host.strip("[]"), port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         raise SettingsInvalid([f"SUPERVISOR_DASHBOARD_HOST={host}: no such address"]) from None
     family, _, _, _, address = address_infos[0]
     sock = socket.socket(family, socket.SOCK_STREAM)

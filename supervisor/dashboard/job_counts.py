@@ -62,7 +62,7 @@ async def _count_statuses(
     )
     try:
         answer = await answers.read_cached_if_ready(name, _COSTLY_TTL_S, partial(answers.read, counting), _WAIT_S)
-    except (DatabaseUnavailable, StatementRefused):  # the list has been read, and shows these counts as unknown
+    except DatabaseUnavailable, StatementRefused:  # the list has been read, and shows these counts as unknown
         answer = None
     if answer is None:
         return dict.fromkeys(statuses, paging.MatchCount(0, [], more=True))

@@ -39,7 +39,7 @@ class Permissions:
     granted: frozenset[str] | None = None
 
     @classmethod
-    def of(cls, request: Request) -> "Permissions":
+    def of(cls, request: Request) -> Permissions:
         """The permissions of the user who has sent *request*."""
         permissions: Permissions = request.scope.get(PERMISSIONS_SCOPE_KEY, cls())
         return permissions

@@ -183,7 +183,7 @@ def ident(name: str) -> str:
 def pretty_json(value: object) -> str:
     """*value* as indented JSON."""
     try:
-        # Unlike `dumps` from Python 3.14 on, this stops at the recursion limit, before it has indented gigabytes.
+        # Unlike `dumps`, this stops at the recursion limit, before it has indented gigabytes.
         return "".join(json.JSONEncoder(ensure_ascii=False, indent=2, default=_json_default).iterencode(value))
     except RecursionError:
         return "(nested too deeply to show)"

@@ -159,5 +159,5 @@ class SharedAnswers:
                 self._log_throttle.emit(log.info, "dashboard.look_untold", reason=str(error))
 
 
-async def _as_coroutine(query: Callable[[], Awaitable[T]]) -> T:
+async def _as_coroutine[T](query: Callable[[], Awaitable[T]]) -> T:
     return await query()

@@ -134,7 +134,7 @@ class Submission:
         self._key = hashlib.sha256(json.dumps(content).encode()).hexdigest() if self.id else None
         try:
             self.shown = versions.parse(self.values(versions.FIELD))
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             raise RequestRefused(400, "The form cannot be read.") from None
 
     @property

@@ -11,7 +11,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 from supervisor.core.runtime.formatting import escaped
 
@@ -34,7 +34,7 @@ class DashboardUser:
     read_only: bool = False
 
 
-UserSource: TypeAlias = Callable[["Request"], DashboardUser | str | Awaitable[DashboardUser | str | None] | None]
+type UserSource = Callable[["Request"], DashboardUser | str | Awaitable[DashboardUser | str | None] | None]
 
 
 async def known_user(request: Request, source: UserSource | None) -> DashboardUser | None:

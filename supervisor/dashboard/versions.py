@@ -13,12 +13,12 @@ import hashlib
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from supervisor.core.db.connections.dashboard_pool import Conn
 from supervisor.core.db.queries import dashboard as dashboard_sql
 
-Facts: TypeAlias = dict[str, dict[str, str]]
+type Facts = dict[str, dict[str, str]]
 """The facts of each thing, by its name."""
 
 FIELD: Final = "shown"

@@ -43,7 +43,7 @@ def dashboard(
         response = guard.admin_view(_serve, cacheable=True)(request, f"/{page}", database, site)
     except NoReverseMatch:  # the site refuses the user, and these URLs do not have its login page
         response = _refusal(guard)
-    except (OperationalError, InterfaceError):  # the site cannot read the session or the user
+    except OperationalError, InterfaceError:  # the site cannot read the session or the user
         if (kept := _kept_form(request, f"/{page}", database, is_outage=True)) is None:
             raise
         response = kept
@@ -101,7 +101,7 @@ def _admits(site: admin.AdminSite, request: HttpRequest) -> bool:
 
     try:
         site.admin_view(view, cacheable=True)(request)
-    except (PermissionDenied, NoReverseMatch):  # the second comes from the redirect to its login page
+    except PermissionDenied, NoReverseMatch:  # the second comes from the redirect to its login page
         return False
     return bool(admitted)
 

@@ -218,9 +218,9 @@ class ContextDecorator(Protocol):
 
 
 @overload
-def task(function: Callable[P, Coroutine[Any, Any, R]], /) -> Task[P, R]: ...
+def task[**P, R](function: Callable[P, Coroutine[Any, Any, R]], /) -> Task[P, R]: ...
 @overload
-def task(function: Callable[P, R], /) -> Task[P, R]: ...
+def task[**P, R](function: Callable[P, R], /) -> Task[P, R]: ...
 @overload
 def task(
     *,
@@ -273,7 +273,7 @@ def task(function: Callable[..., Any] | None = None, /, **options: Any) -> Any:
     return decorate if function is None else decorate(function)
 
 
-def with_checked_keys(task: interface.Task[P, R]) -> interface.Task[P, R]:
+def with_checked_keys[**P, R](task: interface.Task[P, R]) -> interface.Task[P, R]:
     """Return *task*, or raise InvalidTask if a placeholder in one of its keys names no parameter."""
     if keys := key_templates({**options_of(task), "tags": None}):
         try:

@@ -124,7 +124,8 @@ class _FileFinder:
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
         if name != self._name:
             return None
-        return importlib.util.spec_from_file_location(name, self._file, loader=SourceFileLoader(name, self._file))
+        loader = SourceFileLoader(name, self._file)
+        return importlib.util.spec_from_file_location(name, self._file, loader=loader)  # type: ignore[arg-type]  # the stub wants load_module
 
 
 def _configure(source: _Source, early_changes: list[Change]) -> None:

@@ -76,7 +76,7 @@ def unpack_headers(headers: Mapping[str, bytes | None]) -> Mapping[str, object]:
     """The headers of a record, with PACKED_HEADER replaced by its content if that is a JSON object."""
     try:
         packed = json.loads(headers.get(PACKED_HEADER) or "null")
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return headers
     if not isinstance(packed, dict):
         return headers

@@ -25,7 +25,7 @@ from bisect import insort
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Final, TypeAlias
+from typing import Final
 
 from supervisor.outbox.event import Event
 
@@ -71,7 +71,7 @@ class OutboxPart:
         return min(lowest_ids, default=self.last_read_id + 1)
 
 
-HeldKeys: TypeAlias = dict[int, tuple[OutboxPart, frozenset[str]]]
+type HeldKeys = dict[int, tuple[OutboxPart, frozenset[str]]]
 """For each part that this relay leads: the part, and the keys that were held at that moment."""
 
 

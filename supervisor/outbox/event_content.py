@@ -46,7 +46,7 @@ def _envelope(delivery: Delivery, text: str) -> dict[str, Any] | None:
         return None
     try:
         document = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         document = None
     if isinstance(document, dict) and (
         is_declared or all(isinstance(document.get(name), str) for name in _REQUIRED_ATTRIBUTES)

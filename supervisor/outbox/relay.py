@@ -316,7 +316,7 @@ class Relay:
             held = await self._read_link.call(
                 lambda conn: relay_sql.held_keys(conn, self._settings.schema_, parts=parts)
             )
-        except (DatabaseUnavailable, DatabaseError):
+        except DatabaseUnavailable, DatabaseError:
             self._check_held = True  # the next look logs the error
             return
         if self._buffer.update_held_keys(held, held_before):

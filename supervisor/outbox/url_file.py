@@ -4,19 +4,16 @@ Always true: while the file is unreadable or its URL is unusable, the last usabl
 """
 
 from collections.abc import Callable, Sequence
-from typing import Generic, TypeVar
 
 from supervisor.core.runtime.log import LogThrottle, get_logger
 from supervisor.errors import BrokerRefused
 from supervisor.outbox.driver import Address, Delivery, Publisher, Subscriber
 from supervisor.outbox.event import BrokerDown, Event, TopicDown
 
-Client = TypeVar("Client", bound=Publisher | Subscriber)
-
 log = get_logger("relay")
 
 
-class _FromFile(Generic[Client]):
+class _FromFile[Client: Publisher | Subscriber]:
     """Replaces its client, which *make* creates, when *read* returns another URL than *address*."""
 
     def __init__(self, address: Address, read: Callable[[], str], make: Callable[[Address], Client]) -> None:
@@ -93,6 +90,6 @@ class SubscriberFromFile(_FromFile[Subscriber]):
         """See Subscriber."""
         try:
             await self._client.check()
-        except (BrokerDown, TopicDown):
+        except BrokerDown, TopicDown:
             self._reload_url()  # Kafka's client reconnects by itself, and would keep the old password
             raise

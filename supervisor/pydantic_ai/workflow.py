@@ -21,7 +21,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeAlias, TypeVar, cast
+from typing import Any, Final, NamedTuple, TypeVar, cast
 
 from pydantic import JsonValue
 from pydantic_ai import RunContext
@@ -48,8 +48,8 @@ from supervisor.workflows.calls.bridge import CANCELLATION_MESSAGE, CONCURRENT_R
 from supervisor.workflows.calls.steps import WorkerSteps
 
 T = TypeVar("T")
-Body: TypeAlias = Callable[[], Awaitable[object]]
-Ask: TypeAlias = Callable[[str], Awaitable[JsonValue]]
+type Body = Callable[[], Awaitable[object]]
+type Ask = Callable[[str], Awaitable[JsonValue]]
 
 _NAME: Final = "run_agent"
 _MAX_RETRY_AFTER_S: Final = 86_400.0
@@ -83,7 +83,7 @@ class Operation(NamedTuple):
     ctx: RunContext[Any] | None
 
 
-async def run_agent(job: Job, run: Awaitable[T], *, stream: str | None = None) -> T:
+async def run_agent[T](job: Job, run: Awaitable[T], *, stream: str | None = None) -> T:
     """Run a Pydantic AI agent in an async workflow, and record its model calls and tool calls as steps.
 
         result = await run_agent(job, agent.run(question))

@@ -26,7 +26,7 @@ from contextlib import (
 from functools import partial
 from importlib import import_module
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, TypeVar, overload
+from typing import TYPE_CHECKING, Any, overload
 
 from sqlalchemy.orm import Session, scoped_session
 from sqlalchemy.util import await_only
@@ -46,19 +46,17 @@ __all__ = ["JobSession", "job_session"]
 
 sqlalchemy_session.patch.use()
 
-S = TypeVar("S", bound=Session)
-A = TypeVar("A", bound="AsyncSession")
 Ending = tuple[type[BaseException] | None, BaseException | None, TracebackType | None]
 
 
 @overload
 def job_session(job: Job | Batch[Any]) -> JobSession: ...
 @overload
-def job_session(
+def job_session[S: Session](
     job: Job | Batch[Any], sessions: Callable[[], S], *, read_committed: bool = False
 ) -> AbstractContextManager[S]: ...
 @overload
-def job_session(
+def job_session[A: "AsyncSession"](
     job: Job | Batch[Any], sessions: Callable[[], A], *, read_committed: bool = False
 ) -> AbstractAsyncContextManager[A]: ...
 def job_session(job: Job | Batch[Any], sessions: Any = None, *, read_committed: bool = False) -> Any:

@@ -5,7 +5,7 @@ Counts and waits come from model/transitions.py and model/backoff.py. Tests comp
 
 import json
 import time
-from typing import Final, ParamSpec
+from typing import Final
 
 from supervisor.core.model.backoff import Backoff, jitter_range
 from supervisor.core.model.claims import ClaimedJob
@@ -22,14 +22,12 @@ from supervisor.service.inline.perform import InlineRun
 from supervisor.service.inline.ran import Ran
 from supervisor.service.worker.results.result_writer import settlement_of
 
-P = ParamSpec("P")
-
 _MAX_ATTEMPTS: Final = 32_767
 #: A job of an unknown kind goes back to the queue and first waits for this long, times 0.5 to 1.5.
 _UNKNOWN_KIND_DELAY_S: Final = 1.0
 
 
-def run(handler: BoundHandler[P] | DjangoTask[P], /, *args: P.args, **kwargs: P.kwargs) -> Ran:
+def run[**P](handler: BoundHandler[P] | DjangoTask[P], /, *args: P.args, **kwargs: P.kwargs) -> Ran:
     """Run a handler or a Django task once with these arguments, without a database, and return the outcome.
 
         ran = run(send_welcome, user_id=7)
@@ -49,7 +47,7 @@ def run(handler: BoundHandler[P] | DjangoTask[P], /, *args: P.args, **kwargs: P.
     return run_job(handler.new_job(*args, **kwargs))
 
 
-async def run_async(handler: BoundHandler[P] | DjangoTask[P], /, *args: P.args, **kwargs: P.kwargs) -> Ran:
+async def run_async[**P](handler: BoundHandler[P] | DjangoTask[P], /, *args: P.args, **kwargs: P.kwargs) -> Ran:
     """Run a handler once in the current event loop. Otherwise the same as `run`."""
     return await run_job_async(handler.new_job(*args, **kwargs))
 

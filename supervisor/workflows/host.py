@@ -230,7 +230,7 @@ class Host(Protocol):
         ...
 
 
-def finish_on(loop: asyncio.AbstractEventLoop, work: Awaitable[T]) -> T:
+def finish_on[T](loop: asyncio.AbstractEventLoop, work: Awaitable[T]) -> T:
     """Await *work* on *loop*, which runs in another thread."""
 
     async def awaited() -> T:

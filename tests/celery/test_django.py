@@ -7,6 +7,7 @@ import sys
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
+from tests.support.packages import with_celery_beat
 from tests.support.service import ROOT
 
 FILES = {
@@ -95,14 +96,13 @@ CELERY_RESULT_BACKEND = "supervisor.celery:Backend"
 """
 
 
-@pytest.mark.skipif(sys.version_info >= (3, 12), reason="django-celery-beat is installed only with Python 3.11")
 @pytest.mark.timeout(240)
 def test_tasks_commit_with_atomic_and_the_rows_of_beat_fire(db, tmp_path):
     (tmp_path / "proj").mkdir()
     for name, text in {**FILES, "proj/settings.py": SETTINGS.format(**conninfo_to_dict(db.conninfo))}.items():
         (tmp_path / name).write_text(text)
     env = {name: value for name, value in os.environ.items() if not name.startswith("SUPERVISOR_")}
-    env |= {"DJANGO_SETTINGS_MODULE": "proj.settings", "PYTHONPATH": str(ROOT)}
+    env |= {"DJANGO_SETTINGS_MODULE": "proj.settings", "PYTHONPATH": with_celery_beat(ROOT)}
     subprocess.run([sys.executable, "caller.py"], cwd=tmp_path, env=env, check=True)
     words = ["manage.py", "supervisor", "run", "--processes", "1", "--health-port", "off", "--run-dir", "run"]
     with subprocess.Popen([sys.executable, *words], cwd=tmp_path, env=env) as service:
@@ -162,7 +162,11 @@ def manage(db, tmp_path):
     """Runs a command in a project with ATOMIC_REQUESTS, and with further *settings*."""
     (tmp_path / "proj").mkdir()
     env = {name: value for name, value in os.environ.items() if not name.startswith("SUPERVISOR_")}
-    env |= {"DJANGO_SETTINGS_MODULE": "proj.settings", "PYTHONPATH": str(ROOT), "PYTHONDONTWRITEBYTECODE": "1"}
+    env |= {
+        "DJANGO_SETTINGS_MODULE": "proj.settings",
+        "PYTHONPATH": with_celery_beat(ROOT),
+        "PYTHONDONTWRITEBYTECODE": "1",
+    }
 
     def run(settings, *words, **variables):
         text = SETTINGS.format(**conninfo_to_dict(db.conninfo)) + REQUESTS + settings

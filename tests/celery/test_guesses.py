@@ -9,6 +9,7 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict
 
 from tests.celery.test_django import FILES, SETTINGS
+from tests.support.packages import with_celery_beat
 from tests.support.service import ROOT
 
 APPLICATION = """
@@ -48,7 +49,7 @@ def manage(db, tmp_path):
         for name, text in {**base, "settings": usual + settings, **files}.items():
             (tmp_path / f"proj/{name}.py").write_text(text)
         env = {name: value for name, value in os.environ.items() if not name.startswith("SUPERVISOR_")}
-        env |= {"DJANGO_SETTINGS_MODULE": "proj.settings", "PYTHONPATH": str(ROOT)}
+        env |= {"DJANGO_SETTINGS_MODULE": "proj.settings", "PYTHONPATH": with_celery_beat(ROOT)}
         command = [sys.executable, "manage.py", *words]
         return subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, text=True, check=False)
 
@@ -161,7 +162,6 @@ def test_a_wrong_guess_of_the_application_fails_until_it_is_named(manage, files)
     assert checked(manage, files, schedule + "SUPERVISOR_CELERY = 'proj.celery:app'") == (0, [])
 
 
-@pytest.mark.skipif(sys.version_info >= (3, 12), reason="django-celery-beat is installed only with Python 3.11")
 def test_a_guessed_scheduler_that_drops_entries_fails_until_one_is_named(manage):
     code, [found] = checked(manage, {}, SCHEDULES)
     assert (code, "own, conditional. Set `CELERY_BEAT_SCHEDULER`" in found) == (4, True)

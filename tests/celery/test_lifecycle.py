@@ -11,7 +11,6 @@ from supervisor import enqueue
 from tests.celery import shop
 from tests.celery.helpers import PATIENCE_S, command, noted, plant
 from tests.support import proc, without_linux
-from tests.support.packages import CONSTRAINTS, TOOLS, python_of, run
 from tests.support.service import Service
 from tests.support.waiting import wait_until
 
@@ -169,15 +168,3 @@ def test_a_setting_that_celeryd_init_changes_applies_to_tasks(db, service):
     service(**plant("limit"))
     with pytest.raises(TimeLimitExceeded):
         shop.nap.delay().get(timeout=PATIENCE_S)
-
-
-@pytest.mark.other_versions
-@pytest.mark.timeout(600)
-def test_all_patches_work_on_the_newest_python(db, slow_service, tmp_path):
-    """There, asyncio lists a task only if the thread of its loop has made it."""
-    run(TOOLS / "uv", "venv", "--no-project", "--python", python_of("3.14"), tmp_path)
-    run(TOOLS / "uv", "pip", "install", "--python", tmp_path, "--constraint", CONSTRAINTS, "--editable=.[celery]")
-    running = slow_service(python=str(tmp_path / "bin/python"), **plant("thread open", signals=ONCE))
-    assert look()[1] == ["in worker_init"]
-    assert (running.stop(), running.events("patch.broken")) == (0, [])
-    assert [noted(db, one) for one in ONCE.split()] == [1] * 6

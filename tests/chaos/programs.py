@@ -53,7 +53,7 @@ class Programs(threading.Thread):
             try:
                 with psycopg.connect(self._db.conninfo, autocommit=True, connect_timeout=2) as conn:
                     self._feed(conn)
-            except (psycopg.OperationalError, psycopg.errors.ReadOnlySqlTransaction, psycopg.errors.InternalError):
+            except psycopg.OperationalError, psycopg.errors.ReadOnlySqlTransaction, psycopg.errors.InternalError:
                 continue  # a fault has hit the server
 
     def _feed(self, conn):

@@ -1,7 +1,7 @@
 """What a job may cost its worker: function calls, SQL statements and round trips.
 
 `python -m bench costs` prints today's counts. Lower a budget when you have saved something. If you have to raise one,
-give the reason in the commit. The budgets for calls are those of Python 3.11; later versions make fewer calls.
+give the reason in the commit.
 """
 
 from bench.tools.counting import Cost

@@ -75,7 +75,7 @@ def postmaster(embedded: EmbeddedPostgres) -> int:
     return int(postmaster_file(embedded).read_text().split("\n")[0])
 
 
-def other(data_dir: Path) -> "subprocess.Popen[str]":
+def other(data_dir: Path) -> subprocess.Popen[str]:
     started = warm.Popen(
         [sys.executable, "-c", OTHER, str(data_dir)],
         stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True, cwd=ROOT,

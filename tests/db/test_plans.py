@@ -282,7 +282,7 @@ def buffers(conn: Conn, run: Callable[[Conn], Any]) -> int:
     """Pages that the statement of *run* touches, those inside its functions included."""
 
     class Explaining:
-        def execute(self, query: bytes, params: dict[str, Any]) -> "Explaining":
+        def execute(self, query: bytes, params: dict[str, Any]) -> Explaining:
             with psycopg.ClientCursor(conn) as cur:
                 self.rows = cur.execute(b"explain (analyze, buffers, format json) " + query, params).fetchall()
             raise Answered(self.rows[0][0][0]["Plan"])

@@ -76,7 +76,7 @@ def may(conn: psycopg.Connection[Any], statement: str) -> bool:
         conn.execute(f"begin; {statement}; rollback".encode())
     except errors.InsufficientPrivilege:
         return False
-    except (errors.NotNullViolation, errors.FeatureNotSupported, errors.ObjectNotInPrerequisiteState):
+    except errors.NotNullViolation, errors.FeatureNotSupported, errors.ObjectNotInPrerequisiteState:
         return True  # the check of rights has passed
     finally:
         conn.rollback()

@@ -234,7 +234,7 @@ class Model:
     max_crashes: int = 2
     old: list[Held] = field(default_factory=list)
 
-    def after(self, event: JobEvent) -> "Model":
+    def after(self, event: JobEvent) -> Model:
         """The job after *event*, by the table; counts decide between an event and its last time."""
         if event is JobEvent.FAILED and self.attempts >= self.max_attempts:
             event = JobEvent.EXHAUSTED

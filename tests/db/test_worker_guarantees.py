@@ -27,7 +27,7 @@ BLOCKED = "select count(*) from pg_stat_activity where datname = current_databas
 class Runs:
     """The runs of the kind g.gated. Each lasts until the test lets its job end."""
 
-    current: "Runs"
+    current: Runs
 
     def __init__(self):
         self.started, self.stopped = [], []

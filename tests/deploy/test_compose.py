@@ -181,7 +181,7 @@ def test_the_service_is_process_1_and_neither_root_nor_able_to_write_nor_to_buil
     assert tools == ""
     assert stack.exec(container, "cat", "/proc/1/status").split("CapEff:")[1].split()[0].strip("0") == ""
     layers = stack.docker("image", "inspect", "--format", "{{.Size}}", IMAGE)
-    base = stack.docker("image", "inspect", "--format", "{{.Size}}", "python:3.13-slim")
+    base = stack.docker("image", "inspect", "--format", "{{.Size}}", "python:3.15-slim")
     size, of_base = int(layers) / 1e6, int(base) / 1e6
     report(f"image: {size:.0f} MB, {size - of_base:.0f} of them over its base")
     assert size < LARGEST_MB

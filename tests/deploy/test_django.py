@@ -31,7 +31,7 @@ FILES = {
     ".env": "PGHOST=db\nPGUSER=postgres\nPGPASSWORD=secret\nDJANGO_SETTINGS_MODULE=mysite.settings\n",
     "mysite/wsgi.py": "from django.core.wsgi import get_wsgi_application\napplication = get_wsgi_application()\n",
     "Dockerfile": """
-FROM python:3.13-slim
+FROM python:3.15-slim
 RUN python -m venv /opt/venv
 ENV PATH=/opt/venv/bin:$PATH
 COPY pg-supervisor /src

@@ -85,11 +85,11 @@ def test_the_notes_run_the_command_of_the_pods_and_the_hook_does_not(values: dic
 
 
 def test_the_hook_uses_the_python_of_the_command_which_may_not_be_on_the_path() -> None:
-    found = pods(chart(command=["/app/.venv/bin/python3.13", "manage.py", "supervisor"]))
+    found = pods(chart(command=["/app/.venv/bin/python3.15", "manage.py", "supervisor"]))
 
     [container] = found["supervisor"]["spec"]["containers"]
     hook = container["lifecycle"]["preStop"]["exec"]["command"]
-    assert hook == ["/app/.venv/bin/python3.13", "-m", "supervisor", "drain", "--wait"]
+    assert hook == ["/app/.venv/bin/python3.15", "-m", "supervisor", "drain", "--wait"]
 
 
 @pytest.mark.parametrize("hook", [["/ann's app/bin/supervisor", "drain", "--wait"], [], None])

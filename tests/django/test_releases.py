@@ -2,15 +2,15 @@
 
 import os
 import subprocess
+import sys
 from pathlib import Path
 from typing import Final
 
 import django
 import pytest
 
-from bench.peers.env import python_for
 from tests.django.test_tests_of_django import source
-from tests.support.packages import CONSTRAINTS, ROOT, TOOLS, python_of, run
+from tests.support.packages import ROOT, TOOLS, pins, run
 from tests.support.proc import OWN_SHARE
 
 pytestmark = pytest.mark.other_versions
@@ -39,20 +39,14 @@ PARTS: Final = len(LONGEST)  # each has its own time limit
 CONTRACT: Final = ("tests/contract/test_guarantees.py", "-k", "django")
 
 
-@pytest.fixture(scope="module")
-def python() -> str:
-    """A Python for Django 6: one that is installed, or else that of conda-forge."""
-    return python_for((3, 12)) or python_of("3.12")
-
-
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("part", range(PARTS + 1))
 @pytest.mark.parametrize("release", RELEASES)
-def test_the_tests_of_django_pass(release: str, part: int, python: str, tmp_path: Path) -> None:
+def test_the_tests_of_django_pass(release: str, part: int, tmp_path: Path) -> None:
     source()
-    run(TOOLS / "uv", "venv", "--no-project", "--python", python, tmp_path)
+    run(TOOLS / "uv", "venv", "--no-project", "--python", sys.executable, tmp_path)
     wanted = ("--editable=.[dashboard]", f"django=={release}.*", *FOR_TESTS)
-    run(TOOLS / "uv", "pip", "install", "--python", tmp_path, "--constraint", CONSTRAINTS, *wanted)
+    run(TOOLS / "uv", "pip", "install", "--python", tmp_path, "--constraint", pins(tmp_path, ("Django",)), *wanted)
     kept = {
         name: value for name, value in os.environ.items() if not name.startswith(("PYTEST_", "PYTHON", "TEST_FULL"))
     }

@@ -1,6 +1,7 @@
 """Everyday Django code works in the steps of a workflow, and gets a warning outside of them."""
 
 from decimal import Decimal
+from typing import TypedDict
 
 import pytest
 from asgiref.sync import sync_to_async
@@ -9,7 +10,6 @@ from django.db import models, transaction
 from django.template import Context, Engine
 from django.utils import timezone
 from django.utils.functional import lazystr
-from typing_extensions import TypedDict
 
 import supervisor.django.handlers  # noqa: F401  # as a worker does
 from supervisor import AsyncJob, NewJob, SyncJob, workflow

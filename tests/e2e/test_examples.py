@@ -1,13 +1,11 @@
 """Each folder of docs/examples passes its own tests: from a wheel, in an environment that has nothing else.
 
-With TEST_FULL=1 each example has an environment to itself, on each supported Python that is installed; else the
-examples share one, on the Python of this run.
+With TEST_FULL=1 each example has an environment to itself. Otherwise the examples share one.
 """
 
 import os
 import shutil
 import subprocess
-import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
@@ -18,40 +16,37 @@ from tests.support.packages import installed
 from tests.support.pages import examples
 from tests.support.servers import Server
 from tests.support.sizes import FULL
-from tests.support.tools import missing
 
 ROOT: Final = Path(__file__).parents[2]
 EXAMPLES: Final = sorted(found.parent.name for found in (ROOT / "docs/examples").glob("*/requirements.txt"))
-PYTHONS: Final = ("3.11", "3.12", "3.13") if FULL else ("",)
 UNPINNED: Final = {"arq_rq_dramatiq": ("redis",)}  # arq needs an older one than Celery, so they share no environment
 
 pytestmark = pytest.mark.timeout(400)  # installing waits for downloads
 
 
 @pytest.fixture(scope="module")
-def environment(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str, str], Path]:
-    """Returns the programs of an environment for an example and a version of Python."""
+def environment(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Path]:
+    """Returns the programs of an environment for an example."""
     made: dict[tuple[str, ...], Path] = {}
 
-    def find(example: str, version: str) -> Path:
+    def find(example: str) -> Path:
         examples = [example] if FULL or example in UNPINNED else [one for one in EXAMPLES if one not in UNPINNED]
-        if (version, *examples) not in made:
+        if tuple(examples) not in made:
             place = tmp_path_factory.mktemp("environment")
             wanted = [f"--requirement={ROOT}/docs/examples/{name}/requirements.txt" for name in examples]
             unpinned = UNPINNED.get(example, ())
-            made[version, *examples] = installed(place, *wanted, python=interpreter(version), unpinned=unpinned)
-        return made[version, *examples]
+            made[*examples] = installed(place, *wanted, unpinned=unpinned)
+        return made[*examples]
 
     return find
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("version", PYTHONS)
 @pytest.mark.parametrize("example", EXAMPLES)
 def test_an_example_passes_its_tests(
-    example: str, version: str, environment: Callable[[str, str], Path], server: Server, tmp_path: Path
+    example: str, environment: Callable[[str], Path], server: Server, tmp_path: Path
 ) -> None:
-    programs = environment(example, version)
+    programs = environment(example)
     place = tmp_path / example  # a copy, out of reach of this repository's modules and settings
     shutil.copytree(ROOT / "docs/examples" / example, place, ignore=shutil.ignore_patterns("__pycache__", ".*"))
     kept = {name: value for name, value in os.environ.items() if not name.startswith(("SUPERVISOR_", "PYTHON", "PG"))}
@@ -85,15 +80,3 @@ def test_a_page_shows_the_files_that_are_tested(page: str) -> None:
         folder = os.path.relpath(ROOT / "docs/examples" / example, (ROOT / "docs" / page).parent)
         assert f"]({folder})" in (ROOT / "docs" / page).read_text(encoding="utf-8")
         assert block.code in (ROOT / "docs/examples" / example / block.file).read_text(encoding="utf-8"), block.file
-
-
-def interpreter(version: str) -> str:
-    """The program of this version of Python; of this run's, if none is named."""
-    if not version:
-        return sys.executable
-    installed = sorted(Path.home().glob(f".pyenv/versions/{version}.*/bin/python"))
-    for program in (*map(str, installed), f"python{version}"):
-        asked = [program, "-c", "import sys, venv; print('%d.%d' % sys.version_info[:2])"]
-        if shutil.which(program) and subprocess.run(asked, capture_output=True, text=True).stdout.strip() == version:
-            return program
-    missing(f"Python {version} with its module venv is not installed")

@@ -106,7 +106,7 @@ def test_breakpoints_work_in_handlers_and_steps_beyond_the_timeout(env: dict[str
 def test_quitting_the_debugger_is_no_failure_of_the_job(env: dict[str, str]) -> None:
     with Terminal(["try", "stop.plain"], ROOT, env) as terminal:
         terminal.shows("(Pdb) ")
-        terminal.type("q\ny\n")  # Python 3.14 asks
+        terminal.type("q\ny\n")  # pdb asks
         assert terminal.ends() == exit_codes.INTERRUPTED, terminal.text
 
 

@@ -7,19 +7,17 @@ import math
 from collections import Counter, defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
-from typing import TypeVar
 
 from tests.mixer.commands import NARROW
 from tests.mixer.handlers import DECLARED
 from tests.mixer.ledger import Claim, Ledger
 from tests.mixer.producer import KEYS, Asked
 
-T = TypeVar("T")
 Cases = Iterator[str | None]
 _ROUNDING_S = 0.001
 
 
-def _grouped(items: Iterable[T], key: Callable[[T], Hashable]) -> dict[Hashable, list[T]]:
+def _grouped[T](items: Iterable[T], key: Callable[[T], Hashable]) -> dict[Hashable, list[T]]:
     groups = defaultdict(list)
     for item in items:
         if (found := key(item)) is not None:

@@ -1,4 +1,4 @@
-"""Each neighbour in each order, on two Pythons with the installed wheel. Only `make neighbours` runs this."""
+"""Each neighbour in each order, with the installed wheel. Only `make neighbours` runs this."""
 
 import itertools
 
@@ -17,22 +17,21 @@ UNPINNED = ("opentelemetry-api", "opentelemetry-sdk", "opentelemetry-semantic-co
 """Each release of the instrumentations requires one exact release of these, which may be older than constraints.txt."""
 FILES = ("source", "pyc")
 CASES = [
-    (version, neighbour, order, files)
-    for number, (neighbour, version, order) in enumerate(itertools.product(NEIGHBOURS, ("3.11", "3.14"), ORDERS))
+    (neighbour, order, files)
+    for number, (neighbour, order) in enumerate(itertools.product(NEIGHBOURS, ORDERS))
     for files in (FILES if FULL else [FILES[number % 2]])
-    if (version, neighbour) != ("3.11", "eager")
 ]
-"""Each order gets source on one Python and .pyc files on the other. With TEST_FULL it gets both on both."""
+"""The cases alternate between source and .pyc files. With TEST_FULL each gets both."""
 
 
-def installed(version):
+def installed():
     def install(place):
-        packages.installed(place, *LIBRARIES, python=packages.python_of(version), unpinned=UNPINNED)
+        packages.installed(place, *LIBRARIES, unpinned=UNPINNED)
 
-    return str(once.made(f"neighbours-{version}", install) / "bin/python")
+    return str(once.made("neighbours", install) / "bin/python")
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize(("version", "neighbour", "order", "files"), CASES)
-def test_the_effects_are_those_of_plain_python(db, tmp_path, version, neighbour, order, files):
-    compare(db, tmp_path, neighbour, order, python=installed(version), compiled=files == "pyc")
+@pytest.mark.parametrize(("neighbour", "order", "files"), CASES)
+def test_the_effects_are_those_of_plain_python(db, tmp_path, neighbour, order, files):
+    compare(db, tmp_path, neighbour, order, python=installed(), compiled=files == "pyc")

@@ -169,7 +169,7 @@ class Flood:
         self.pages: list[bytes] = []
         self._threads = [threading.Thread(target=run, daemon=True) for run in (self._notify, self._signal, self._ask)]
 
-    def __enter__(self) -> "Flood":
+    def __enter__(self) -> Flood:
         for thread in self._threads:
             thread.start()
         return self

@@ -94,10 +94,9 @@ def test_the_fork_server_gets_the_current_directory_in_its_copy_of_the_path(db, 
         one.close()
 
 
-@pytest.mark.other_versions
-def test_the_installed_command_finds_handlers_in_the_current_directory_on_python_3_14(db, tmp_path):
-    """Unlike Python 3.11, its fork server uses that copy of the path."""
-    programs = packages.installed(tmp_path / "venv", python=packages.python_of("3.14"))
+def test_the_installed_command_finds_handlers_in_the_current_directory(db, tmp_path):
+    """The fork server uses that copy of the path."""
+    programs = packages.installed(tmp_path / "venv")
     (tmp_path / "recording.py").write_text(RECORDING)
     env = Service(db, handlers="recording", processes=1, env={"PYTHONPATH": ""}).env
     db.execute("select supervisor.enqueue('recording.nothing')")

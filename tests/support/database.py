@@ -50,7 +50,7 @@ class Database:
 
     before_migration: ClassVar[Callable[[str], None] | None] = None
     """Called with the connection string of an empty template, so that another release can create the schema."""
-    _open: ClassVar[dict[str, "Database"]] = {}
+    _open: ClassVar[dict[str, Database]] = {}
 
     def __init__(self, server: Server, name: str) -> None:
         self.server = server
@@ -63,12 +63,12 @@ class Database:
         self._open[self.conninfo] = self
 
     @classmethod
-    def at(cls, conninfo: str) -> "Database | None":
+    def at(cls, conninfo: str) -> Database | None:
         """The database whose owner has this address."""
         return cls._open.get(conninfo)
 
     @classmethod
-    def create(cls, server: Server, *, migrated: bool = True) -> "Database":
+    def create(cls, server: Server, *, migrated: bool = True) -> Database:
         """Make a fresh database; unmigrated ones are empty, without the effects table too."""
         name = f"t_{os.getpid()}_{next(_numbers)}"
         template = _ensure_template(server) if migrated else "template0"
@@ -90,7 +90,7 @@ class Database:
         with psycopg.connect(self.conninfo, application_name="test grants", options=_PATIENT) as conn:
             try:
                 made_by = conn.execute(f'select functions from "{schema}".migration order by version desc'.encode())
-            except (psycopg.errors.UndefinedTable, psycopg.errors.UndefinedColumn):
+            except psycopg.errors.UndefinedTable, psycopg.errors.UndefinedColumn:
                 return False
             if made_by.fetchone() != (functions_digest(schema),):
                 return False

@@ -213,7 +213,7 @@ async def refused(job: Job) -> None:
     for deferred in (False, True):
         try:
             await job.step_transaction("refused", write, deferred)
-        except (ValueError, psycopg.errors.UniqueViolation):
+        except ValueError, psycopg.errors.UniqueViolation:
             record(job, "refused")
 
     async def cancel(_: psycopg.AsyncConnection[Any]) -> None:

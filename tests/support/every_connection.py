@@ -10,7 +10,7 @@ CONNECTIONS["asyncpg"](shop, script)            in a transaction, which commits
 import asyncio
 from collections.abc import Callable, Generator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, closing
-from typing import Any, TypeAlias
+from typing import Any
 
 from django.db import connection, transaction
 from sqlalchemy import create_engine, text
@@ -22,9 +22,9 @@ from tests.support.database import Database
 from tests.support.libraries import DJANGO_NAMES, Async, address, url
 from tests.support.packages import psycopg2
 
-Write: TypeAlias = Callable[[str], Any]
-Script: TypeAlias = Generator[Any, Any, None]
-Run: TypeAlias = Callable[[Database, Callable[[Any, Write], Script]], None]
+type Write = Callable[[str], Any]
+type Script = Generator[Any, Any]
+type Run = Callable[[Database, Callable[[Any, Write], Script]], None]
 
 
 def enter(block: AbstractContextManager[Any] | AbstractAsyncContextManager[Any]) -> Any:

@@ -17,12 +17,18 @@ from typing import Final
 
 from tests.support import once
 from tests.support.sizes import FULL
-from tests.support.tools import missing, require
+from tests.support.tools import require
 
 ROOT: Final = Path(__file__).parents[2]
 TOOLS: Final = Path(sys.executable).parent
 CONSTRAINTS: Final = str(ROOT / "constraints.txt")
 PSYCOPG2: Final = "psycopg2-binary==2.9.11"
+CELERY_BEAT: Final = (
+    "django-celery-beat==2.9.0",
+    "cron-descriptor==1.4.5",
+    "django-timezone-field==7.2.2",
+    "python-crontab==3.4.0",
+)
 _DROP_DATABASE: Final = r"""supervisor database --psql <<'END'
 \set ON_ERROR_STOP on
 \set own :DBNAME
@@ -42,24 +48,15 @@ def wheel() -> Path:
     return built
 
 
-def python_of(version: str) -> str:
-    """A Python of this version, such as "3.14": one on the path, or else that of conda-forge."""
-    found = shutil.which(f"python{version}")
-    if found and subprocess.run([found, "-V"], capture_output=True).returncode == 0:  # a shim of pyenv may fail
-        return found
-    if not (conda := shutil.which("micromamba")):
-        missing(f"this needs Python {version}: install it, or micromamba to fetch it")
-    words = (conda, "create", "--quiet", "--yes", "--override-channels", "-c", "conda-forge", f"python={version}")
-    prefix = once.directory() / f"python-{version}"  # it cannot be moved afterwards
-    once.made(f"has-python-{version}", lambda _: run(*words, "--prefix", prefix))
-    return str(prefix / "bin/python")
-
-
 def beside(requirement: str) -> Path:
     """A directory for the import path, with a package that the environment of the tests must not have."""
     words = (TOOLS / "uv", "pip", "install", "--python", sys.executable, "--no-deps", requirement, "--target")
-    # Some tests run others with another Python, which cannot load the same compiled modules.
-    return once.made(f"{requirement}-{sys.implementation.cache_tag}", lambda place: run(*words, place))
+    return once.made(requirement, lambda place: run(*words, place))
+
+
+def with_celery_beat(path: Path) -> str:
+    """A PYTHONPATH with *path* and django-celery-beat. Installed as usual, that would hold the newest Django back."""
+    return os.pathsep.join(map(str, (path, *map(beside, CELERY_BEAT))))
 
 
 @functools.cache
@@ -87,15 +84,20 @@ def repository(place: Path) -> Path:
     return place
 
 
-def installed(place: Path, *more: str, python: str = sys.executable, unpinned: tuple[str, ...] = ()) -> Path:
+def pins(place: Path, unpinned: tuple[str, ...]) -> Path:
+    """Write a copy of constraints.txt without the packages in *unpinned* into *place*."""
+    kept = [line for line in Path(CONSTRAINTS).read_text().splitlines() if line.partition("==")[0] not in unpinned]
+    (copy := place / "constraints.txt").write_text("\n".join(kept))
+    return copy
+
+
+def installed(place: Path, *more: str, unpinned: tuple[str, ...] = ()) -> Path:
     """Make *place* an environment with the wheel and *more*. Returns the directory of its programs.
 
     Every package has the release of constraints.txt, except for those in *unpinned*.
     """
-    run(TOOLS / "uv", "venv", "--no-project", "--python", python, place)
-    pins = [line for line in Path(CONSTRAINTS).read_text().splitlines() if line.partition("==")[0] not in unpinned]
-    (place / "constraints.txt").write_text("\n".join(pins))
-    run(TOOLS / "uv", "pip", "install", "--python", place, "--constraint", place / "constraints.txt", wheel(), *more)
+    run(TOOLS / "uv", "venv", "--no-project", "--python", sys.executable, place)
+    run(TOOLS / "uv", "pip", "install", "--python", place, "--constraint", pins(place, unpinned), wheel(), *more)
     lend_bytecode(place)
     return place / "bin"
 

@@ -43,7 +43,7 @@ def look(pid: int) -> Process | None:
     """Return what /proc says of *pid*; None if there is no such process."""
     try:
         text = Path(f"/proc/{pid}/stat").read_text()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return None
     name = text[text.index("(") + 1 : text.rindex(")")]
     words = text[text.rindex(")") + 2 :].split()
@@ -94,7 +94,7 @@ def command_line(pid: int) -> str:
     """Return the words *pid* was started with; empty if it is gone."""
     try:
         return Path(f"/proc/{pid}/cmdline").read_bytes().replace(b"\0", b" ").decode(errors="replace").strip()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return ""
 
 

@@ -66,7 +66,7 @@ class Prometheus:
         try:
             with urlopen(f"http://127.0.0.1:{self._port}/-/ready", timeout=5) as answer:
                 return int(answer.status) == 200
-        except (HTTPError, URLError, OSError):
+        except HTTPError, URLError, OSError:
             return False
 
     def query(self, expression: str) -> list[dict[str, Any]]:

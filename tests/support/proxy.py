@@ -21,7 +21,6 @@ import itertools
 import re
 import socket
 import struct
-import sys
 import threading
 from collections import Counter
 from collections.abc import Callable
@@ -136,7 +135,7 @@ class Proxy:
 
     # -- inside -------------------------------------------------------------------------
 
-    def _each(self, application_name: str, act: Callable[["_Link"], None]) -> int:
+    def _each(self, application_name: str, act: Callable[[_Link], None]) -> int:
         chosen = [link for link in self._links if link.application.startswith(application_name)]
         for link in chosen:
             act(link)
@@ -167,7 +166,7 @@ class Proxy:
         assert self._server is not None
         self.refuse = lambda _: True
         # A connection that has just been accepted takes some turns to reach `_client`. If the server closes before
-        # that, Python 3.13 raises an error in a destructor, during whichever test runs then.
+        # that, asyncio raises an error in a destructor, during whichever test runs then.
         for listening in self._server.sockets:
             self._loop.remove_reader(listening.fileno())
         for _ in range(5):
@@ -178,9 +177,8 @@ class Proxy:
             for link in list(self._links):
                 link.reset()
             await asyncio.sleep(0.005)
-        if sys.version_info >= (3, 13):  # the same error follows for any connection that is left open
-            self._server.abort_clients()
-            await self._server.wait_closed()
+        self._server.abort_clients()  # the same error follows for any connection that is left open
+        await self._server.wait_closed()
 
     async def _client(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         if self.refuse(next(self._numbers)):

@@ -7,11 +7,9 @@ import asyncio
 import inspect
 import time
 from collections.abc import Awaitable, Callable
-from typing import TypeVar, cast
+from typing import cast
 
 import pytest
-
-T = TypeVar("T")
 
 DEADLINE_S = 20.0
 """The default: enough for a busy machine, and less than the default lease, whose expiry would hide many faults."""
@@ -19,7 +17,7 @@ _FIRST_PAUSE_S = 0.005
 _LONGEST_PAUSE_S = 0.1
 
 
-def wait_until(fact: Callable[[], T], deadline_s: float = DEADLINE_S, what: str = "", *, rest_s: float = 0.0) -> T:
+def wait_until[T](fact: Callable[[], T], deadline_s: float = DEADLINE_S, what: str = "", *, rest_s: float = 0.0) -> T:
     """Call *fact* until it is truthy and return its value; fail the test after *deadline_s*.
 
     Each pause is longer by *rest_s*, for a fact that is expensive to ask for.
@@ -36,7 +34,7 @@ def wait_until(fact: Callable[[], T], deadline_s: float = DEADLINE_S, what: str 
     return seen
 
 
-def wait_slowly(fact: Callable[[], T], deadline_s: float, what: str) -> T:
+def wait_slowly[T](fact: Callable[[], T], deadline_s: float, what: str) -> T:
     """Wait for a lasting state on a health page or a page of metrics, and ask only about twice a second.
 
     Ten pages of metrics a second cost five times as much as the idle service that makes them.
@@ -44,7 +42,9 @@ def wait_slowly(fact: Callable[[], T], deadline_s: float, what: str) -> T:
     return wait_until(fact, deadline_s, what, rest_s=0.4)
 
 
-async def wait_until_async(fact: Callable[[], T | Awaitable[T]], deadline_s: float = DEADLINE_S, what: str = "") -> T:
+async def wait_until_async[T](
+    fact: Callable[[], T | Awaitable[T]], deadline_s: float = DEADLINE_S, what: str = ""
+) -> T:
     """Do as `wait_until` without holding up the loop; *fact* may be a coroutine function."""
     began = time.monotonic()
     pause = _FIRST_PAUSE_S

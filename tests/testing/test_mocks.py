@@ -35,7 +35,7 @@ async def charge_async(order) -> list[Payment]:
     raise ConnectionError
 
 
-def charge_quoted(order) -> "list[Payment]":
+def charge_quoted(order) -> "list[Payment]":  # noqa: UP037
     raise ConnectionError
 
 

@@ -9,7 +9,7 @@ from decimal import Decimal
 from enum import Enum, IntEnum, StrEnum
 from ipaddress import IPv4Address
 from pathlib import Path
-from typing import Annotated, Any, Generic, Literal, NamedTuple, Optional, TypeVar
+from typing import Annotated, Any, Literal, NamedTuple, Optional, TypedDict
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -17,14 +17,12 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from pydantic import BaseModel, ConfigDict, Field, PrivateAttr, SecretStr, field_serializer
-from typing_extensions import TypedDict  # pydantic asks for this one before Python 3.12
 
 from supervisor import handler
 from supervisor.core.model.return_values import ReturnCodec, Unstorable
 from supervisor.errors import InvalidJob
 
 handler_module = importlib.import_module("supervisor.core.model.handler")
-T = TypeVar("T")
 
 
 @pytest.fixture(autouse=True)
@@ -75,7 +73,7 @@ class Customer(BaseModel):
     credit: Decimal = Decimal(0)
 
 
-class Page(BaseModel, Generic[T]):
+class Page[T](BaseModel):
     items: list[T]
     more: bool = False
 

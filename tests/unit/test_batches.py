@@ -3,11 +3,10 @@
 import json
 from dataclasses import dataclass, field
 from datetime import date
-from typing import Any, NotRequired
+from typing import Any, NotRequired, TypedDict
 
 import pytest
 from pydantic import BaseModel, Field
-from typing_extensions import TypedDict
 
 from supervisor import Batch, Job, Retry, handler, on_worker_start
 from supervisor.core.model.hooks import hooks

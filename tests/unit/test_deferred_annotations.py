@@ -1,6 +1,5 @@
-"""Names that only type checkers import are an error only where a type is needed, on every version of Python."""
+"""Names that only type checkers import are an error only where a type is needed."""
 
-import sys
 from typing import Any
 
 import pytest
@@ -13,9 +12,9 @@ from supervisor.errors import InvalidHandler
 
 
 def function(head: str) -> Any:
-    """A function whose annotations are not evaluated at its definition. From 3.14 on that needs no import."""
+    """A function whose annotations are not evaluated at its definition."""
     scope: dict[str, Any] = {"Batch": Batch}
-    exec(("" if sys.version_info >= (3, 14) else "from __future__ import annotations\n") + f"def f{head}: ...", scope)
+    exec(f"def f{head}: ...", scope)
     return scope["f"]
 
 

@@ -1,16 +1,12 @@
-"""With `lazy import`, our names and the exceptions of a replay are the same as with an ordinary import.
-
-Before Python 3.15, these tests run with ordinary imports. `make verify` runs them on 3.15.
-"""
+"""With `lazy import`, our names and the exceptions of a replay are the same as with an ordinary import."""
 
 import subprocess
 import sys
 
 import pytest
 
-LAZY = "lazy " if sys.version_info >= (3, 15) else ""
 LIBRARIES = {
-    "bank/__init__.py": f"{LAZY}from bank.errors import Declined",
+    "bank/__init__.py": "lazy from bank.errors import Declined",
     "bank/errors.py": "class Declined(Exception): pass",
     "payments.py": "from bank.errors import Declined",
     "unused.py": "",
@@ -50,8 +46,8 @@ def python(tmp_path):
     ],
 )
 def test_a_replay_raises_the_class_that_the_workflow_catches(python, statement, name):
-    program = f"{LAZY}{statement}\n{LAZY}import unused{REPLAY}print(type(error) is {name}, 'unused' in sys.modules)"
-    assert python(program, python(RECORD)) == f"True {not LAZY}"
+    program = f"lazy {statement}\nlazy import unused{REPLAY}print(type(error) is {name}, 'unused' in sys.modules)"
+    assert python(program, python(RECORD)) == "True False"
 
 
 def test_a_recorded_name_alone_imports_nothing(python):
@@ -62,9 +58,9 @@ def test_a_recorded_name_alone_imports_nothing(python):
 @pytest.mark.parametrize("future", ["", "from __future__ import annotations"])
 def test_handlers_are_declared_and_run_with_lazily_imported_names(python, package, future):
     program = f"""{future}
-{LAZY}from {package} import SyncJob, handler, workflow
-{LAZY}import {package}.testing
-{LAZY}from models import Order
+lazy from {package} import SyncJob, handler, workflow
+lazy import {package}.testing
+lazy from models import Order
 
 @handler("plain")
 def plain(job: SyncJob, orders: list[Order]) -> None:

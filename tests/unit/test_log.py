@@ -7,10 +7,8 @@ import os
 import queue
 import select
 import signal
-import sys
 import threading
 from collections.abc import Iterator
-from contextlib import nullcontext
 from pathlib import Path
 from typing import Any, TextIO
 from urllib.parse import quote
@@ -296,7 +294,7 @@ def test_a_forked_child_writes_its_own_lines_once(pipe: Pipe) -> None:
     logger.info("parent.before")
     log.flush()
     # The fork must happen next to the writer's thread, and Python warns about that.
-    with pytest.warns(DeprecationWarning, match="multi-threaded") if sys.version_info >= (3, 12) else nullcontext():
+    with pytest.warns(DeprecationWarning, match="multi-threaded"):  # noqa: PT031 - only the parent is warned
         if (pid := os.fork()) == 0:
             logger.info("child.inside")
             os._exit(0 if log.flush(5) else 1)

@@ -23,7 +23,7 @@ def missing_names(program):
         try:
             if "django" not in path:
                 pkgutil.resolve_name(path)
-        except (ImportError, AttributeError):
+        except ImportError, AttributeError:
             yield path
 
 

@@ -21,10 +21,6 @@ from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
 from tests.unit.test_executor import claimed
 
-needs_seals = pytest.mark.skipif(
-    not hasattr(os, "memfd_create"), reason="this Python was built without memfd_create, as conda-forge's is"
-)
-
 
 @pytest.fixture
 def board() -> Iterator[Scoreboard]:
@@ -171,7 +167,6 @@ def test_the_scoreboard_can_be_passed_only_to_a_process_of_the_fork_server() -> 
     board.close()
 
 
-@needs_seals
 def test_a_worker_cannot_take_the_memory_away(board: Scoreboard) -> None:
     """A truncated file under a mapping is a SIGBUS for its reader: the parent."""
     for size in (0, HEADER_BYTES, 10 * (HEADER_BYTES + 16 * ENTRY_BYTES)):
@@ -195,7 +190,6 @@ def test_scribbled_memory_reads_as_nonsense_and_not_as_an_error(board: Scoreboar
                 assert entry.event in EVENTS
 
 
-@needs_seals
 def test_a_fatal_traceback_is_readable_and_cannot_grow_the_scoreboard(board: Scoreboard) -> None:
     """If a fatal error's traceback went to the log's pipe, a full pipe would keep the worker from dying."""
     assert board.fatal_traceback() == ""

@@ -164,8 +164,6 @@ def _unpack(commit: str, root: Path) -> None:
     if edited:
         pytest.fail(f"migrations of the published release {commit} were edited or removed: {', '.join(edited)}")
     with tarfile.open(fileobj=BytesIO(package)) as archive:
-        # The filter is known from Python 3.11.4 on.
-        archive.extraction_filter = getattr(tarfile, "data_filter", lambda member, _: member)
         archive.extractall(root)
     (root / "tests").symlink_to(ROOT / "tests")
     # Without metadata of its own it would find that of this tree, and take this tree's version for its own.

@@ -71,7 +71,7 @@ def _object(item: str, value: Any) -> Iterator[str]:
 def _parameters(item: str, value: Any) -> Iterator[str]:
     try:
         parameters = inspect.signature(value).parameters
-    except (TypeError, ValueError):  # it is not callable, or is built in
+    except TypeError, ValueError:  # it is not callable, or is built in
         return
     for name in _without_private(parameters.keys() - {"self", "cls"}):
         stars = _STARS.get(parameters[name].kind, "")

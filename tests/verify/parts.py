@@ -44,7 +44,6 @@ PARTS: Final[tuple[Part, ...]] = (
     Suite("upgrades", 3, ("tests/upgrade",)),
     Command("forms", "make forms"),
     Command("time-limits", "make time-limits"),
-    Command("newest-python", "make newest-python", ("python3.15", "micromamba", "mamba", "conda")),
     # Without a path, conftest.py would schedule the tests by file, and two files take nearly all of the time.
     Suite("other-versions", 4, ("tests",), split_files=True),
     Command("lowest", "make lowest"),
@@ -57,7 +56,7 @@ LONG_RUNS: Final = {
     "celery": "downloads and runs Celery's own tests",
     "celery-apps": "downloads and installs seven applications",
     "citus": "needs three Citus servers",
-    "neighbours": "installs each library on two Pythons; a sample is in the tests",
+    "neighbours": "installs each library; a sample is in the tests",
     "chaos": "takes an hour; a short run is in the tests",
     "kubernetes": "needs a cluster",
 }

@@ -90,7 +90,7 @@ def as_an_iterable() -> Iterable[int]:
     return from_a_query()
 
 
-def as_a_generator() -> Generator[int, None, None] | None:
+def as_a_generator() -> Generator[int] | None:
     return from_a_query()
 
 

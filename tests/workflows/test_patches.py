@@ -1,7 +1,6 @@
 """The engine patches nothing in `asyncio` or `threading`, and a patch that another library breaks is reported."""
 
 import asyncio
-import sys
 from contextvars import ContextVar
 
 import anyio
@@ -51,13 +50,11 @@ def test_a_handler_that_gets_its_job_from_a_middleware_keeps_its_branches(stage,
 
 
 def test_branches_work_with_anyio_and_the_task_factory_of_the_application(stage):
-    """From Python 3.12 on, that one starts its tasks eagerly."""
-    eager = sys.version_info >= (3, 12)
+    """That one starts its tasks eagerly."""
 
     @middleware
     async def set_factory(job: Job):
-        factory = asyncio.eager_task_factory if eager else lambda loop, coro, **more: asyncio.Task(coro, loop=loop)
-        asyncio.get_running_loop().set_task_factory(factory)
+        asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)
         yield
 
     async def work(job: Job):

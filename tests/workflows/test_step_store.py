@@ -62,7 +62,7 @@ async def test_each_run_gets_its_own_answers_from_three_statements(db, seed):
             assert [answer.value for answer in answers] == values
             assert [step.value for step in steps] == [str(run.job.id), *values]
 
-        await asyncio.gather(*map(ask, runs, waits))
+        await asyncio.gather(*map(ask, runs, waits, strict=True))
         assert link.calls == 3
 
 
@@ -137,7 +137,7 @@ async def test_a_run_that_is_lost_or_refused_harms_no_other(db):
 async def test_a_run_gives_up_only_its_own_waits(db):
     async with held(db, 2) as (store, runs, _):
         for counts in ((2, 2), (1, 2)):
-            await asyncio.gather(*map(store.wait, runs, map(waits_of, runs, counts)))
+            await asyncio.gather(*map(store.wait, runs, map(waits_of, runs, counts, strict=True), strict=True))
         assert db.rows("select job_id, number from supervisor.step where state = 'woken'") == [(runs[0].job.id, 1)]
 
 

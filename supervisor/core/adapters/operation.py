@@ -21,15 +21,13 @@ import re
 from collections.abc import Awaitable, Callable, Generator, Iterable, Sequence
 from contextlib import suppress
 from functools import cache
-from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple
 
 from supervisor.core.runtime import direct_hosts
 from supervisor.core.runtime.causes import cause_in_attribute, with_causes
 
-S = TypeVar("S")
-T = TypeVar("T")
-Row: TypeAlias = Sequence[Any]
-Rows: TypeAlias = Sequence[Row]
+type Row = Sequence[Any]
+type Rows = Sequence[Row]
 
 _CAST: Final = re.compile(r"%s::(\w+\[\]|jsonb?|timestamptz|uuid|interval)")
 _MAX_CAUSES: Final = 5
@@ -105,12 +103,12 @@ class RunShielded(NamedTuple):
     operation: Operation[None]
 
 
-DriverInstruction: TypeAlias = Copy | Listen | AwaitNotification | Unlisten
-Instruction: TypeAlias = Statement | RunAtomically | RunShielded | DriverInstruction
-Operation: TypeAlias = Generator[Instruction, Any, T]
+type DriverInstruction = Copy | Listen | AwaitNotification | Unlisten
+type Instruction = Statement | RunAtomically | RunShielded | DriverInstruction
+type Operation[T] = Generator[Instruction, Any, T]
 
 
-def while_listening(
+def while_listening[T](
     channel: str, work: Callable[[bool], Operation[T]], on_error: Operation[Any] | None = None
 ) -> Operation[T]:
     """Run *work* between Listen and Unlisten, passing it the result of Listen. If it fails, try *on_error*."""
@@ -138,7 +136,7 @@ def direct_connection_query(pid: int, host: str, port: int) -> Statement:
     return Statement("select pg_backend_pid() = %s::bigint or %s::boolean", (pid, direct_hosts.is_listed(host, port)))
 
 
-def drive(operation: Generator[S, Any, T], execute: Callable[[S], Any]) -> T:
+def drive[S, T](operation: Generator[S, Any, T], execute: Callable[[S], Any]) -> T:
     """Run *operation* and return its result. *execute* carries out one instruction and returns the answer."""
     try:
         instruction = next(operation)
@@ -154,7 +152,7 @@ def drive(operation: Generator[S, Any, T], execute: Callable[[S], Any]) -> T:
         return result
 
 
-async def drive_async(operation: Generator[S, Any, T], execute: Callable[[S], Awaitable[Any]]) -> T:
+async def drive_async[S, T](operation: Generator[S, Any, T], execute: Callable[[S], Awaitable[Any]]) -> T:
     """Do what `drive` does, with an async *execute*."""
     try:
         instruction = next(operation)

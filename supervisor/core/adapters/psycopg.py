@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Generator, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from functools import cache
-from typing import Any, Final, Generic, Self, TypeVar
+from typing import Any, Final, Self
 
 from psycopg import AsyncConnection, AsyncCursor, AsyncTransaction, Connection, Cursor, ProgrammingError, pq
 from psycopg.conninfo import make_conninfo
@@ -34,8 +34,6 @@ from supervisor.core.adapters.operation import (
     direct_connection_query,
 )
 from supervisor.core.patches.connection_twin import open_blocks
-
-C = TypeVar("C", bound=Connection[Any] | AsyncConnection[Any])
 
 _IDLE: Final = pq.TransactionStatus.IDLE
 _NO_PIPELINE: Final = pq.PipelineStatus.OFF
@@ -97,7 +95,7 @@ def raise_first_error(conn: Any, results: list[pq.abc.PGresult]) -> None:
             raise error_from_result(result, encoding="utf-8" if conn.closed else conn.info.encoding)
 
 
-def read_missing_settings(conn: Any, names: set[str], settings: dict[str, str]) -> Generator[Any, Any, None]:
+def read_missing_settings(conn: Any, names: set[str], settings: dict[str, str]) -> Generator[Any, Any]:
     """Read each of *names* that *settings* lacks from the server. The value is empty if unset, or if *conn* is busy."""
     session = conn.pgconn
     for name in names - settings.keys():
@@ -127,7 +125,7 @@ class _Transaction(AsyncTransaction):
             raise
 
 
-class _BasePsycopgAdapter(Adapter, Generic[C]):
+class _BasePsycopgAdapter[C: Connection[Any] | AsyncConnection[Any]](Adapter):
     """The code that the sync and async adapters share."""
 
     max_part_bytes = MAX_DOCUMENT_BYTES

@@ -11,15 +11,13 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, contextmanager
 from dataclasses import dataclass
-from typing import Any, TypeVar, cast, overload
+from typing import Any, cast, overload
 from uuid import UUID
 
 from supervisor.core import adapters
 from supervisor.core.adapters.operation import Operation
 from supervisor.core.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.errors import NodeUnknown
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,14 +53,14 @@ def node_of(
 
 
 @overload
-def node_connection(
+def node_connection[T](
     conn: UserConn,
     nodes: Mapping[tuple[str, int], Callable[[], AbstractContextManager[T]]],
     table: str,
     tenant: int | str | UUID | None = None,
 ) -> AbstractContextManager[T]: ...
 @overload
-def node_connection(
+def node_connection[T](
     conn: AsyncUserConn,
     nodes: Mapping[tuple[str, int], Callable[[], AbstractAsyncContextManager[T]]],
     table: str,

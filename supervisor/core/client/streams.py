@@ -19,7 +19,7 @@ from contextlib import AsyncExitStack, ExitStack
 from dataclasses import asdict
 from datetime import timedelta
 from itertools import repeat, takewhile
-from typing import Any, Final, NoReturn, TypeVar, overload
+from typing import Any, Final, NoReturn, overload
 
 from supervisor.core import adapters
 from supervisor.core.db.queries import streams as streams_sql
@@ -33,8 +33,6 @@ from supervisor.core.model.payload import check_key
 from supervisor.core.model.steps import MAX_STEP_NAME_BYTES
 from supervisor.core.model.streams import DEFAULT_STREAM_NAME, Chunk, PartKept, StreamEnd, StreamEvent, TakenBack
 from supervisor.errors import InvalidJob, JobUnknown, StreamGone
-
-T = TypeVar("T")
 
 _KEEP_ALIVE_S: Final = 15.0
 _EVENT_NAMES: Final = {Chunk: "chunk", PartKept: "kept", TakenBack: "taken_back", StreamEnd: "end"}
@@ -59,7 +57,7 @@ def stream_of(
     after: int = 0,
     timeout: float | timedelta | None = None,
     schema: str | None = None,
-) -> Generator[StreamEvent, None, None]: ...
+) -> Generator[StreamEvent]: ...
 @overload
 def stream_of(
     source: AsyncSource,
@@ -69,7 +67,7 @@ def stream_of(
     after: int = 0,
     timeout: float | timedelta | None = None,
     schema: str | None = None,
-) -> AsyncGenerator[StreamEvent, None]: ...
+) -> AsyncGenerator[StreamEvent]: ...
 def stream_of(
     source: SyncSource | AsyncSource,
     job: Enqueued | int,
@@ -188,7 +186,7 @@ def reader_of(job: Enqueued | int, name: str, after: int, schema: str | None) ->
     return StreamReader(queue_schema(schema), id_of(job), name, after)
 
 
-def read(
+def read[T](
     source: Any,
     reader: StreamReader,
     timeouts: Iterable[float],
@@ -203,7 +201,7 @@ def read(
     """
     timeouts = takewhile(lambda _: not reader.ended, timeouts)
 
-    def read_sync() -> Generator[T, None, None]:
+    def read_sync() -> Generator[T]:
         yield from preamble
         try:
             for seconds in timeouts:
@@ -212,7 +210,7 @@ def read(
         except (JobUnknown, StreamGone, InvalidJob) as error:
             yield from on_missing(error)
 
-    async def read_async() -> AsyncGenerator[T, None]:
+    async def read_async() -> AsyncGenerator[T]:
         for item in preamble:
             yield item
         async with AsyncExitStack() as stack:

@@ -28,7 +28,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from dataclasses import replace
 from datetime import datetime, timedelta
-from typing import Any, Final, Literal, NamedTuple, TypeAlias, TypeVar, Unpack, overload
+from typing import Any, Final, Literal, NamedTuple, Unpack, overload
 
 from supervisor.core import adapters
 from supervisor.core.adapters.operation import Operation
@@ -53,8 +53,7 @@ from supervisor.core.model.steps import MAX_STEP_BYTES
 from supervisor.core.runtime.advice import warn
 from supervisor.errors import InvalidJob
 
-JobsOrIds: TypeAlias = "Enqueued | int | Iterable[Enqueued | int]"
-T = TypeVar("T")
+type JobsOrIds = Enqueued | int | Iterable[Enqueued | int]
 
 GRACE_S: Final = 5.0
 MAX_GRACE_S: Final = 86_400.0
@@ -396,7 +395,7 @@ def answer_step(
     return adapters.of(conn).run(commands.answer_step(schema_name, job_id, step, text))
 
 
-def _run_command(
+def _run_command[T](
     conn: UserConn | AsyncUserConn,
     schema: str | None,
     command: JobCommand,

@@ -15,7 +15,7 @@ import json
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias, TypedDict, TypeVar, get_args
+from typing import Annotated, Any, Final, Literal, NamedTuple, TypedDict, get_args
 
 from supervisor.core.control.text_search import build_search
 from supervisor.core.db.queries.failures import check_failure_id
@@ -27,15 +27,13 @@ from supervisor.core.model.steps import WAIT_STEP_KINDS
 from supervisor.core.runtime.durations import parse_seconds
 from supervisor.errors import InvalidJob
 
-StatusWord: TypeAlias = Literal["queued", "due", "scheduled", "waiting", "running", "done", "dead", "cancelled"]
+StatusWord = Literal["queued", "due", "scheduled", "waiting", "running", "done", "dead", "cancelled"]
 STATUSES: Final = ("queued", "running", "done", "dead", "cancelled")
 QUEUED_SORTS: Final = ("due", "scheduled", "waiting")
 """The words that select some of the queued jobs."""
 WAIT_REASONS: Final = (*WAIT_STEP_KINDS, *GATES)
 _MAX_BYTES: Final = 100_000
 _MAX_AGE_S: Final = 100 * 366 * 86_400.0
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 
 class Condition(NamedTuple):
@@ -111,7 +109,7 @@ def _payload_search(name: str, value: object) -> dict[str, object]:
     try:
         parsed = json.loads(text)
         encoded = json.dumps(parsed, ensure_ascii=False, allow_nan=False).encode("utf-8")
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         parsed, encoded = None, b""
     escaped = json.dumps(text, ensure_ascii=False)[1:-1]
     if isinstance(parsed, dict | list) and b"\\u0000" not in encoded:
@@ -274,7 +272,7 @@ class Selection:
         """Whether testing a job takes long."""
         return any(condition.slow for name, condition in CONDITIONS.items() if name in self.conditions)
 
-    def encrypted_only(self) -> "Selection":
+    def encrypted_only(self) -> Selection:
         """The jobs that meet the other conditions, but whose payloads cannot be searched because they are encrypted."""
         others = {name: value for name, value in self.conditions.items() if name != "arguments"}
         return replace(self, conditions={**others, "payload_contains": {"encrypted": True}})
@@ -346,7 +344,7 @@ def parse_filter_values(texts: Mapping[str, str | list[str] | None]) -> dict[str
     return values
 
 
-def with_filter(function: F) -> F:
+def with_filter[F: Callable[..., Any]](function: F) -> F:
     """Add the filter's keywords to the signature and docstring of *function*, which takes them as `**filters`."""
     signature = inspect.signature(function)
     *own_parameters, _ = signature.parameters.values()

@@ -9,14 +9,14 @@ Elsewhere: the statements (queries/*.sql, read by statements.py); a typed functi
 a caller's connection (sending.py).
 """
 
-from typing import Any, TypeAlias
+from typing import Any
 
 from psycopg import AsyncConnection, AsyncCursor, Connection, Cursor
 from psycopg.rows import tuple_row
 
 from supervisor.core.db.statements import statement
 
-FetchedRow: TypeAlias = tuple[Any, ...]
+type FetchedRow = tuple[Any, ...]
 
 
 async def rows(conn: AsyncConnection[Any], schema: str, name: str, /, **parameters: object) -> list[FetchedRow]:

@@ -6,7 +6,7 @@ The help text of a metric says what its values mean. Prometheus shows it, and do
 import threading
 from collections.abc import Callable
 from functools import partial
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from prometheus_client import Counter, Gauge, Histogram
 
@@ -26,12 +26,10 @@ class MetricDescription(NamedTuple):
     labels: tuple[str, ...] = ()
 
 
-M = TypeVar("M")
-
 _creating: Final = threading.RLock()  # two objects for one metric would overwrite each other's values
 
 
-class _Declared(Generic[M]):
+class _Declared[M]:
     """A field of `Metrics`, whose metric is created when it is first read."""
 
     def __init__(self, description: MetricDescription, metric_class: Callable[..., M], **options: object) -> None:
@@ -43,7 +41,7 @@ class _Declared(Generic[M]):
     def __set_name__(self, owner: type, field: str) -> None:
         self._field = field
 
-    def __get__(self, metrics: "Metrics", owner: type) -> M:
+    def __get__(self, metrics: Metrics, owner: type) -> M:
         with _creating:
             if self._field not in vars(metrics):
                 vars(metrics)[self._field] = self._create()

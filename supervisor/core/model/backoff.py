@@ -18,7 +18,7 @@ import sys
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Final, TypeAlias
+from typing import Final
 
 from supervisor.core.runtime.clock import jitter
 
@@ -28,7 +28,7 @@ MAX_DELAY_S: Final = 30 * 86_400.0
 #: The fraction by which jitter may lengthen or shorten a delay.
 JITTER: Final = 0.5
 
-BackoffFunction: TypeAlias = "Callable[[int], float | timedelta]"
+type BackoffFunction = Callable[[int], float | timedelta]
 
 
 @dataclass(frozen=True, slots=True)

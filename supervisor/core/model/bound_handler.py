@@ -14,8 +14,6 @@ from collections.abc import Coroutine, Iterable, Mapping, Sequence
 from typing import (
     TYPE_CHECKING,
     Any,
-    Generic,
-    ParamSpec,
     Protocol,
     Unpack,
     cast,
@@ -32,8 +30,6 @@ from supervisor.errors import InvalidJob
 if TYPE_CHECKING:
     from supervisor.core.model.connections import AsyncUserConn, UserConn
     from supervisor.core.model.signature import Signature
-
-P = ParamSpec("P")
 
 
 class Owner(Protocol):
@@ -78,7 +74,7 @@ def install_enqueuer(enqueuer: Enqueuer) -> None:
     _enqueuer = enqueuer
 
 
-class BoundHandler(Generic[P]):
+class BoundHandler[**P]:
     """A handler combined with enqueue options. `Handler.at` returns one."""
 
     def __init__(self, owner: Owner, options: EnqueueOptions) -> None:

@@ -5,16 +5,9 @@ Elsewhere: how they work (workflows/calls/spawn.py, workflows/calls/timeout.py).
 
 from collections.abc import Generator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol, TypeVar
 
-if TYPE_CHECKING:
-    from typing_extensions import TypeVar
-
-    Result_co = TypeVar("Result_co", covariant=True, default=Any)  # so that the type argument may be left out
-else:
-    from typing import TypeVar
-
-    Result_co = TypeVar("Result_co", covariant=True)
+Result_co = TypeVar("Result_co", covariant=True, default=Any)  # so that the type argument may be left out
 
 
 class JobBranch(Protocol[Result_co]):

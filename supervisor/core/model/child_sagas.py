@@ -15,7 +15,7 @@ from __future__ import annotations
 import json
 from collections import defaultdict
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
-from typing import Any, Final, Literal, TypeAlias
+from typing import Any, Final, Literal
 
 from pydantic import BaseModel, Field
 
@@ -28,7 +28,7 @@ from supervisor.core.model.steps import CHILD_SAGA_STEP, COMPENSATION_SUFFIX, MA
 from supervisor.core.runtime.encryption import key_id_of
 from supervisor.core.runtime.suggestions import quoted
 
-Calls: TypeAlias = Generator[Any, Any, None]
+type Calls = Generator[Any, Any]
 """Yields each call of `job`, for an async handler to await."""
 
 _MAX_LISTED: Final = 10

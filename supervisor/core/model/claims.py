@@ -6,7 +6,7 @@ Elsewhere: the statements that take and return these (db/queries/worker.py).
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from supervisor.core.model.outcome import Outcome
 
@@ -44,7 +44,7 @@ class ServedQueues(NamedTuple):
     excluded: Collection[str] = ()
 
     @classmethod
-    def reported(cls, report: Mapping[str, Any]) -> "ServedQueues":
+    def reported(cls, report: Mapping[str, Any]) -> ServedQueues:
         """Read them from a supervisor's *report*. One of release 0.4 or earlier names none, and may serve all."""
         names, excluded = report.get("queues"), report.get("excluded_queues")
         return cls(
@@ -83,7 +83,7 @@ class Lane(NamedTuple):
         return self.priority > SUSPECTS // 2
 
     @property
-    def suspect_lane(self) -> "Lane":
+    def suspect_lane(self) -> Lane:
         """The lane that holds this lane's suspects."""
         return Lane(self.queue, self.priority + SUSPECTS)
 
@@ -123,7 +123,7 @@ class Ack(NamedTuple):
     tid: str = ""
 
 
-AckRow: TypeAlias = tuple[int, int, float, str]
+type AckRow = tuple[int, int, float, str]
 """An `Ack`, or a plain tuple of its fields."""
 
 

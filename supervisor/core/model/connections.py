@@ -6,7 +6,7 @@ one connection class has. At run time the adapters check the actual class.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeAlias, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, cast, overload
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -15,11 +15,10 @@ if TYPE_CHECKING:
     from psycopg_pool import AsyncConnectionPool, ConnectionPool
 
 P = ParamSpec("P")
-T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
-SyncConn: TypeAlias = "Connection[Any]"
-AsyncConn: TypeAlias = "AsyncConnection[Any]"
+type SyncConn = Connection[Any]
+type AsyncConn = AsyncConnection[Any]
 
 
 class Psycopg2Connection(Protocol):
@@ -96,11 +95,11 @@ class SharedWaits(Protocol):
     def wait(self) -> Any: ...
 
 
-UserConn: TypeAlias = "SyncConn | Psycopg2Connection | DjangoConnection | SqlAlchemyConnection | SqlAlchemySession"
+type UserConn = SyncConn | Psycopg2Connection | DjangoConnection | SqlAlchemyConnection | SqlAlchemySession
 """Any supported synchronous connection. Functions also accept async psycopg, SQLAlchemy and asyncpg connections."""
-AsyncUserConn: TypeAlias = "AsyncConn | SqlAlchemyAsyncConnection | SqlAlchemyAsyncSession | AsyncpgConnection"
-SyncSource: TypeAlias = "UserConn | ConnectionPool[Any]"
-AsyncSource: TypeAlias = "AsyncUserConn | AsyncConnectionPool[Any] | str | SharedWaits"
+type AsyncUserConn = AsyncConn | SqlAlchemyAsyncConnection | SqlAlchemyAsyncSession | AsyncpgConnection
+type SyncSource = UserConn | ConnectionPool[Any]
+type AsyncSource = AsyncUserConn | AsyncConnectionPool[Any] | str | SharedWaits
 
 
 class SyncOrAsync(Protocol[P, T_co]):
@@ -115,7 +114,7 @@ class SyncOrAsync(Protocol[P, T_co]):
     def __call__(self, conn: AsyncUserConn, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, T_co]: ...
 
 
-def sync_or_async(function: Callable[Concatenate[Any, P], T | Coroutine[Any, Any, T]]) -> SyncOrAsync[P, T]:
+def sync_or_async[**P, T](function: Callable[Concatenate[Any, P], T | Coroutine[Any, Any, T]]) -> SyncOrAsync[P, T]:
     """Tell type checkers that the first parameter of *function*, `conn`, decides whether it returns a coroutine.
 
     The function is returned unchanged.

@@ -162,6 +162,6 @@ def has_same_data(value: Any, other: Any) -> bool:
         return (
             all(member in other for member in value)
             if isinstance(other, Set)
-            else all(map(has_same_data, value, other))
+            else all(map(has_same_data, value, other, strict=True))
         )
     return bool(value == other) and isinstance(value, bool) == isinstance(other, bool)

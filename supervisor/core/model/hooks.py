@@ -34,7 +34,7 @@ import inspect
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import timedelta
-from typing import Any, ClassVar, Concatenate, Final, Generic, NoReturn, Protocol, TypeVar, cast, overload
+from typing import Any, ClassVar, Concatenate, Final, NoReturn, Protocol, TypeVar, cast, overload
 
 from supervisor.core.model.annotations import inspect_signature
 from supervisor.core.model.job import Job
@@ -43,10 +43,6 @@ from supervisor.core.runtime.formatting import with_article
 from supervisor.errors import InvalidHook, InvalidJob
 
 T = TypeVar("T")
-StopFunction = TypeVar("StopFunction", bound=Callable[..., object])
-Around = TypeVar("Around", bound=Callable[Concatenate[Job, ...], Iterator[None] | AsyncIterator[None]])
-ErrorFunction = TypeVar("ErrorFunction", bound=Callable[Concatenate[Job, Any, ...], object])
-EnqueueFunction = TypeVar("EnqueueFunction", bound=Callable[[], Mapping[str, Any] | None])
 
 START_TIMEOUT_S: Final = 60.0
 _MAX_TIMEOUT_S: Final = 86_400.0
@@ -125,7 +121,7 @@ class Hook:
         return f"<hook {self.name}>"
 
 
-class StartHook(Hook, Generic[T]):
+class StartHook[T](Hook):
     """A function that each worker calls before its first job. `on_worker_start` returns one.
 
     Attributes:
@@ -202,13 +198,13 @@ def hooks() -> Hooks:
 
 
 @overload
-def on_worker_start(fn: Callable[..., AsyncIterator[T]], /) -> StartHook[T]: ...
+def on_worker_start[T](fn: Callable[..., AsyncIterator[T]], /) -> StartHook[T]: ...
 @overload
-def on_worker_start(fn: Callable[..., Coroutine[Any, Any, T]], /) -> StartHook[T]: ...
+def on_worker_start[T](fn: Callable[..., Coroutine[Any, Any, T]], /) -> StartHook[T]: ...
 @overload
-def on_worker_start(fn: Callable[..., Iterator[T]], /) -> StartHook[T]: ...
+def on_worker_start[T](fn: Callable[..., Iterator[T]], /) -> StartHook[T]: ...
 @overload
-def on_worker_start(fn: Callable[..., T], /) -> StartHook[T]: ...
+def on_worker_start[T](fn: Callable[..., T], /) -> StartHook[T]: ...
 @overload
 def on_worker_start(*, timeout: timedelta | float = ..., lazy: bool = ...) -> StartDecorator: ...
 def on_worker_start(
@@ -258,7 +254,7 @@ def on_worker_start(
     return cast(StartDecorator, declare) if fn is None else declare(fn)
 
 
-def on_worker_stop(fn: StopFunction) -> StopFunction:
+def on_worker_stop[StopFunction: Callable[..., object]](fn: StopFunction) -> StopFunction:
     """Register a function that each worker process calls when it stops, after its jobs have finished.
 
     The function may be synchronous or async. Stop hooks run in reverse order of declaration. They must finish within
@@ -272,7 +268,7 @@ def on_worker_stop(fn: StopFunction) -> StopFunction:
     return fn
 
 
-def middleware(fn: Around) -> Around:
+def middleware[Around: Callable[Concatenate[Job, ...], Iterator[None] | AsyncIterator[None]]](fn: Around) -> Around:
     """Register a generator function that wraps every run of every handler.
 
     The function receives the `Job` and must yield exactly once. The handler runs at the `yield`:
@@ -300,7 +296,7 @@ def middleware(fn: Around) -> Around:
     return fn
 
 
-def on_error(fn: ErrorFunction) -> ErrorFunction:
+def on_error[ErrorFunction: Callable[Concatenate[Job, Any, ...], object]](fn: ErrorFunction) -> ErrorFunction:
     """Register a function that is called with the `Job` and the exception after each failed attempt.
 
         @on_error
@@ -321,7 +317,7 @@ def on_error(fn: ErrorFunction) -> ErrorFunction:
     return fn
 
 
-def on_enqueue(fn: EnqueueFunction) -> EnqueueFunction:
+def on_enqueue[EnqueueFunction: Callable[[], Mapping[str, Any] | None]](fn: EnqueueFunction) -> EnqueueFunction:
     """Register a function that supplies headers, such as the current tenant, for every job that this process enqueues.
 
         @on_enqueue

@@ -10,12 +10,11 @@ from decimal import Decimal
 from enum import Enum
 from numbers import Integral
 from pathlib import PurePath
-from typing import TypeAlias
 from uuid import UUID
 
 from supervisor.errors import InvalidJob
 
-Item: TypeAlias = str | int | UUID | date | Decimal | Enum | PurePath | tuple[object, ...]
+Item = str | int | UUID | date | Decimal | Enum | PurePath | tuple[object, ...]
 MAX_ITEM_CHARS = 2048
 
 

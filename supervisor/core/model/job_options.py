@@ -7,14 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Iterable
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, overload
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, overload
 
 from supervisor.errors import InvalidJob
 
 if TYPE_CHECKING:
     from supervisor.core.model.connections import AsyncSource, SyncSource
 
-Seconds: TypeAlias = "timedelta | float"
+type Seconds = timedelta | float
 
 MAX_DELAY_S: Final = 3_660 * 86_400.0
 MAX_PREREQUISITES: Final = 1_000

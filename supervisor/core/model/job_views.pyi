@@ -41,7 +41,7 @@ class _Spawn(_Item, total=False):
 class _SyncBranch(JobBranch[_T_co], Protocol[_T_co]):
     def result(self) -> _T_co: ...
 
-class _BoundWithResult(BoundHandler[_P], Generic[_P, _T_co]):
+class _BoundWithResult(BoundHandler[_P], Generic[_P, _T_co]):  # noqa: UP046 - covariant
     def at(self, **options: Unpack[EnqueueOptions]) -> _BoundWithResult[_P, _T_co]: ...
     @overload
     def new_job(

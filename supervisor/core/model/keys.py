@@ -28,7 +28,7 @@ from decimal import Decimal
 from enum import Enum
 from pathlib import PurePath
 from types import NoneType
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 from uuid import UUID
 
 from pydantic_core import to_jsonable_python
@@ -41,7 +41,7 @@ from supervisor.errors import InvalidJob
 
 _PLAIN_CLASSES: Final = (NoneType, str, int, float, bytes, Enum, Decimal, UUID, date, time, timedelta, PurePath)
 
-Arguments: TypeAlias = Mapping[str, Mapping[str, Any]]
+type Arguments = Mapping[str, Mapping[str, Any]]
 """A handler's arguments by name, in JSON form. `default` is used if the payload has no value. `position` is present if
 the payload has the form {"args": [...], "kwargs": {...}}, and is the index in args, or None.
 """

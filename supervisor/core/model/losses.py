@@ -21,8 +21,8 @@ PLAIN_DATA_HINT: Final = (
 )
 _UNION_HINT: Final = "A union with str is not enough, because JSON stores both types as a string. "
 _ROW_HINT: Final = (
-    "For a dict with values of several types, such as a row, declare a TypedDict (from typing_extensions on Python "
-    "3.11), or return a tuple and declare it like tuple[int, Decimal]. "
+    "For a dict with values of several types, such as a row, declare a TypedDict, or return a tuple and declare "
+    "it like tuple[int, Decimal]. "
 )
 
 
@@ -36,7 +36,7 @@ def is_same_plain_data(value: Any, restored: Any) -> bool:
         restored = [*restored, *restored.values()]
     types = [*map(type, value)]
     return types == [*map(type, restored)] and (
-        _SCALARS.issuperset(types) or all(map(is_same_plain_data, value, restored))
+        _SCALARS.issuperset(types) or all(map(is_same_plain_data, value, restored, strict=True))
     )
 
 

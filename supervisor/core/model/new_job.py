@@ -67,7 +67,7 @@ _MAX_RUN_AT: Final = datetime(9999, 12, 31, tzinfo=UTC)
 
 
 @dataclass(frozen=True, slots=True)
-class NewJob(JobFields, Generic[Result_co]):
+class NewJob(JobFields, Generic[Result_co]):  # noqa: UP046 - no field uses it, so its variance is declared
     """A job that has not been enqueued yet, for `enqueue_many`, `enqueue_batch` or `job.gather`.
 
     Its arguments are validated when you create it. If you can import the handler, prefer `handler.new_job(...)`, which

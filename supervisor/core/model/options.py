@@ -18,7 +18,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import KW_ONLY, dataclass, field
 from datetime import datetime
 from enum import Flag, auto
-from typing import Any, Final, Literal, NamedTuple, TypeAlias, TypedDict, TypeGuard, get_args
+from typing import Any, Final, Literal, NamedTuple, TypedDict, TypeGuard, get_args
 
 from supervisor.core.model.job_options import (
     MAX_DELAY_S,
@@ -31,10 +31,10 @@ from supervisor.core.model.job_options import (
 from supervisor.core.model.payload import check_key, check_name
 from supervisor.errors import InvalidJob
 
-OnConflict: TypeAlias = Literal["skip", "replace", "raise"]
-OnDead: TypeAlias = Literal["next", "hold"]
-AfterFailed: TypeAlias = Literal["hold", "cancel", "run"]
-State: TypeAlias = Literal["queued", "running", "done", "dead", "cancelled"]
+OnConflict = Literal["skip", "replace", "raise"]
+OnDead = Literal["next", "hold"]
+AfterFailed = Literal["hold", "cancel", "run"]
+State = Literal["queued", "running", "done", "dead", "cancelled"]
 
 MIN_PRIORITY: Final = -100
 MAX_PRIORITY: Final = 100

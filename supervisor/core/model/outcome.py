@@ -149,7 +149,7 @@ def _parse_retry_after(after: timedelta | float | str | None) -> float | None:
     except ValueError:
         try:
             retry_at = parsedate_to_datetime(after)
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             return None
         seconds = retry_at.replace(tzinfo=retry_at.tzinfo or UTC).timestamp() - time.time()
     return min(seconds, MAX_DELAY_S) if seconds >= 1 else None

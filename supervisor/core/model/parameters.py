@@ -65,7 +65,7 @@ def item_fields_of(signature: Signature) -> dict[str, dict[str, Any]]:
     return {name: {"required": is_required} for name, is_required in required.items()}
 
 
-def call_of(task: "TaskParameters") -> dict[str, Any]:
+def call_of(task: TaskParameters) -> dict[str, Any]:
     """Return whether each of the `parameters` that callers of *task* pass is required, and if it `takes_any_name`."""
     passes_arguments_on = task.outermost.takes_any_count or task.outermost.takes_any_name
     own = task.written if passes_arguments_on else task.outermost

@@ -19,7 +19,7 @@ class ResultId(NamedTuple):
     secret: str | None
 
     @classmethod
-    def parse(cls, text: object) -> "ResultId | None":
+    def parse(cls, text: object) -> ResultId | None:
         """The parts of *text*, or None if it is no such id."""
         match = _FORM.fullmatch(str(text))
         return cls(match[1], int(match[2]), match[3]) if match and 0 < int(match[2]) < 2**63 else None

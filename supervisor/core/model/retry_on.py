@@ -16,7 +16,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from types import MappingProxyType
-from typing import TypeAlias
 
 from supervisor.core.model.backoff import Backoff, BackoffFunction, evaluate_backoff
 from supervisor.core.model.outcome import Cancel, InDoubt, Outcome, Retry, Snooze, Unavailable
@@ -24,7 +23,7 @@ from supervisor.core.model.transitions import JobEvent
 from supervisor.core.runtime.causes import leaf_errors
 from supervisor.core.runtime.formatting import with_article
 
-RetryOn: TypeAlias = "Mapping[type[BaseException], Backoff | BackoffFunction | None]"
+type RetryOn = Mapping[type[BaseException], Backoff | BackoffFunction | None]
 
 _FIXED_OUTCOME_ERRORS = (Retry, Snooze, Cancel, InDoubt, Unavailable)
 

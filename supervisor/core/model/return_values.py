@@ -334,10 +334,10 @@ def _without_coroutines(annotation: Any) -> Any:
 def _has_same_containers(declared: Any, restored: Any) -> bool:
     """Whether JSON has kept each tuple and set in *declared*. It does not where the annotation allows anything."""
     if isinstance(declared, dict) and isinstance(restored, dict):
-        return all(map(_has_same_containers, declared.values(), restored.values()))
+        return all(map(_has_same_containers, declared.values(), restored.values(), strict=False))
     if isinstance(declared, list | tuple | set | frozenset):
         return type(declared) is type(restored) and (
-            isinstance(restored, set | frozenset) or all(map(_has_same_containers, declared, restored))
+            isinstance(restored, set | frozenset) or all(map(_has_same_containers, declared, restored, strict=False))
         )
     return True
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from datetime import datetime
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, NoReturn, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
 from supervisor.core.model.streams import StreamWriter
 
@@ -116,7 +116,7 @@ class Steps(Protocol):
     def version(self) -> int: ...
 
 
-LibraryTransactionFactory: TypeAlias = Callable[[], AbstractContextManager[Any]]
+type LibraryTransactionFactory = Callable[[], AbstractContextManager[Any]]
 """Begins a transaction in a library such as Django, and yields its psycopg connection. Leaving the block commits."""
 
 

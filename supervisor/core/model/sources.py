@@ -12,7 +12,6 @@ from typing import Any, Final, cast
 
 from supervisor.core.model.steps import RECORDING_METHODS
 from supervisor.core.runtime.libraries import is_library
-from supervisor.core.runtime.syntax_trees import parse
 
 JOB_TYPES: Final = ("Job", "AsyncJob", "SyncJob")
 
@@ -34,8 +33,8 @@ def sources_of(function: Callable[..., Any]) -> Iterator[tuple[FunctionType, ast
         try:
             lines, first_line = inspect.getsourcelines(candidate)
             indented = lines[0][0].isspace()
-            tree = ast.increment_lineno(parse("if True:\n" * indented + "".join(lines)), first_line - 1 - indented)
-        except (OSError, SyntaxError, TokenError):  # its file is missing or has changed, or it is a lambda
+            tree = ast.increment_lineno(ast.parse("if True:\n" * indented + "".join(lines)), first_line - 1 - indented)
+        except OSError, SyntaxError, TokenError:  # its file is missing or has changed, or it is a lambda
             continue
         yield candidate, tree
         pending += [resolve_global(node, candidate) for node in ast.walk(tree)]

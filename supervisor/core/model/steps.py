@@ -9,11 +9,9 @@ from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol
 
 from supervisor.core.runtime.causes import leaf_errors
-
-T = TypeVar("T")
 
 WAIT_STEP_KINDS: Final = ("sleep", "signal", "jobs", "message")
 """The kinds of steps in which a job waits."""
@@ -242,7 +240,7 @@ class Signal(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Found(Generic[T]):
+class Found[T]:
     """Returned by a step's `find` function to report that the step took effect.
 
     Use it when the step's result may be `None`, because returning a bare `None` means that the step did not take

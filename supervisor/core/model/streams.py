@@ -4,7 +4,7 @@ Elsewhere: writing (workflows/calls/stream.py); reading (client/streams.py); the
 """
 
 from dataclasses import dataclass
-from typing import Any, Final, Literal, Protocol, TypeAlias
+from typing import Any, Final, Literal, Protocol
 
 DEFAULT_STREAM_NAME: Final = "main"
 """The name of a stream unless one is given."""
@@ -83,4 +83,4 @@ class StreamEnd:
     status: Literal["done", "dead", "cancelled"]
 
 
-StreamEvent: TypeAlias = Chunk | PartKept | TakenBack | StreamEnd
+StreamEvent = Chunk | PartKept | TakenBack | StreamEnd

@@ -94,7 +94,7 @@ class TaskParameters:
     def __init__(self, function: Callable[..., Any], outermost: inspect.Signature | None, skipped: int = 0) -> None:
         try:
             inspect_signature(function)
-        except (TypeError, ValueError):  # some built-in functions have no signature
+        except TypeError, ValueError:  # some built-in functions have no signature
             function = _takes_anything
         self.written = ParameterList(inspect_signature(function), skipped)
         self.outermost = ParameterList(outermost or inspect_signature(_takes_anything), skipped)

@@ -47,7 +47,7 @@ class TrackedThreads(ThreadPoolExecutor):
         return track(super().submit(fn, *args, **kwargs), fn)
 
 
-def track(work: Future[T], function: object) -> Future[T]:
+def track[T](work: Future[T], function: object) -> Future[T]:
     """Note that *work* is the current run's call of *function*, and return it."""
     is_name_lookup = function is socket.getaddrinfo  # asyncio's own call, which changes nothing
     if (run := log.owner() or inline_run.get()) is not None and not is_name_lookup:

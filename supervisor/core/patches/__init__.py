@@ -27,8 +27,8 @@ VARIABLE: Final = "SUPERVISOR_PATCHES_OFF"
 
 Probe = Callable[[], bool | Awaitable[bool]]
 
-applied: Final[list["Patch"]] = []
-on_late_use: Final[list[Callable[["Patch"], None]]] = []
+applied: Final[list[Patch]] = []
+on_late_use: Final[list[Callable[[Patch], None]]] = []
 """What probes a patch that comes into use after the worker has probed the others."""
 _off: tuple[str, ...] = ()
 

@@ -1,6 +1,6 @@
 """Lets a [dry run](commands.md#dry-runs) see the errors that a handler catches.
 
-Changes: Uses `sys.monitoring` (`sys.settrace` on Python 3.11), and reads the stack to recognize imports.
+Changes: Uses `sys.monitoring`, and reads the stack to recognize imports.
 
 For: The process that performs a dry run.
 
@@ -12,11 +12,9 @@ succeed.
 
 import inspect
 import sys
-import threading
 from collections.abc import Callable
 from traceback import walk_stack
-from types import FrameType
-from typing import Any, Final
+from typing import Final
 
 from supervisor.core.patches import Patch
 
@@ -27,24 +25,13 @@ patch = Patch(__name__)
 
 def report_to(on_error: Callable[[BaseException], None]) -> None:
     """Call *on_error* with every error that is raised in this process from now on."""
-
-    def trace(frame: FrameType, event: str, argument: Any) -> Any:
-        frame.f_trace_lines = False
-        if event == "exception":
-            on_error(argument[1])
-        return trace
-
     if not patch.apply():
         return
-    if (monitoring := getattr(sys, "monitoring", None)) is not None:
-        monitoring.use_tool_id(_TOOL_ID, "pg-supervisor")
-        monitoring.register_callback(_TOOL_ID, monitoring.events.RAISE, lambda _code, _at, error: on_error(error))
-        monitoring.set_events(_TOOL_ID, monitoring.events.RAISE)
-        patch.probe(lambda: monitoring.get_events(_TOOL_ID) == monitoring.events.RAISE)
-    else:
-        threading.settrace(trace)
-        sys.settrace(trace)
-        patch.probe(lambda: sys.gettrace() is threading.gettrace() is trace)
+    monitoring = sys.monitoring
+    monitoring.use_tool_id(_TOOL_ID, "pg-supervisor")
+    monitoring.register_callback(_TOOL_ID, monitoring.events.RAISE, lambda _code, _at, error: on_error(error))
+    monitoring.set_events(_TOOL_ID, monitoring.events.RAISE)
+    patch.probe(lambda: monitoring.get_events(_TOOL_ID) == monitoring.events.RAISE)
 
 
 def importing() -> bool:

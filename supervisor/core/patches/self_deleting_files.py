@@ -28,7 +28,7 @@ def is_self_deleting() -> bool:
     frame: FrameType | None = sys._getframe(2) if patch.on else None
     while frame is not None and frame.f_globals is vars(tempfile):
         if frame.f_code.co_qualname in _SELF_DELETING:
-            return bool(frame.f_locals.get("delete", True))  # a directory has this parameter since Python 3.12
+            return bool(frame.f_locals.get("delete", True))
         frame = frame.f_back
     return False
 

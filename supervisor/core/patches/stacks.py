@@ -17,13 +17,11 @@ import asyncio
 import gc
 import inspect
 import sys
-import threading
 import time
 import traceback
 import weakref
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from contextlib import contextmanager
 from contextvars import Context
 from functools import partial
 from types import AsyncGeneratorType, FrameType, FunctionType
@@ -38,11 +36,8 @@ _MARK_PREFIX: Final = "job_with_mark_"
 _THREAD_WAIT_MODULES: Final = ("concurrent.futures._base", "threading")
 _POOL_MODULES: Final = ("concurrent.futures.thread", "anyio._backends._asyncio")
 _OUTER_FRAMES: Final = 6
-_KEPT_ALIVE: Final = "<values that pg-supervisor has read>"
-_LOCALS_READERS: Final = frozenset({"locals", "vars", "dir", "eval", "exec", "f_locals"})
 
 patch = Patch(__name__)
-_gc_lock: Final = threading.RLock()
 
 
 class MarkedCopies(dict[int, Callable[..., Any]]):
@@ -78,9 +73,9 @@ class Thread:
         self.awaited_ids = {awaited for frame, _ in stack[-_OUTER_FRAMES:] for awaited in _ids_awaited_in(frame)}
         for frame, _ in stack[:_OUTER_FRAMES]:
             if frame.f_globals.get("__name__") in _POOL_MODULES and frame.f_code.co_name == "run":
-                variables = variables_of(frame)
+                variables = frame.f_locals
                 item = variables.get("self")
-                function = getattr(item, "fn", None) or getattr(item, "task", (None,))[0]  # `task` since Python 3.14
+                function = getattr(item, "task", (None,))[0]
                 function = function.func if isinstance(function, partial) else function
                 context = variables.get("context", getattr(function, "__self__", None))
                 if isinstance(context, Context):
@@ -94,7 +89,7 @@ class ProcessSnapshot:
 
     def __init__(self, loop: asyncio.AbstractEventLoop | None) -> None:
         self.loop = loop
-        self.threads = [Thread(*thread_frame) for thread_frame in current_frames().items()]
+        self.threads = [Thread(*thread_frame) for thread_frame in sys._current_frames().items()]
         self.tasks: dict[int, list[weakref.ref[asyncio.Task[Any]]]] = {}
         for task in asyncio.all_tasks(loop) if loop is not None else ():
             if (context := _context_of(task)) is not None:
@@ -119,7 +114,7 @@ def positions_of_task(task: asyncio.Task[Any], driven_coroutine: object) -> list
     """A task that runs at this moment has its frames in its thread, and a suspended one in its coroutines."""
     frames = coroutine_frames(task.get_coro())
     if getattr(task.get_coro(), "cr_running", False):
-        for innermost in current_frames().values():
+        for innermost in sys._current_frames().values():
             stack = stack_of(innermost)
             if (
                 start := next((index for index, (frame, _) in enumerate(stack) if frame in frames[:1]), None)
@@ -152,64 +147,17 @@ def _ids_awaited_in(frame: FrameType) -> Iterator[int]:
         return
     name = frame.f_code.co_name
     if name == "join":
-        yield variables_of(frame)["self"].ident
+        yield frame.f_locals["self"].ident
     elif name in ("result", "exception"):
-        yield id(variables_of(frame).get("self") or frame)
+        yield id(frame.f_locals.get("self") or frame)
     elif name in ("wait", "as_completed", "result_iterator"):
-        futures = variables_of(frame).get("fs")
+        futures = frame.f_locals.get("fs")
         yield from map(id, list(futures)) if isinstance(futures, list | set) else ()
-
-
-@contextmanager
-def _collector_off() -> Iterator[None]:
-    """A block that may look at other threads.
-
-    Python 3.11 may collect garbage in the middle of such a look, and a finalizer may let the other thread run. If that
-    starts or ends, both wait for ever. If it returns from a function, the look reads freed memory.
-    """
-    with _gc_lock:
-        was_enabled = gc.isenabled()
-        gc.disable()
-        try:
-            yield
-        finally:
-            if was_enabled:
-                gc.enable()
-
-
-def current_frames() -> dict[int, FrameType]:
-    """The innermost frame of each thread. Read them by `stack_of` and `variables_of`."""
-    with _collector_off():
-        return sys._current_frames()
 
 
 def stack_of(innermost: FrameType) -> list[tuple[FrameType, int]]:
     """The frames of a thread with their lines, the *innermost* last."""
-    with _collector_off():
-        return list(traceback.walk_stack(innermost))[::-1]
-
-
-def variables_of(frame: FrameType) -> dict[str, Any]:
-    """The variables of a function's *frame*: in any thread, or in a coroutine of the caller's event loop.
-
-    Before Python 3.13, `f_locals` updates a dict that belongs to the frame, and releases the values of the previous
-    read. A finalizer that runs then may let the other thread return, and the rest of the update reads freed memory.
-    So the dict also gets a tuple of all values, which keeps them alive during the next update. That fails if the
-    function updates the dict itself, so such a function is not read.
-    """
-    code = frame.f_code
-    if sys.version_info >= (3, 13) or code.co_flags & (inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR):
-        with _collector_off():
-            return frame.f_locals
-    if not code.co_flags & inspect.CO_OPTIMIZED or not _LOCALS_READERS.isdisjoint(code.co_names):
-        return {}
-    with _collector_off():
-        frame_locals = frame.f_locals
-        previous = frame_locals.pop(_KEPT_ALIVE, None)
-        variables = dict(frame_locals)
-        frame_locals[_KEPT_ALIVE] = tuple(variables.values())
-    del previous  # finalizers may run now
-    return variables
+    return list(traceback.walk_stack(innermost))[::-1]
 
 
 def coroutine_frames(coroutine: Any) -> list[FrameType]:
@@ -242,5 +190,5 @@ def _finds_the_caller() -> bool:
 
 def in_debugger() -> bool:
     """Whether a thread is at the prompt of a debugger."""
-    stacks = map(stack_of, current_frames().values() if patch.on else ())
+    stacks = map(stack_of, sys._current_frames().values() if patch.on else ())
     return any(frame.f_globals.get("__name__") == "bdb" for stack in stacks for frame, _ in stack)

@@ -13,14 +13,14 @@ connection, a step that writes in the enclosing transaction is not detected.
 
 from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager
-from typing import Any, TypeAlias
+from typing import Any
 
 from supervisor.core.patches import Patch
 
 patch = Patch(__name__)
 
-StatementGenerator: TypeAlias = Generator[Any, Any, Any]
-Watcher: TypeAlias = Callable[[Any, Any], StatementGenerator | None]
+type StatementGenerator = Generator[Any, Any, Any]
+type Watcher = Callable[[Any, Any], StatementGenerator | None]
 """Gets a statement and its parameters, or None twice for the driver's own commands, such as those of savepoints.
 
 If it raises, nothing is sent. It may return what has to be sent first.

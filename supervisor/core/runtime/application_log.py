@@ -142,7 +142,7 @@ def adopt_logger(logger: logging.Logger) -> None:
     _extra_loggers.append(logger)
 
 
-def _take_terminals(logger: logging.Logger, write: Write) -> "BridgeHandler":
+def _take_terminals(logger: logging.Logger, write: Write) -> BridgeHandler:
     existing = next((handler for handler in logger.handlers if isinstance(handler, BridgeHandler)), None)
     bridge = existing or BridgeHandler(write)
     for handler in [handler for handler in logger.handlers if _is_terminal(getattr(handler, "stream", None))]:
@@ -151,7 +151,7 @@ def _take_terminals(logger: logging.Logger, write: Write) -> "BridgeHandler":
     return bridge
 
 
-def _install(logger: logging.Logger, bridge: "BridgeHandler", min_level: int) -> None:
+def _install(logger: logging.Logger, bridge: BridgeHandler, min_level: int) -> None:
     bridge.setLevel(min_level)
     other_handlers = [handler for handler in logger.handlers if handler is not bridge]
     # A filter may change the record, so it has to come first.
@@ -235,7 +235,7 @@ def _apply_filters(handler: logging.Handler | None, record: logging.LogRecord) -
     return record if result else None
 
 
-def _capture_output(handler: "logging.StreamHandler[Any]", record: logging.LogRecord) -> str:
+def _capture_output(handler: logging.StreamHandler[Any], record: logging.LogRecord) -> str:
     """Capture the output of a custom handler class, which may redact data in `emit`."""
     if "stream" not in vars(handler):  # its stream cannot be replaced
         return handler.format(record)
@@ -292,5 +292,5 @@ def _is_terminal(stream: Any) -> bool:
     """Whether *stream* is stdout or stderr."""
     try:
         return stream is not None and (stream in (sys.stdout, sys.stderr) or stream.fileno() in (1, 2))
-    except (AttributeError, OSError, ValueError):  # the stream has no descriptor, or it is closed
+    except AttributeError, OSError, ValueError:  # the stream has no descriptor, or it is closed
         return False

@@ -19,14 +19,14 @@ from typing import Any, Final
 
 from supervisor.core.runtime import log
 
-SHARED_THREADS: Final = min(32, (getattr(os, "process_cpu_count", os.cpu_count)() or 1) + 4)
+SHARED_THREADS: Final = min(32, (os.process_cpu_count() or 1) + 4)
 """The default size of a ThreadPoolExecutor."""
 CHECK_EVERY_S: Final = 0.25
 _MAX_WAIT_S: Final = 1.0
 _SHORT_CALL_S: Final = 0.3
 
 runs_with_own_thread: Final[set[object]] = set()
-calls_by_thread: Final[dict[int, "BlockingCall"]] = {}
+calls_by_thread: Final[dict[int, BlockingCall]] = {}
 """The running calls, so that a job's stack trace can include their threads."""
 
 

@@ -8,12 +8,9 @@ Always true: they are called in the order in which they were added, at once, in 
 """
 
 from collections.abc import Callable
-from typing import Generic, ParamSpec
-
-P = ParamSpec("P")
 
 
-class Callbacks(Generic[P]):
+class Callbacks[**P]:
     """Functions that take the same arguments."""
 
     def __init__(self) -> None:

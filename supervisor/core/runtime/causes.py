@@ -84,7 +84,7 @@ def drop_tracebacks(error: BaseException) -> None:
 
 
 def is_debugger_quit(error: BaseException | None) -> bool:
-    """Whether *error* comes from `quit` or the end of input at a breakpoint. Python 3.14 calls sys.exit for that."""
+    """Whether *error* comes from `quit` or the end of input at a breakpoint. pdb may call sys.exit for that."""
     if isinstance(error, SystemExit):
         return any(
             frame.filename.endswith(("/pdb.py", "\\pdb.py")) for frame in traceback.extract_tb(error.__traceback__, -1)

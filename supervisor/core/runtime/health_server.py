@@ -177,7 +177,7 @@ class _Request(BaseHTTPRequestHandler):
 def _listen(host: str, port: int) -> socket.socket:
     try:
         family, _, _, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)[0]
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         raise SettingsInvalid([f"SUPERVISOR_HEALTH_HOST={host}: no such address"]) from None
     try:
         return socket.create_server(address, family=family, backlog=128, dualstack_ipv6=address[0] == "::")

@@ -87,7 +87,7 @@ class LogWriter:
         self._thread = thread  # before the start, during which a signal handler may log and would start another
         try:
             thread.start()
-        except (RuntimeError, MemoryError):
+        except RuntimeError, MemoryError:
             self._thread = None  # the system allows no more threads: this line waits, and the next `put` tries again
 
     def flush(self, timeout: float = 1.0) -> bool:

@@ -290,7 +290,7 @@ class Source:
         """The address in the file now; the last valid one while the file is unreadable or contains no address."""
         try:
             self._last_valid = parse(self._read_text(self.path))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return self._last_valid
         remember(self._last_valid)
         return self._last_valid

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import asdict, replace
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from supervisor.core.control import paging
 from supervisor.core.control.selection import select
@@ -45,7 +45,7 @@ _MAX_STALLED_JOBS: Final = 200
 _UNNAMED: Final = "unnamed"
 _CAPPED: Final = "capped"
 
-MinuteSeries: TypeAlias = dict[str, dict[str, list[int]]]
+type MinuteSeries = dict[str, dict[str, list[int]]]
 
 
 class QueueOverview(NamedTuple):

@@ -349,7 +349,7 @@ async def _stop_client(client: Any) -> None:
     try:
         async with asyncio.timeout(1.0):
             await client.stop()
-    except (kafka_errors.KafkaError, OSError, TimeoutError):
+    except kafka_errors.KafkaError, OSError, TimeoutError:
         pass  # the connection is gone anyway
 
 

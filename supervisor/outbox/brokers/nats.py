@@ -127,7 +127,7 @@ class NatsPublisher:
             ack = json.loads(reply.data)
             error = ack.get("error")
             stream = ack.get("stream")
-        except (ValueError, AttributeError):
+        except ValueError, AttributeError:
             raise EventRefused("a service other than JetStream answers on its subject") from None
         if error is None and stream:
             return

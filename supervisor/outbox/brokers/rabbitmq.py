@@ -142,7 +142,7 @@ class RabbitConnection:
             try:
                 async with asyncio.timeout(1.0):
                     await connection.close()
-            except (AMQPError, ChannelInvalidStateError, OSError, TimeoutError):
+            except AMQPError, ChannelInvalidStateError, OSError, TimeoutError:
                 pass  # the connection is gone anyway
 
 

@@ -10,7 +10,7 @@ Elsewhere: checks (model/new_event.py); the caller of this module (client/publis
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 from supervisor.core.adapters.operation import Operation, RunAtomically
 from supervisor.core.db.sending import send
@@ -18,7 +18,7 @@ from supervisor.core.db.sending import send
 if TYPE_CHECKING:
     from supervisor.core.model.new_event import NewEvent
 
-PublishAnswer: TypeAlias = "tuple[int, str]"
+type PublishAnswer = tuple[int, str]
 
 _PUBLISH_SQL: Final = """
 select id, event::text

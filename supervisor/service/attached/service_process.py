@@ -125,7 +125,7 @@ class AttachedProcess:
             return False
         try:
             startup_error = self._pipe.recv()
-        except (EOFError, ConnectionError):
+        except EOFError, ConnectionError:
             code = self.wait()
             raise ServiceNotReady(f"the supervisor exited during startup with code {code}; see its log") from None
         if startup_error is not None:
@@ -139,7 +139,7 @@ class AttachedProcess:
         self._process.send_signal(signal.SIGTERM)
         try:
             error = self._pipe.recv() if self._pipe.poll(_STATE_REPORT_TIMEOUT_S) else None
-        except (EOFError, ConnectionError):
+        except EOFError, ConnectionError:
             error = None
         self.stop()
         return "" if error is None else str(error)
@@ -151,7 +151,7 @@ class AttachedProcess:
                 return False
             try:
                 self._pipe.recv()
-            except (EOFError, ConnectionError):
+            except EOFError, ConnectionError:
                 break
         return True
 

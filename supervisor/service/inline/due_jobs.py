@@ -16,7 +16,7 @@ import secrets
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import nullcontext
 from datetime import timedelta
-from typing import Any, Final, Protocol, TypeAlias, TypeVar, runtime_checkable
+from typing import Any, Final, Protocol, runtime_checkable
 
 from supervisor.core import adapters
 from supervisor.core.adapters import Adapter
@@ -55,8 +55,6 @@ _ABORTED: Final = Outcome(
     "error",
 )
 
-T = TypeVar("T")
-
 
 @runtime_checkable
 class Action(Protocol):
@@ -89,7 +87,7 @@ class CallbackAction:
 
 
 #: Yields what to do next: an operation on the connection, or work between operations. It is sent the result.
-Actions: TypeAlias = "Generator[Operation[Any] | Action, Any, T]"
+type Actions[T] = Generator[Operation[Any] | Action, Any, T]
 
 
 @sync_or_async
@@ -168,7 +166,7 @@ def drain(
     return ran
 
 
-def carry_out(adapter: SyncAdapter | AsyncAdapter, actions: Actions[T]) -> T | Coroutine[Any, Any, T]:
+def carry_out[T](adapter: SyncAdapter | AsyncAdapter, actions: Actions[T]) -> T | Coroutine[Any, Any, T]:
     """Do what *actions* yields, and return its result: at once, or as a coroutine if the connection is async."""
     if isinstance(adapter, SyncAdapter):
         return drive(actions, lambda action: action.perform() if isinstance(action, Action) else adapter.run(action))

@@ -13,21 +13,20 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from supervisor.core.model.hooks import Hook, Hooks, StartHook, hooks
 
 if TYPE_CHECKING:
     from supervisor.core.model.handler import Handler
 
-T = TypeVar("T")
 
 start_value_overrides: Final[dict[StartHook[Any], Any]] = {}
 """The values that tests have given instead of those of start hooks."""
 
 
 @contextmanager
-def provide(hook: StartHook[T], value: T) -> Iterator[T]:
+def provide[T](hook: StartHook[T], value: T) -> Iterator[T]:
     """Replace the value of a start hook for the duration of a `with` block. The hook itself is not called.
 
     For example, to give a handler a fake HTTP client:

@@ -44,7 +44,7 @@ class _Call(NamedTuple):
 _calls: Final[ContextVar[asyncio.Queue[_Call] | SideLoop | None]] = ContextVar("calls", default=None)
 
 
-def run(work: Awaitable[T]) -> T:
+def run[T](work: Awaitable[T]) -> T:
     """Await *work* in a new event loop: in this thread, or in another one if this thread already runs a loop."""
     if not _has_loop():
         return _run(work) if "django.db" not in sys.modules else _run_by_django(work)
@@ -71,7 +71,7 @@ def _has_loop() -> bool:
     return True
 
 
-async def call_outside_loop(call: Callable[[], T]) -> T:
+async def call_outside_loop[T](call: Callable[[], T]) -> T:
     """Call *call* while the event loop that `run` has started stands still."""
     calls = _calls.get()
     if calls is None:
@@ -150,7 +150,7 @@ class SideLoop:
             loop.close()
 
 
-def _run_by_django(work: Awaitable[T]) -> T:
+def _run_by_django[T](work: Awaitable[T]) -> T:
     from asgiref.sync import async_to_sync
 
     async def body() -> T:
@@ -160,7 +160,7 @@ def _run_by_django(work: Awaitable[T]) -> T:
     return copy_context().run(async_to_sync(body))  # or asgiref would copy the variables of a job into its test
 
 
-def _run(work: Awaitable[T]) -> T:
+def _run[T](work: Awaitable[T]) -> T:
     calls: asyncio.Queue[_Call] = asyncio.Queue()
 
     async def body() -> T:

@@ -12,7 +12,7 @@ import json
 import math
 from collections.abc import Collection, Iterable
 from datetime import UTC, datetime
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from supervisor.core.adapters.operation import Operation
 from supervisor.core.db.queries import testing as testing_sql
@@ -23,9 +23,7 @@ from supervisor.core.model.handler import Handler, registry
 from supervisor.core.runtime import encryption
 from supervisor.errors import InvalidJob
 
-ScheduleChoice: TypeAlias = (
-    "bool | str | Handler[...] | DjangoTask[...] | Iterable[str | Handler[...] | DjangoTask[...]]"
-)
+type ScheduleChoice = "bool | str | Handler[...] | DjangoTask[...] | Iterable[str | Handler[...] | DjangoTask[...]]"
 
 
 class _Active(NamedTuple):

@@ -113,7 +113,7 @@ class Channel:
                 if message is None:
                     break
                 self._frames.extend(_frames(message))
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             if not self._blocked:
                 self._blocked = True
                 self._loop.add_writer(self._sock.fileno(), self._write_pending)
@@ -202,7 +202,7 @@ class Channel:
         for _ in range(PACKETS_PER_TURN):
             try:
                 packet = self._packets.recv(FRAME_BYTES + 1)
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 return messages, False
             except ConnectionResetError:
                 continue  # the other side died with unread messages; its own last messages follow, then the EOF

@@ -10,11 +10,11 @@ Elsewhere: all other messages, and the rules for every message (messages.py).
 
 from collections.abc import Hashable
 from dataclasses import dataclass, field
-from typing import Any, Final, Literal, NamedTuple, TypeAlias
+from typing import Any, Final, Literal, NamedTuple
 
 from supervisor.service.wire.worker_config import Role
 
-CallKey: TypeAlias = tuple[int, int]
+type CallKey = tuple[int, int]
 """The id and the token of a call's first job."""
 RELAYED_QUERIES: Final = frozenset({"open_session", "take_over", "work", "close_session"})
 """The functions of db/queries that the parent calls for an isolated run."""

@@ -95,7 +95,7 @@ class Lifeline:
             content = json.loads(os.read(fd, 1000))
             parent = int(content["parent"])
             is_genuine = content["boot"] == self._boot_id and content["file"] == os.fstat(fd).st_ino
-        except (OSError, ValueError, KeyError, TypeError):
+        except OSError, ValueError, KeyError, TypeError:
             is_genuine = False
         if is_genuine:
             program_marks.kill(program_marks.service_marks(parent))  # before their jobs run again

@@ -52,7 +52,7 @@ class _Owner:
         def on_stop_request() -> None:
             try:
                 hurry = self._link.recv()
-            except (EOFError, ConnectionError):
+            except EOFError, ConnectionError:
                 loop.remove_reader(self._link.fileno())
                 hurry = False
             parent.request_shutdown(

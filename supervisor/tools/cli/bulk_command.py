@@ -16,7 +16,7 @@ import sys
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from inspect import Parameter, Signature, signature
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import typer
 
@@ -44,8 +44,6 @@ _IDS = Annotated[
         metavar="[ID]...", parser=parse_job_id, callback=check_ids, help="Job ids. Give either ids or filter options."
     ),
 ]
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +83,7 @@ def _parameters(cls: type) -> Mapping[str, Parameter]:
     return signature(cls, eval_str=True).parameters
 
 
-def _from_options(cls: type[T], options: Mapping[str, Any]) -> T:
+def _from_options[T](cls: type[T], options: Mapping[str, Any]) -> T:
     """Make an object of class *cls* from those *options* that it takes."""
     return cls(**{name: options[name] for name in _parameters(cls) if name in options})
 

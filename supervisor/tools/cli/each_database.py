@@ -16,7 +16,7 @@ import queue
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import typer
 
@@ -30,8 +30,6 @@ from supervisor.tools.cli import output
 from supervisor.tools.cli.common import connection
 from supervisor.tools.cli.error_report import exit_code, format_error_line, print_notice
 
-T = TypeVar("T")
-
 _DUPLICATE_CHECK_TIMEOUT_S: Final = 2.0
 """How long a database without a name waits to learn whether another address of the list leads to it too."""
 
@@ -41,7 +39,7 @@ def database_timeout_s(settings: Settings) -> float:
     return settings.connect_timeout_s + settings.statement_timeout_s
 
 
-class MultiDatabaseCommand(Generic[T]):
+class MultiDatabaseCommand[T]:
     """One command on all databases.
 
     Args:

@@ -142,9 +142,7 @@ def enqueue(
         output.console(stderr=True).print(no_handler_warning(kind, served_kinds), style="yellow")
 
 
-def _enqueue_one(
-    db: DatabaseOptions, job: "NewJob", on_conflict: OnConflict | None, *, as_json: bool
-) -> Collection[str]:
+def _enqueue_one(db: DatabaseOptions, job: NewJob, on_conflict: OnConflict | None, *, as_json: bool) -> Collection[str]:
     """Enqueue *job*, and print the result. Return the kinds of the running supervisors."""
     from supervisor.core.client.enqueueing import enqueue_many
     from supervisor.core.db.queries.kinds import options_and_served_kinds

@@ -74,5 +74,5 @@ def user_name(by: str | None = None) -> str | None:
         return by
     try:
         return getpass.getuser()[:100]
-    except (OSError, KeyError):
+    except OSError, KeyError:
         return None

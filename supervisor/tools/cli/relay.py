@@ -80,7 +80,7 @@ def consume(
     )
 
 
-def _serve(role: "Role", **flags: Any) -> None:
+def _serve(role: Role, **flags: Any) -> None:
     refuse_on_windows("a relay or a consumer")
     from supervisor.core.db.configured_database import database
     from supervisor.tools.cli.common import exit_now, load_settings

@@ -50,7 +50,7 @@ def keys_in_threads(handler: Handler[...]) -> list[str]:
 def _lines(
     handler: Handler[...],
     counts: Callable[[str, ast.Call | None], bool],
-    find: Callable[[ast.AST, "_StepFinder"], Iterable[tuple[int, str]]],
+    find: Callable[[ast.AST, _StepFinder], Iterable[tuple[int, str]]],
 ) -> list[str]:
     sources = list(sources_of(handler.written)) if handler.expects_steps else []
     steps = _StepFinder([node for _, tree in sources for node in ast.walk(tree)], counts)

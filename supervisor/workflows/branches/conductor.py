@@ -366,7 +366,7 @@ class Conductor:
         """Return the result of *action*. If it raises, halt the run and return *on_error*."""
         try:
             return await action
-        except (asyncio.CancelledError, GeneratorExit):
+        except asyncio.CancelledError, GeneratorExit:
             raise
         except BaseException as error:
             self.halt(error)

@@ -18,12 +18,11 @@ from collections.abc import Callable, Coroutine, Generator, Iterator
 from contextvars import ContextVar
 from hashlib import blake2b
 from types import coroutine
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
     from supervisor.workflows.journal.call import Call
 
-T = TypeVar("T")
 
 _MAX_NAME_LENGTH: Final = 120
 
@@ -115,7 +114,7 @@ class Tree:
     loop: asyncio.AbstractEventLoop | None = None
     """The event loop of the handler, if that is async."""
     loop_thread: int | None = None
-    """The thread of that loop, while the handler runs. Asking Python 3.11 for the running loop takes a system call."""
+    """The thread of that loop, while the handler runs."""
     root_key: asyncio.Task[Any] | int | None = None
     """The handler's task or thread, once it has started."""
     renames: dict[str, str] | None = None
@@ -187,7 +186,7 @@ class Tree:
 
 
 @coroutine
-def follow(branch: Branch, coro: Coroutine[Any, Any, T]) -> Generator[Any, Any, T]:
+def follow[T](branch: Branch, coro: Coroutine[Any, Any, T]) -> Generator[Any, Any, T]:
     """Await *coro* for *branch*, tracking each time that it resumes and the future that it then awaits."""
     tree = branch.tree
     resume: Callable[[Any], Any] = coro.send

@@ -449,5 +449,5 @@ def name_coroutine(call: Call, coroutine: Any) -> Coroutine[Any, Any, Any]:
     return coroutine  # type: ignore[no-any-return]
 
 
-def _awaitable(work: Awaitable[T]) -> Awaitable[T]:
+def _awaitable[T](work: Awaitable[T]) -> Awaitable[T]:
     return work

@@ -131,7 +131,7 @@ class SpawnedBranch:
     async def _in_task(self) -> None:
         try:
             self.value = await follow(self.branch, self.branch.coroutine)
-        except (GeneratorExit, KeyboardInterrupt):
+        except GeneratorExit, KeyboardInterrupt:
             raise
         except BaseException as error:
             self.branch.error = error

@@ -24,7 +24,7 @@ def hooks_needed_by(function: Callable[..., Any], positional_count: int) -> dict
             return {}
     try:
         parameters = inspect_signature(function).parameters.values()
-    except (TypeError, ValueError):  # a function written in C
+    except TypeError, ValueError:  # a function written in C
         return {}
     return {
         parameter.name: parameter.default.hook

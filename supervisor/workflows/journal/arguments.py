@@ -14,7 +14,7 @@ from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from pathlib import PurePath
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 from uuid import UUID
 
 from pydantic import BaseModel
@@ -30,9 +30,9 @@ _MAX_DEPTH: Final = 8
 _REQUIRED_DATA_KEY: Final = ""
 _NOT_DATA: Final = object()
 
-Fields: TypeAlias = dict[str, str]
+type Fields = dict[str, str]
 """A digest for each dataclass field that has a default, by "Class.field", and one for all other data."""
-_Defaults: TypeAlias = dict[str, list[str]]
+type _Defaults = dict[str, list[str]]
 
 
 class Digest(str):

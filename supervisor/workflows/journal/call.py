@@ -10,7 +10,7 @@ import math
 import time
 from collections.abc import Callable, Generator, Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final
 
 from supervisor.core.db.schema.constants import ABANDONED, BRANCH_END_STEP, TIMER_STEP
 from supervisor.core.model.steps import MAX_STEP_BYTES, WAIT_STEP_KINDS
@@ -46,7 +46,7 @@ READ_IN_STEP: Final = (
 TIMERS_PER_CALL: Final = 1000
 
 
-Procedure: TypeAlias = Generator[Any, Any, Any]
+type Procedure = Generator[Any, Any, Any]
 """A generator that executes a call, in a task or a thread. It yields coroutines for the conductor's loop."""
 
 

@@ -7,7 +7,7 @@ import json
 import re
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
-from typing import Any, Final, NamedTuple, TypedDict, TypeVar
+from typing import Any, Final, NamedTuple, TypedDict
 
 from psycopg import Connection
 from pydantic_core import from_json, to_json
@@ -235,10 +235,7 @@ def _sparse_array(values: Sequence[str | None]) -> bytes | str:
     return raw_quoted(values) if any(values) else b"{}"
 
 
-T = TypeVar("T", StoredStep, WaitAnswer, EndOfJob)
-
-
-def with_decrypted_value(record: T) -> T:
+def with_decrypted_value[T: (StoredStep, WaitAnswer, EndOfJob)](record: T) -> T:
     """Return *record* with its value decrypted. Raises CannotDecrypt."""
     if record.value is None:
         return record

@@ -31,7 +31,7 @@ def form_of(function: Callable[..., Any]) -> ReturnCodec:
     except AttributeError:
         pass  # an object that can be called, or a function written in C
     except NameError:
-        pass  # Python 3.14 evaluates all annotations here. `ReturnCodec` reads only the one that is needed
+        pass  # Python evaluates all annotations here. `ReturnCodec` reads only the one that is needed
     try:
         return _cached_form(function)
     except TypeError:  # an object that cannot be hashed

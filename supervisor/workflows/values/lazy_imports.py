@@ -1,4 +1,4 @@
-"""Completes the `lazy import` statements of Python 3.15 that a recorded exception depends on.
+"""Completes the `lazy import` statements that a recorded exception depends on.
 
 A replay does not run the step that first used the module. So the module may not be loaded until the `except` clause
 names it, which is too late for the exception to have its class.
@@ -17,7 +17,7 @@ from importlib import import_module
 
 def load(module: str, handler_module: str | None = None) -> None:
     """Complete lazy imports until *module* is loaded: those of its package, and then those in *handler_module*."""
-    if module in sys.modules or not hasattr(types, "LazyImportType"):
+    if module in sys.modules:
         return
     for complete in _pending(module, handler_module):
         # The name may be an attribute and not a module. A real error is raised again where the application uses it.
@@ -32,7 +32,7 @@ def _pending(module: str, handler_module: str | None) -> Iterator[Callable[[], o
     yield from _pending_in_package(module, tried)
     # One of these may export the exception of another package.
     for value in list(getattr(sys.modules.get(handler_module or ""), "__dict__", {}).values()):
-        if type(value) is getattr(types, "LazyImportType", None):
+        if type(value) is types.LazyImportType:
             yield value.resolve
             yield from _pending_in_package(module, tried)
 
@@ -40,7 +40,7 @@ def _pending(module: str, handler_module: str | None) -> Iterator[Callable[[], o
 def _pending_in_package(module: str, tried: set[str]) -> Iterator[Callable[[], object]]:
     """Yield the imports of the top-level package of *module*, its parents first. Each of them can add others."""
     package = module.partition(".")[0]
-    while names := {name for name in {*getattr(sys, "lazy_modules", ())} - tried if name.partition(".")[0] == package}:
+    while names := {name for name in {*sys.lazy_modules} - tried if name.partition(".")[0] == package}:
         nearest = min(names, key=lambda name: (not f"{module}.".startswith(f"{name}."), name))
         tried.add(nearest)
         yield partial(import_module, nearest)

@@ -10,9 +10,9 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import lru_cache
-from typing import Any, Final, Literal, NoReturn, TypeAlias
+from typing import Any, Final, Literal, NoReturn
 
-Refuse: TypeAlias = Callable[[str], NoReturn]
+type Refuse = Callable[[str], NoReturn]
 
 _probing: Final = ContextVar("probing", default=False)
 
@@ -78,7 +78,7 @@ class StandIn:
         if name == "__class__" and facts.kind is not None:
             return facts.kind
         if name == "get" and facts.headers is not None:
-            return lambda key, default=None: self[key] if key in self else default  # noqa: SIM401  # this is `get`
+            return lambda key, default=None: self[key] if key in self else default  # this is `get`
         if any(name == method for method, _, _ in facts.calls):
             return lambda *args, **options: _replay_call(self, name, args, options)
         if facts.kind is not None and facts.names is not None and name not in facts.names:

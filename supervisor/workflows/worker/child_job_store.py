@@ -70,7 +70,7 @@ def child_outcomes(
     return gathering.decrypt_results(children)
 
 
-def _atomically(operation: Operation[T]) -> Operation[T]:
+def _atomically[T](operation: Operation[T]) -> Operation[T]:
     result: T = yield RunAtomically(operation)
     return result
 
@@ -132,7 +132,7 @@ def _deadlock_reason(run: HostedRun, deadlock: Deadlock, *, created: bool) -> st
     return "would never start: its `after` includes this job, or one that waits for it. Remove that job from `after`"
 
 
-def _convert_permanent_errors(run: HostedRun, name: str, operation: Operation[T]) -> Operation[T]:
+def _convert_permanent_errors[T](run: HostedRun, name: str, operation: Operation[T]) -> Operation[T]:
     """Run *operation*, converting errors that a retry cannot fix to InvalidStep."""
     try:
         return (yield from operation)
@@ -252,12 +252,12 @@ def _is_timeout(error: Exception) -> bool:
     return sqlstate(error) == _QUERY_CANCELED
 
 
-async def _run_operation(run: HostedRun, name: str, operation: Callable[[Adapter], Operation[T]], conn: Any) -> T:
+async def _run_operation[T](run: HostedRun, name: str, operation: Callable[[Adapter], Operation[T]], conn: Any) -> T:
     adapter = PsycopgAsyncAdapter(conn)
     return await adapter.run(_convert_permanent_errors(run, name, operation(adapter)))
 
 
-async def _return_invalid_step(work: Callable[[Any], Awaitable[T]], conn: Any) -> T | InvalidStep:
+async def _return_invalid_step[T](work: Callable[[Any], Awaitable[T]], conn: Any) -> T | InvalidStep:
     """Return InvalidStep instead of raising it, because a link closes its connection after an unknown exception."""
     try:
         return await work(conn)

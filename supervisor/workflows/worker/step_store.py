@@ -350,7 +350,7 @@ def _within_size(stores: list[_Request]) -> list[_Request]:
     return _within_size(stores[: len(stores) // 2]) if len(stores) > 1 else stores
 
 
-async def _run_operation(operation: Operation[T], conn: Any) -> T:
+async def _run_operation[T](operation: Operation[T], conn: Any) -> T:
     try:
         return await PsycopgAsyncAdapter(conn).run(operation)
     except SchemaMissing as missing:  # the link classifies the driver's original error

@@ -53,9 +53,7 @@ print("waiting:", AdminDashboard().queue_length())
 def test_pretalx(install, redis_url, tmp_path):
     """It reads the length of its queue with Redis's client, in a system check and on a page."""
     on_redis = dict.fromkeys(("PRETALX_REDIS", "PRETALX_CELERY_BROKER", "PRETALX_CELERY_BACKEND"), redis_url)
-    app = install(
-        "pretalx", python="3.13", DJANGO_SETTINGS_MODULE="pretalx_settings", PRETALX_DATA_DIR=str(tmp_path), **on_redis
-    )
+    app = install("pretalx", DJANGO_SETTINGS_MODULE="pretalx_settings", PRETALX_DATA_DIR=str(tmp_path), **on_redis)
     app.restore(["migrate"])
     move(app)
     assert "waiting: 1" in app.manage("shell", "--unsafe-disable-scopes", "-c", PRETALX_TASK)

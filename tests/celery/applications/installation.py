@@ -10,13 +10,14 @@ import os
 import signal
 import socket
 import subprocess
+import sys
 from pathlib import Path
 
 from psycopg.conninfo import conninfo_to_dict
 
 from bench.tools.ports import free_port
 from tests.support import proc
-from tests.support.packages import ROOT, TOOLS, python_of, run, wheel
+from tests.support.packages import ROOT, TOOLS, run, wheel
 from tests.support.waiting import wait_slowly, wait_until
 
 HERE = Path(__file__).parent
@@ -24,12 +25,12 @@ CACHE = ROOT / "build" / "celery-apps"
 PATIENCE_S = 300
 
 
-def environment(name, python):
+def environment(name):
     """The virtual environment with the packages of pins/NAME.txt and the current wheel."""
     pins = HERE / "pins" / f"{name}.txt"
     place = CACHE / f"{name}-{hashlib.sha256(pins.read_bytes()).hexdigest()[:8]}"
     if not place.exists():
-        run(TOOLS / "uv", "venv", "--no-project", "--python", python_of(python), place)
+        run(TOOLS / "uv", "venv", "--no-project", "--python", sys.executable, place)
     install = [TOOLS / "uv", "pip", "install", "--quiet", "--python", place]
     subprocess.run([*install, "--no-deps", "--requirement", pins], check=True)
     run(*install, "--constraint", pins, "--reinstall-package", "pg-supervisor", f"{wheel()}[celery]")
@@ -39,8 +40,8 @@ def environment(name, python):
 class Installation:
     """One application on the database *db*. Its settings, files and logs are in the directory *place*."""
 
-    def __init__(self, name, launcher, db, place, python="3.11", **env):
-        self.db, self.place, self.venv = db, place, environment(name, python)
+    def __init__(self, name, launcher, db, place, **env):
+        self.db, self.place, self.venv = db, place, environment(name)
         self.settings = place / f"{name}_settings.py"
         self.settings.write_text((HERE / "settings" / self.settings.name).read_text())
         self._port = free_port()

@@ -18,7 +18,7 @@ from tests.celery.sentry_server import sentry_server
 from tests.support import once, packages, tools
 
 OLD = ("celery==5.3.6", "kombu==5.3.7", "billiard==4.2.0", "redis==5.0.8", "sentry-sdk==2.19.2")
-ENVIRONMENTS = ("newest", "celery5.3", "python3.14")
+ENVIRONMENTS = ("newest", "celery5.3")
 QUICK = {
     "recycling_by_count": "sentry",
     "kill_of_everything": "plain",
@@ -46,10 +46,7 @@ CASES = [
 
 def python_of(environment):
     def install(place):
-        if environment == "celery5.3":
-            packages.installed(place, *OLD, unpinned=tuple(pin.partition("==")[0] for pin in OLD))
-        else:
-            packages.installed(place, "celery[redis]", "sentry-sdk", python=packages.python_of("3.14"))
+        packages.installed(place, *OLD, unpinned=tuple(pin.partition("==")[0] for pin in OLD))
 
     if environment == "newest":
         return sys.executable

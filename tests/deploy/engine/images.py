@@ -2,7 +2,7 @@
 
     there already --> used      a registry answers --> pulled      else --> a stand-in, made from packages
 
-    python:3.13-slim   Debian 13's root filesystem with its Python 3.13, at the paths of the official image
+    python:3.15-slim   Debian 13's root filesystem with conda-forge's Python, at the paths of the official image
     postgres:18        the PostgreSQL 18 of the extra `embedded`, and a start like the official image's
     prom/prometheus    Debian's Prometheus
     nats               Debian's nats-server
@@ -30,7 +30,7 @@ from tests.deploy.engine.debian import NotHad
 ROOT: Final = Path(__file__).parents[3]
 STAND_INS: Final = Path(__file__).parent / "stand_ins"
 LABEL: Final = "stand-in=true"
-PYTHON: Final = "python:3.13-slim"
+PYTHON: Final = "python:3.15-slim"
 GRAFANA: Final = "grafana"
 _PULL_S: Final = 120
 _PYTHON_SUITE: Final = "trixie"
@@ -80,24 +80,31 @@ def _there(image: str) -> bool:
 def _pulled(image: str) -> bool:
     try:
         _docker("pull", "--quiet", image, timeout_s=_PULL_S)
-    except (NotHad, subprocess.TimeoutExpired):
+    except NotHad, subprocess.TimeoutExpired:
         return False
     return True
 
 
 def _python(image: str) -> None:
-    """From the root filesystem of Debian 13, whose Python is 3.13."""
+    """From the root filesystem of Debian 13, with the Python of conda-forge in /usr/local."""
     debian.install("ca-certificates", "debian-archive-keyring", "mmdebstrap")
-    links = "ln -s /usr/bin/python3 {0}/python; ln -s /usr/bin/python3 {0}/python3; ln -s /usr/bin/pip3 {0}/pip"
+    if not (conda := shutil.which("micromamba")):
+        raise NotHad(f"the stand-in for {image} needs micromamba")
+    version = image.removeprefix("python:").removesuffix("-slim")
+    python = (
+        f"{conda} create --quiet --yes --always-copy --prefix $1/opt/python --relocate-prefix /usr/local"
+        f" --override-channels --channel conda-forge python={version} pip"
+        " && rm -r $1/usr/local && mv $1/opt/python $1/usr/local"
+    )
     command = [
         *("mmdebstrap", "--quiet", "--mode=root", "--variant=minbase", f"--keyring={debian.KEYS}"),
         *(
-            "--include=python3,python3-pip,python3-venv,ca-certificates,netbase,tzdata",
+            "--include=ca-certificates,netbase,tzdata",
             "--aptopt=Acquire::Check-Valid-Until false",
         ),
         *("--dpkgopt=path-exclude=/usr/share/doc/*", "--dpkgopt=path-exclude=/usr/share/man/*"),
         *("--dpkgopt=path-exclude=/usr/share/locale/*", f"--customize-hook=cp {_BUNDLE} $1{_BUNDLE}"),
-        "--customize-hook=" + links.format("$1/usr/local/bin"),
+        f"--customize-hook={python}",
         *(_PYTHON_SUITE, "-", f"deb {debian.mirror()} {_PYTHON_SUITE} main"),
     ]
     path = "/usr/local/bin:/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin"

@@ -27,6 +27,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from supervisor.core.runtime.platform.system_calls import pidfd_open
+
 ROOT: Final = Path(__file__).resolve().parents[3]
 # What Python, the C library and other libraries read when they start. All else is read later.
 _READ_AT_START: Final = (
@@ -76,7 +78,7 @@ class Program(NamedTuple):
         socket.send_fds(to, [json.dumps([*self[:-1], list(self.fds)]).encode()], list(self.fds.values()))
 
     @classmethod
-    def receive(cls, requests: socket.socket) -> "Program | None":
+    def receive(cls, requests: socket.socket) -> Program | None:
         """The next program; None if the other end is closed."""
         data, fds, _, _ = socket.recv_fds(requests, _MOST_BYTES, _MOST_FDS)
         if not data:
@@ -130,7 +132,7 @@ def run(
 class _Transport(_UnixSubprocessTransport):
     def _start(self, args: Any, **given: Any) -> None:
         self._proc = process = Popen(args, **given)
-        loop, ended = self._loop, os.pidfd_open(process.pid)
+        loop, ended = self._loop, pidfd_open(process.pid)
 
         def exited() -> None:
             loop.remove_reader(ended)

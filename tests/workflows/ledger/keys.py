@@ -64,7 +64,7 @@ def _family(rng: Random, depth: int) -> tuple[str, dict]:
 
 
 class Comparison:
-    current: ClassVar["Comparison"]
+    current: ClassVar[Comparison]
 
     def __init__(self, conn: psycopg.Connection, rng: Random) -> None:
         self._conn, self.rng, self.books = conn, rng, Books()

@@ -47,7 +47,7 @@ class Receipt:
 class World:
     """One form of a program, and the provider that it calls."""
 
-    current: ClassVar["World"]
+    current: ClassVar[World]
 
     def __init__(self, program: Program, moved: set[str], *, is_broken: bool) -> None:
         self.program, self.moved, self.is_broken = program, moved, is_broken

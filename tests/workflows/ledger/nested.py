@@ -40,7 +40,7 @@ def _names(plan: Plan) -> list[str]:
 
 
 class Provider:
-    current: ClassVar["Provider"]
+    current: ClassVar[Provider]
 
     def __init__(self, operator: psycopg.Connection, root: int, trouble: str, victim: str, down: set[str]) -> None:
         self._operator, self._root, self._trouble, self._victim, self.down = operator, root, trouble, victim, down

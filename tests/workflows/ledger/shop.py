@@ -17,7 +17,7 @@ TWO_WEEKS = 14 * 86_400
 class Shop:
     """The deployed code, and the state of the systems that it calls."""
 
-    current: ClassVar["Shop"]
+    current: ClassVar[Shop]
 
     program: Program
     books: Books = field(default_factory=Books)

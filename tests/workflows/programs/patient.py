@@ -26,7 +26,7 @@ class Scope:
         lost: The label of the race at whose end it was cancelled.
     """
 
-    outer: "Scope | None"
+    outer: Scope | None
     cut: bool = False
     lost: str | None = None
 

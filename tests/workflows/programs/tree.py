@@ -17,7 +17,7 @@ class Node:
     kind: str
     number: int
     options: dict = field(default_factory=dict)
-    blocks: tuple[tuple["Node", ...], ...] = ()
+    blocks: tuple[tuple[Node, ...], ...] = ()
 
     def __getitem__(self, option):
         return self.options.get(option)

@@ -16,7 +16,7 @@ import contextvars
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeAlias
+from typing import Any
 
 import psycopg
 from psycopg_pool import PoolTimeout
@@ -26,7 +26,7 @@ from supervisor.core.db.connections.lent_connection import AsyncLentConnection
 from supervisor.core.db.connections.pool_limits import Borrower, PoolLimits, Waiter
 from supervisor.errors import DatabaseUnavailable
 
-_Request: TypeAlias = asyncio.Future[AsyncLentConnection]
+type _Request = asyncio.Future[AsyncLentConnection]
 
 
 class AsyncPool:
@@ -110,7 +110,7 @@ class AsyncPool:
     async def _roll_back(self, conn: AsyncLentConnection) -> None:
         try:
             await conn.roll_back_unused(self._response_timeout_s)
-        except (psycopg.Error, DatabaseUnavailable):
+        except psycopg.Error, DatabaseUnavailable:
             conn.pgconn.finish()  # so it is replaced
         finally:
             self._dispatch(conn)

@@ -22,7 +22,7 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import ContextVar
-from typing import Any, Concatenate, Final, ParamSpec, TypeAlias, TypeVar
+from typing import Any, Concatenate, Final, ParamSpec, TypeVar
 
 import psycopg
 from psycopg import AsyncConnection, Connection
@@ -34,7 +34,7 @@ from supervisor.core.db.queries.operator import translate_database_errors
 from supervisor.core.db.schema import naming
 from supervisor.errors import DatabaseUnavailable
 
-Conn: TypeAlias = Connection
+Conn = Connection
 """The type of a query's connection, for layers that do not import the driver."""
 
 P = ParamSpec("P")
@@ -212,5 +212,5 @@ def has_pending_data(conn: Connection) -> bool:
     """Whether data has arrived on an idle connection. Usually this means that the server has closed it."""
     try:
         return bool(select.select([conn.fileno()], [], [], 0)[0])
-    except (OSError, ValueError, psycopg.Error):
+    except OSError, ValueError, psycopg.Error:
         return True

@@ -250,6 +250,6 @@ def _try_begin_loan(conn: LentConnection) -> LentConnection | None:
     """Begin a loan. None if an outage has broken *conn*, as it may have broken others of the pool."""
     try:
         return conn.begin_loan()
-    except (psycopg.Error, DatabaseUnavailable):
+    except psycopg.Error, DatabaseUnavailable:
         conn.close()
         return None

@@ -81,7 +81,7 @@ class _LoanMixin:
     begun_ahead = False
     """Whether the next loan's transaction is already open. If so, the connection must be lent at once, or roll back."""
 
-    def _snapshot_gen(self, schema: str, *, pooler_cleanup: bool) -> Generator[Any, Any, None]:
+    def _snapshot_gen(self, schema: str, *, pooler_cleanup: bool) -> Generator[Any, Any]:
         """Record the initial state of the connection, which each loan restores."""
         self._is_pooled = self.prepare_threshold is None
         self._skips_cleanup = self._is_pooled and not pooler_cleanup
@@ -122,7 +122,7 @@ class _LoanMixin:
         self._owner_id, self._borrower_id = id(self), id(handler_conn)
         return handler_conn
 
-    def _check(self, statement: Any, parameters: object) -> Generator[Any, Any, None] | None:
+    def _check(self, statement: Any, parameters: object) -> Generator[Any, Any] | None:
         if statement is None:
             return None
         if ends_transaction(text := text_of(statement, self)):
@@ -175,7 +175,7 @@ class _LoanMixin:
     def _column(self, result: pq.abc.PGresult, column: int) -> list[str]:
         return [bytes(result.get_value(row, column) or b"").decode() for row in range(result.ntuples)]
 
-    def _begin_loan_gen(self) -> Generator[Any, Any, None]:
+    def _begin_loan_gen(self) -> Generator[Any, Any]:
         if self._skips_cleanup:
             results = yield from self._query_gen(_BEGIN)
             self._keep_session_until = time.monotonic() + _KEEP_POOLED_SESSION_S
@@ -187,7 +187,7 @@ class _LoanMixin:
         if not _accepts_writes(results):
             raise DatabaseUnavailable("the server no longer accepts writes", unsure=False)
 
-    def _undo_begin_gen(self) -> Generator[Any, Any, None]:
+    def _undo_begin_gen(self) -> Generator[Any, Any]:
         yield from self._query_gen("rollback")
 
     def _cleanup(self) -> list[str]:
@@ -209,7 +209,7 @@ class _LoanMixin:
 
     def _commit_after_gen(
         self, last: PreparedStatement, parameters: Mapping[str, object], schema: str
-    ) -> Generator[Any, Any, None]:
+    ) -> Generator[Any, Any]:
         session = self.pgconn
         if session.pipeline_status or connection_twin.open_blocks(self):
             raise psycopg.ProgrammingError("the transaction cannot end: a savepoint or a pipeline in it is still open")
@@ -271,7 +271,7 @@ class _LoanMixin:
             raise_first_error(self, results[:critical_count])  # it says why the server has closed the connection
         return results[:-1]
 
-    def _end_loan_gen(self, command: str) -> Generator[Any, Any, None]:
+    def _end_loan_gen(self, command: str) -> Generator[Any, Any]:
         commits = command == "commit" and self.pgconn.transaction_status == _IN_TRANSACTION
         before_commit = self._before_commit if commits else ()
         results = yield from self._send_gen(*before_commit, command, *self._cleanup())
@@ -320,7 +320,7 @@ class AsyncLentConnection(_LoanMixin, AsyncServerConnection):
         await self.set_autocommit(False)
         await self.set_isolation_level(IsolationLevel.READ_COMMITTED)
 
-    async def _run(self, gen: Generator[Any, Any, None]) -> None:
+    async def _run(self, gen: Generator[Any, Any]) -> None:
         async with self._io_lock:
             await wait_or_close(self, gen)
 
@@ -390,7 +390,7 @@ class LentConnection(_LoanMixin, ServerConnection):
         self.autocommit = False
         self.isolation_level = IsolationLevel.READ_COMMITTED
 
-    def _run(self, gen: Generator[Any, Any, None]) -> None:
+    def _run(self, gen: Generator[Any, Any]) -> None:
         with self._io_lock:
             self.wait(gen)
 
@@ -411,7 +411,7 @@ class LentConnection(_LoanMixin, ServerConnection):
         except psycopg.OperationalError:
             return False
 
-    def _await_rollback_gen(self) -> Generator[Any, Any, None]:
+    def _await_rollback_gen(self) -> Generator[Any, Any]:
         raise_first_error(self, (yield from fetch_many(self.pgconn)))
 
     def commit_after(self, last: PreparedStatement, parameters: Mapping[str, object], schema: str) -> None:

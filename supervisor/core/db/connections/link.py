@@ -129,7 +129,7 @@ def service_conninfo(conninfo: str, application_name: str, connect_timeout_s: fl
     return make_conninfo(conninfo, **{key: value for key, value in defaults.items() if key not in user_values})
 
 
-async def await_or_close(conn: AsyncConnection, work: Awaitable[T], timeout_s: float) -> T:
+async def await_or_close[T](conn: AsyncConnection, work: Awaitable[T], timeout_s: float) -> T:
     """Await *work*, which uses *conn*, for at most *timeout_s*. After a timeout or a cancellation *conn* is closed.
 
     Raises:
@@ -441,7 +441,7 @@ class Link:
             self._pass_turn()
 
 
-async def in_transaction(conn: ServiceConnection, work: Callable[[ServiceConnection], Awaitable[T]]) -> T:
+async def in_transaction[T](conn: ServiceConnection, work: Callable[[ServiceConnection], Awaitable[T]]) -> T:
     """Run *work* in one transaction on *conn*. To be used with Link.call.
 
     The server ends the transaction if it is idle for IDLE_MS. Otherwise a frozen or disconnected process could keep

@@ -17,7 +17,7 @@ import asyncio
 import os
 import time
 import weakref
-from collections.abc import Generator, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from functools import cache
 from typing import Any, Final, NamedTuple, Self
 
@@ -26,7 +26,6 @@ from psycopg import AsyncConnection, Connection, pq
 from psycopg.conninfo import conninfo_attempts, conninfo_attempts_async, conninfo_to_dict, make_conninfo
 from psycopg.rows import tuple_row
 
-from supervisor.core.db.connections.cancellation import DRIVER_LOSES_CANCELLATIONS, cancellable, connect_cancellably
 from supervisor.core.runtime import secrets
 
 _FAILURE_PENALTY_S: Final = 60.0
@@ -104,7 +103,7 @@ class AsyncServerConnection(AsyncConnection[tuple[Any, ...]]):
             try:
                 # psycopg's timeout covers only connecting. This one also covers the query for writability.
                 async with asyncio.timeout(target.timeout_s + 1):
-                    conn = await connect_cancellably(super().connect(make_conninfo("", **attempt), **options))
+                    conn = await super().connect(make_conninfo("", **attempt), **options)
                     _connections.add(conn)
                     if target.needs_writable:
                         try:
@@ -125,12 +124,6 @@ class AsyncServerConnection(AsyncConnection[tuple[Any, ...]]):
         if source is not None:
             source.note_failed_connection()
         raise _combine_errors(errors)
-
-    if DRIVER_LOSES_CANCELLATIONS:
-
-        async def wait(self, gen: Generator[Any, Any, Any], *args: Any, **kwargs: Any) -> Any:
-            """Wait as the driver does, but lose no cancellation."""
-            return await super().wait(cancellable(gen), *args, **kwargs)
 
 
 def open_sockets() -> list[int]:

@@ -27,7 +27,6 @@ from psycopg.errors import error_from_result
 from psycopg.generators import execute, fetch_many
 from psycopg.rows import AsyncRowFactory, tuple_row
 
-from supervisor.core.db.connections.cancellation import DRIVER_LOSES_CANCELLATIONS, cancellable
 from supervisor.core.db.connections.server_choice import AsyncServerConnection
 from supervisor.core.db.statements import statement
 
@@ -54,17 +53,15 @@ def cancel_statement(conn: Connection) -> None:
         shut_down_socket(conn)
 
 
-async def wait_or_close(
+async def wait_or_close[T](
     conn: AsyncConnection, gen: Generator[Any, Any, T], interval: float = _WAKE_INTERVAL_S, timeout: float | None = None
 ) -> T:
     """Run the driver's generator *gen* on *conn*. If this is cancelled, close *conn* without a message."""
-    if DRIVER_LOSES_CANCELLATIONS:
-        gen = cancellable(gen)
     try:
         if timeout is None:
             return await waiting.wait_async(gen, conn.pgconn.socket, interval)
         return await waiting.wait_async(gen, conn.pgconn.socket, interval, timeout)
-    except (asyncio.CancelledError, KeyboardInterrupt):
+    except asyncio.CancelledError, KeyboardInterrupt:
         shut_down_socket(conn)
         conn.pgconn.finish()
         raise
@@ -207,7 +204,7 @@ class ServiceConnection(AsyncServerConnection):
             return result
         except OSError as error:
             raise psycopg.OperationalError("connection socket closed") from error
-        except (asyncio.CancelledError, KeyboardInterrupt):
+        except asyncio.CancelledError, KeyboardInterrupt:
             shut_down_socket(self)
             self.pgconn.finish()
             raise

@@ -127,7 +127,7 @@ class Cluster:
         try:
             pid = int(file.read_text().split("\n", 1)[0])
             os.kill(pid, 0)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None  # no file, or the process is dead: PostgreSQL then removes the file itself
         command = command_line(pid)
         if command == "" or (command is not None and str(self.data) in command):

@@ -44,7 +44,7 @@ class BacklogSize(NamedTuple):
     at_least: bool = False
 
     @classmethod
-    def of(cls, *queues: CountedQueue) -> "BacklogSize":
+    def of(cls, *queues: CountedQueue) -> BacklogSize:
         """The backlog of *queues* together."""
         return cls(
             sum(depth.due_estimate or depth.due for depth in queues),

@@ -12,14 +12,13 @@ Elsewhere: sharing counts between supervisors (figures.py).
 import json
 from collections.abc import Callable, Generator, Mapping
 from dataclasses import dataclass, field
-from typing import Final, Literal, NamedTuple, TypeAlias, TypeVar, cast
+from typing import Final, Literal, NamedTuple, cast
 
 from psycopg import AsyncConnection, Connection, errors
 
 from supervisor.core.db.fetch import FetchedRow, execute, rows, rows_sync
 
-T = TypeVar("T")
-Part: TypeAlias = Literal["due", "later", "parked"]
+Part = Literal["due", "later", "parked"]
 """The three parts of a lane, in the order of its index."""
 
 MAX_COUNTED: Final = 10_000
@@ -79,7 +78,7 @@ class Depth:
             return 0 if self.waiting is None else self.waiting - self.later_in_steps
         return self.due if part == "due" else self.scheduled + self.later_in_steps
 
-    def copy_from(self, other: "Depth", part: Part) -> None:
+    def copy_from(self, other: Depth, part: Part) -> None:
         """Replace the counts of *part* with those of *other*."""
         parked = (other if part == "parked" else self).jobs_in("parked")
         if part == "due":
@@ -119,7 +118,7 @@ class _Query(NamedTuple):
     short_timeout: bool
 
 
-_Counting: TypeAlias = Generator[_Query, list[FetchedRow] | None, T]
+type _Counting[T] = Generator[_Query, list[FetchedRow] | None, T]
 
 
 class _ByQueue(dict[str, Depth]):

@@ -213,7 +213,7 @@ class DoctorQueries:
         """The installed version of the schema. Installed(None) if there is no schema."""
         try:
             rows = await self._rows("version")
-        except (psycopg.errors.UndefinedTable, psycopg.errors.InvalidSchemaName, psycopg.errors.UndefinedColumn):
+        except psycopg.errors.UndefinedTable, psycopg.errors.InvalidSchemaName, psycopg.errors.UndefinedColumn:
             return InstalledSchema(None)
         return InstalledSchema(*rows[0]) if rows else InstalledSchema(None)
 

@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import cache
 from itertools import islice
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final
 
 from supervisor.core.adapters.operation import Operation, Row, RunAtomically
 from supervisor.core.db.arrays import numbers
@@ -33,9 +33,8 @@ from supervisor.core.model.payload import EMPTY_JSON_OBJECT, JsonText
 from supervisor.core.runtime import encryption
 from supervisor.errors import InvalidJob
 
-EnqueueAnswer: TypeAlias = "tuple[int, bool]"
+type EnqueueAnswer = tuple[int, bool]
 """A job's id, and whether it was created. After a rejection the second is None, and only the rejected job has an id."""
-T = TypeVar("T")
 
 #: Default values are inlined in the statement's text, which is as cheap as omitting them.
 _DEFAULT_LITERALS: Final = {
@@ -205,7 +204,7 @@ def reorder_fair_key_jobs(schema: str, reserved: Reservation, *, without_timeout
     yield from send(schema, _ORDER_TURNS, reserved.ids[0], reserved.ids[-1], reserved.at)
 
 
-def insert_with_copy(
+def insert_with_copy[T](
     schema: str, jobs: Sequence[NewJob], caller: str | None, make_result: Callable[[Sequence[int]], T]
 ) -> Operation[T | None]:
     """Insert plain *jobs* with COPY, record *caller* as their cause, and return `make_result(ids)`.

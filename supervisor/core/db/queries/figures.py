@@ -19,7 +19,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from itertools import accumulate
-from typing import Any, Final, Generic, TypeVar, get_args
+from typing import Any, Final, TypeVar, get_args
 
 from psycopg import AsyncConnection, Connection
 from pydantic import TypeAdapter, ValidationError
@@ -41,7 +41,7 @@ _MAX_REUSE_S: Final = 300.0
 
 
 @dataclass(frozen=True)
-class CacheEntry(Generic[T]):
+class CacheEntry[T]:
     """A row of the cache. *cost* estimates the rows that were read for a result."""
 
     name: str

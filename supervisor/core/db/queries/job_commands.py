@@ -7,7 +7,7 @@ only caller (control/).
 import json
 from collections.abc import Sequence
 from datetime import datetime
-from typing import Final, LiteralString, NamedTuple, TypeVar
+from typing import Final, LiteralString, NamedTuple
 
 from supervisor.core.adapters.operation import Operation, Rows, RunAtomically, database_message, sqlstate
 from supervisor.core.db.arrays import numbers
@@ -17,8 +17,6 @@ from supervisor.errors import InvalidJob
 
 _KEY_TAKEN: Final = "23505"
 _NO_STEP: Final = "22023"
-
-T = TypeVar("T")
 
 
 def count_retry_outcomes(schema: str, ids: Sequence[int]) -> Operation[tuple[int, int]]:
@@ -141,7 +139,7 @@ def answer_step(schema: str, job_id: int, step: str, value: str | None) -> Opera
     )
 
 
-def _run_step_command(operation: Operation[T]) -> Operation[T]:
+def _run_step_command[T](operation: Operation[T]) -> Operation[T]:
     """Run *operation*. If the job has no such step, raise InvalidJob, and leave the caller's transaction usable."""
     try:
         result: T = yield RunAtomically(operation)

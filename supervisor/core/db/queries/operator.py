@@ -134,7 +134,7 @@ def read_json(text: str | bytes) -> Any:
     """Decode a payload or a value. Plain SQL may have stored one that is nested too deeply for Python."""
     try:
         return json.loads(text)
-    except (RecursionError, ValueError):
+    except RecursionError, ValueError:
         return "(nested too deeply to show)"
 
 

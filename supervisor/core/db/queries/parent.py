@@ -8,7 +8,7 @@ Elsewhere: sessions (sessions.py); when and how often each is sent (parent/maint
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from psycopg import AsyncConnection, sql
 from psycopg.errors import Diagnostic
@@ -422,7 +422,7 @@ async def vacuum(conn: AsyncConnection, schema: str, table: str) -> bool:
     return not warnings
 
 
-TallyRow: TypeAlias = tuple[int, str, str]
+type TallyRow = tuple[int, str, str]
 """The key of a row of the table tally: minute (in seconds since 1970), queue, event."""
 
 

@@ -5,14 +5,13 @@ Elsewhere: when they are sent (parent/maintenance/retention.py).
 
 import json
 from collections.abc import Mapping, Sequence
-from typing import TypeAlias
 
 from psycopg import AsyncConnection
 
 from supervisor.core.db.arrays import quoted
 from supervisor.core.db.fetch import rows, value
 
-Keep: TypeAlias = Mapping[str, Mapping[str, float]]
+type Keep = Mapping[str, Mapping[str, float]]
 """For done, dead and cancelled jobs: for how many seconds they are kept, by "kind:NAME", "queue:NAME" and "*"."""
 
 

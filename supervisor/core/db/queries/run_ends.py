@@ -5,7 +5,7 @@
 
 import json
 from collections.abc import Sequence
-from typing import Any, TypeAlias
+from typing import Any
 
 from psycopg import AsyncConnection
 from psycopg import Connection as SyncConnection
@@ -71,7 +71,7 @@ def _settle_parameters(
     }
 
 
-End: TypeAlias = tuple[Ack, str | None, float | None]
+type End = tuple[Ack, str | None, float | None]
 """A successful run: its acknowledgement, its result as JSON text, and its retention (`Run.result_and_retention`)."""
 
 
@@ -160,7 +160,7 @@ async def store_progress(
     )
 
 
-Cost: TypeAlias = tuple[int, int, int]
+type Cost = tuple[int, int, int]
 """How much of its key's rate a run has used: the job's id, the token, the cost."""
 
 

@@ -59,7 +59,7 @@ class DurationHistogram:
                 return bound
         return None
 
-    def __add__(self, other: "DurationHistogram") -> "DurationHistogram":
+    def __add__(self, other: DurationHistogram) -> DurationHistogram:
         return DurationHistogram(self.total_s + other.total_s, _sum_counts(self.buckets, other.buckets))
 
 
@@ -73,7 +73,7 @@ class Stats:
     rare_events: Mapping[str, int] = field(default_factory=dict)
     """Counts for the table `rare_event`, which are written in the same transaction."""
 
-    def __add__(self, other: "Stats") -> "Stats":
+    def __add__(self, other: Stats) -> Stats:
         return Stats(
             _sum_counts(self.outcome_counts, other.outcome_counts),
             self.run + other.run,

@@ -9,7 +9,7 @@ Elsewhere: its session (sessions.py); the outcomes of its runs (run_ends.py). Th
 from collections.abc import Iterable, Sequence
 from itertools import groupby
 from operator import itemgetter
-from typing import Final, TypeAlias
+from typing import Final
 
 from psycopg import AsyncConnection
 from pydantic_core import from_json, to_json
@@ -33,7 +33,7 @@ from supervisor.core.model.claims import (
     mark_at,
 )
 
-Connection: TypeAlias = AsyncConnection
+Connection = AsyncConnection
 """The type of a connection, for layers that pass it on without importing the driver."""
 
 _LANE: Final = itemgetter(0)

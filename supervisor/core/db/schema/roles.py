@@ -219,7 +219,7 @@ def _create(cur: psycopg.Cursor[tuple[Any, ...]], missing: list[str]) -> None:
         try:
             with cur.connection.transaction():
                 cur.execute(statement.encode())
-        except (errors.DuplicateObject, errors.UniqueViolation):
+        except errors.DuplicateObject, errors.UniqueViolation:
             pass  # created at the same time from another database of this server
         except errors.InsufficientPrivilege as error:
             row = cur.execute("select current_user").fetchone()

@@ -27,7 +27,7 @@ import json
 import warnings
 from collections.abc import Callable, Coroutine, Mapping
 from datetime import UTC, datetime, timedelta
-from typing import Any, Final, NamedTuple, TypeVar, Unpack
+from typing import Any, Final, NamedTuple, Unpack
 
 from supervisor.core import adapters
 from supervisor.core.adapters.operation import Operation, Row
@@ -54,8 +54,6 @@ from supervisor.core.model.payload import EMPTY_JSON_OBJECT, check_text
 from supervisor.core.runtime import encryption
 from supervisor.core.runtime.advice import warn
 from supervisor.errors import InvalidJob, InvalidSchedule
-
-T = TypeVar("T")
 
 MAX_BY_BYTES: Final = 200
 MAX_NAME_BYTES: Final = 300
@@ -404,7 +402,7 @@ def _timing_params(schema: str, name: str, raw_cron: str | None, cron: str | Non
     return {"cron": cron, "every_s": None}
 
 
-def _run_command(
+def _run_command[T](
     conn: UserConn | AsyncUserConn, schema: str | None, parse_row: Callable[[Row], T], name: str, /, **arguments: object
 ) -> T | Coroutine[Any, Any, T]:
     """Send the command *name*, and return *parse_row* applied to the resulting row."""

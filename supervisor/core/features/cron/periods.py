@@ -12,14 +12,14 @@ from __future__ import annotations
 
 import re
 from datetime import UTC, date, datetime, time, timedelta
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from supervisor.errors import InvalidSchedule
 
 if TYPE_CHECKING:
     from supervisor.core.features.cron.timetable import Timetable
 
-When: TypeAlias = str | date | datetime
+type When = str | date | datetime
 
 _MONTH: Final = re.compile(r"([0-9]{4})-([0-9]{1,2})")
 _DAY: Final = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
@@ -39,7 +39,7 @@ def read_period(field: str, when: object, timetable: Timetable, now: datetime) -
     """The period that *when* names. Raises InvalidSchedule for *field*."""
     try:
         start, end = _local_bounds(when, now)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise InvalidSchedule(field, f"must be {_FORMS}, and exist in the calendar, not {str(when)[:60]!r}") from None
     if start.year not in _YEARS:
         raise InvalidSchedule(field, f"has the year {start.year}, must be {_YEARS[0]} to {_YEARS[-1]}")

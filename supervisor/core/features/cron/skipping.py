@@ -17,7 +17,7 @@ import json
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from supervisor.core.features.cron import queries as schedules_sql
 from supervisor.core.features.cron.timetable import Timetable
@@ -68,7 +68,7 @@ class BeatTiming(NamedTuple):
     next: datetime
 
 
-BeatTimings: TypeAlias = Callable[[str, datetime, datetime], BeatTiming | None]
+type BeatTimings = Callable[[str, datetime, datetime], BeatTiming | None]
 """Takes an entry's key, its last run and the time up to which runs are skipped. None: the timing is unknown."""
 
 

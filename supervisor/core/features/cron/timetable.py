@@ -256,7 +256,7 @@ def check_zone(zone: object) -> tzinfo:
     try:
         if zone != "localtime":  # which differs between machines
             return ZoneInfo(zone)
-    except (KeyError, ValueError, OSError):
+    except KeyError, ValueError, OSError:
         pass
     raise InvalidSchedule("tz", f"{zone[:60]!r} is not a known time zone (names are as in Europe/Paris)")
 
@@ -265,7 +265,7 @@ def _has_valid_days(six_fields: str) -> bool:
     """Whether the day-of-month field of *six_fields* is valid for at least one month."""
     try:
         CronSim(f"0 0 {six_fields.split()[3]} * *", _PARSE_START)
-    except (CronSimError, ValueError, AssertionError, RecursionError):
+    except CronSimError, ValueError, AssertionError, RecursionError:
         return False
     return True
 
@@ -277,7 +277,7 @@ def _is_followed_by_year(expression: str) -> bool:
         return False
     try:
         CronSim(" ".join(fields), _PARSE_START)
-    except (CronSimError, ValueError, AssertionError, RecursionError):
+    except CronSimError, ValueError, AssertionError, RecursionError:
         return False
     return True
 

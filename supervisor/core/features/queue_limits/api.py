@@ -21,7 +21,7 @@ from __future__ import annotations
 import re
 from collections.abc import Coroutine
 from datetime import timedelta
-from typing import Any, Final, Literal, TypeAlias
+from typing import Any, Final, Literal
 
 from supervisor.core import adapters
 from supervisor.core.adapters.operation import Operation
@@ -37,7 +37,7 @@ from supervisor.errors import InvalidJob, InvalidQueue
 
 __all__ = ["QueueSettings", "pause_queue", "queue_settings", "resume_queue", "set_queue", "unset_queue"]
 
-LimitName: TypeAlias = Literal["max_running", "max_per_worker", "rate"]
+LimitName = Literal["max_running", "max_per_worker", "rate"]
 """The name of a limit that `unset_queue` can remove."""
 
 MAX_RUNNING: Final = 10_000

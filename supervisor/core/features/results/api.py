@@ -27,7 +27,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import AsyncExitStack, ExitStack
 from datetime import timedelta
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self, TypeAlias, overload
+from typing import TYPE_CHECKING, Any, Final, Self, overload
 
 from supervisor.core import adapters
 from supervisor.core.db.queries.streams import StreamHub, StreamReader
@@ -40,7 +40,7 @@ from supervisor.errors import CannotWait, InvalidJob
 if TYPE_CHECKING:
     from supervisor.core.model.connections import AsyncSource, SyncSource
 
-    _HubCall: TypeAlias = Callable[[results_sql.ResultHub], Coroutine[Any, Any, Any]]
+    type _HubCall = Callable[[results_sql.ResultHub], Coroutine[Any, Any, Any]]
 
 
 CONNECT_TIMEOUT_S: Final = 5.0

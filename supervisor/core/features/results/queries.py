@@ -263,7 +263,7 @@ class JobListener(ABC):
                     await self._serve(conn)
             except DatabaseUnavailable as error:
                 self._connection_problem = error.reason
-            except (psycopg.errors.UndefinedFunction, psycopg.errors.InvalidSchemaName, psycopg.errors.UndefinedTable):
+            except psycopg.errors.UndefinedFunction, psycopg.errors.InvalidSchemaName, psycopg.errors.UndefinedTable:
                 self._fail(SchemaMissing(self._schema))
                 self._connection_problem = "the schema is missing"
             except (psycopg.Error, TimeoutError, OSError) as error:

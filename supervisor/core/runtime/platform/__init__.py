@@ -9,6 +9,7 @@
     cgroup           /sys/fs/cgroup                    no limits
     packets          SOCK_SEQPACKET                    a stream with length prefixes
     shared_memory    memfd                             an unnamed temporary file
+    system_calls     pidfd and memfd through ctypes    none; OSError
     marks            RLIMIT_LOCKS, prlimit             sessions, and a directory of marker files
     sandbox          seccomp, Landlock                 none; the caller is told
 

@@ -87,7 +87,7 @@ def memory(cgroup_dirs: Sequence[Path] | None = None) -> Memory | None:
                 used = int((directory / usage_file).read_bytes())
                 stats = dict(line.split() for line in (directory / "memory.stat").read_bytes().splitlines())
                 cache = [int(stats[name]) for name in _RECLAIMABLE[version] if name in stats]
-            except (OSError, ValueError):  # no such file, or "max"
+            except OSError, ValueError:  # no such file, or "max"
                 continue
             if cache:  # otherwise the page cache would count as used, and workers would be killed for it
                 tightest = Memory(limit_bytes, used - sum(cache))
@@ -111,7 +111,7 @@ def oom_kills() -> int:
             try:
                 lines = (directory / name).read_text("utf-8").splitlines()
                 return next((int(line.split()[1]) for line in lines if line.startswith("oom_kill ")), 0)
-            except (OSError, IndexError, ValueError):  # no such file here; the root may have one
+            except OSError, IndexError, ValueError:  # no such file here; the root may have one
                 continue
     return 0
 

@@ -9,11 +9,10 @@ import contextlib
 import signal
 import socket
 from collections.abc import Callable, Coroutine, Iterator
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from supervisor.core.runtime.platform.windows import is_windows
 
-T = TypeVar("T")
 _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 
 
@@ -36,7 +35,7 @@ def runner() -> asyncio.Runner:
     return asyncio.Runner(loop_factory=new_loop if is_windows() else None)
 
 
-def run_on_fast_loop(work: Coroutine[Any, Any, T]) -> T:
+def run_on_fast_loop[T](work: Coroutine[Any, Any, T]) -> T:
     """Run *work* on a new `fast_loop`."""
     with asyncio.Runner(loop_factory=fast_loop) as loop_runner:
         return loop_runner.run(work)

@@ -124,7 +124,7 @@ class NotedMarks:
                 return False  # the pid was reused
         try:
             self.send(pid, 0)
-        except (ProcessLookupError, PermissionError):  # macOS refuses a group that has only zombies
+        except ProcessLookupError, PermissionError:  # macOS refuses a group that has only zombies
             return False
         return True
 
@@ -154,6 +154,6 @@ def _has_limit() -> bool:
 
     try:
         resource.prlimit(0, LIMIT, resource.getrlimit(LIMIT))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return True

@@ -1,7 +1,7 @@
 """Watches for the exit of a process and signals it, without races with pid reuse.
 
-Linux 5.3 and later has `pidfd_open` for this. It is missing on other systems, on older kernels, under some container
-seccomp profiles, and in a Python built for older systems. The handle then polls ten times a second while it watches.
+Linux 5.3 and later has `pidfd_open` for this. It is missing on other systems, on older kernels and under some container
+seccomp profiles. The handle then polls ten times a second while it watches.
 
 Always true: a signal reaches only the intended process. A child keeps its pid until it is reaped. Any other process is
 distinguished from a later one with the same pid by its start time.
@@ -10,10 +10,10 @@ distinguished from a later one with the same pid by its start time.
 import asyncio
 import contextlib
 import os
-import signal
 from collections.abc import Callable
 from typing import Final
 
+from supervisor.core.runtime.platform import system_calls
 from supervisor.core.runtime.platform.processes import start_time_of
 
 _POLL_EVERY_S: Final = 0.1
@@ -34,8 +34,8 @@ class ProcessHandle:
         self._timer: asyncio.Handle | None = None
         self._start_time: str | None = None
         try:
-            self._pidfd = os.pidfd_open(pid)
-        except (AttributeError, OSError):  # ENOSYS or EPERM, depending on the seccomp profile
+            self._pidfd = system_calls.pidfd_open(pid)
+        except OSError:  # ENOSYS or EPERM, depending on the seccomp profile
             self._start_time = None if is_child_alive else start_time_of(pid)
 
     def watch(self, on_gone: Callable[[], None]) -> None:
@@ -63,7 +63,7 @@ class ProcessHandle:
         """Send a signal. Does nothing if the process is gone."""
         with contextlib.suppress(OSError):
             if self._pidfd is not None:
-                signal.pidfd_send_signal(self._pidfd, signum)
+                system_calls.pidfd_send_signal(self._pidfd, signum)
             elif self._is_alive():
                 os.kill(self._pid, signum)
 

@@ -6,9 +6,8 @@ Always true: a figure that the system does not give is 0, as is every figure of 
 import os
 from collections.abc import Iterator, Set
 from pathlib import Path
-from typing import TypeAlias
 
-Segment: TypeAlias = tuple[bytes, bytes]
+type Segment = tuple[bytes, bytes]
 """The device and the inode behind a mapping."""
 
 

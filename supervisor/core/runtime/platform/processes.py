@@ -35,7 +35,7 @@ def status(pid: int) -> ProcessStatus | None:
         fields = tail.split()
         ended = fields[0] in "ZX" and int(fields[17]) <= 1  # the state is that of the first thread only
         return ProcessStatus(head.partition("(")[2], ended, int(fields[1]), fields[19])
-    except (OSError, IndexError, ValueError):
+    except OSError, IndexError, ValueError:
         return None
 
 
@@ -76,7 +76,7 @@ def _ask_ps(pid: int, column: str) -> str | None:
             timeout=_PS_TIMEOUT_S,
             check=True,
         )
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return ""
     state, _, value = os.fsdecode(result.stdout).strip().partition(" ")
     return None if state.startswith("Z") else value.strip()
@@ -103,7 +103,7 @@ def resident_bytes(pid: int) -> int:
     """Return the resident memory, with shared pages. It is 0 for a process that has ended, and without /proc."""
     try:
         return int(Path(f"/proc/{pid}/statm").read_bytes().split()[1]) * os.sysconf("SC_PAGE_SIZE")
-    except (OSError, IndexError, ValueError):
+    except OSError, IndexError, ValueError:
         return 0
 
 

@@ -100,7 +100,7 @@ class Notifications:
             was_uncontended = (
                 "at" in message and previous_at < float(message["at"]) <= self._received_at + self._clock.uncertainty_s
             )
-        except (ValueError, TypeError, KeyError, RecursionError):
+        except ValueError, TypeError, KeyError, RecursionError:
             metrics().errors.labels("notice").inc()
             self._log_throttle.emit(log.warning, "notice.unreadable", length=len(payload))
         if not was_uncontended:

@@ -45,7 +45,7 @@ def read_live_run_files(run_dir: Path) -> list[dict[str, Any]]:
         try:
             fields: dict[str, Any] = json.loads(path.read_text())
             pid, recorded_start = int(fields["pid"]), fields.get("started")
-        except (OSError, ValueError, KeyError, TypeError):
+        except OSError, ValueError, KeyError, TypeError:
             continue
         actual_start = start_time_of(pid)
         if actual_start is None or (actual_start and recorded_start and actual_start != recorded_start):

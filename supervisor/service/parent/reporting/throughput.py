@@ -19,7 +19,7 @@ Elsewhere: the counters (metrics/page.py); the statements (db/queries/parent.py,
 from collections import Counter, defaultdict
 from collections.abc import Callable, ItemsView, Mapping
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 from supervisor.core import metrics
 from supervisor.core.db.connections.link import in_transaction
@@ -37,10 +37,10 @@ _ROUNDING: Final = 1e-6  # float sums vary by less than this with the order in w
 # The tally counts all of these uncharged requeues as "released".
 _EVENTS: Final = {"suspect": "released", "interrupted": "released", "unknown": "released"}
 
-Figure: TypeAlias = tuple[str, str, str, str]
+type Figure = tuple[str, str, str, str]
 """Queue, kind, and what is counted: "end" and an outcome; or "run" or "wait", and "sum" or the bound of a bucket.
 Or "rare" and an event; then the detail of the event takes the place of the kind."""
-_Rows: TypeAlias = dict[tuple[int, str, str], Stats]  # by minute, queue and kind
+type _Rows = dict[tuple[int, str, str], Stats]  # by minute, queue and kind
 
 
 def counted_runs(directory: Path) -> dict[Figure, float]:

@@ -8,11 +8,11 @@ Elsewhere: when a run's connections are closed (django_threads.py).
 import select
 import sys
 from collections.abc import Callable
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from supervisor.core.runtime.log import LogThrottle, get_logger
 
-Run: TypeAlias = Any  # this package may not import state/run.py
+type Run = Any  # this package may not import state/run.py
 
 #: So long before `kill_after` has passed, a job's queries are ended.
 HANG_UP_BEFORE_KILL_S: Final = 1.5

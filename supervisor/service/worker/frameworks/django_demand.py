@@ -64,7 +64,7 @@ def _is_postgresql(connections: Any, alias: str) -> bool:
 
     try:
         return bool(connections[alias].vendor == "postgresql")
-    except (ImproperlyConfigured, ImportError):  # without its driver, it opens no connections
+    except ImproperlyConfigured, ImportError:  # without its driver, it opens no connections
         return False
 
 

@@ -182,7 +182,7 @@ class SharedThreadCall(partial[Any]):
     _run: Run | None
 
     @classmethod
-    def of(cls, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> "SharedThreadCall":
+    def of(cls, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> SharedThreadCall:
         """The call of *function* by the current run."""
         call = cls(function, *args, **kwargs)
         call._run = run if hasattr(run := owner(), "outcome") else None

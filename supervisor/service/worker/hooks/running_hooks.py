@@ -286,7 +286,7 @@ class HandlerThread:
     waits_for: Callable[[asyncio.Task[Any] | None], None]
 
 
-def run_without_loop(coroutine: Coroutine[Any, Any, T]) -> T:
+def run_without_loop[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Drive *coroutine* to completion in the current thread, without an event loop. It must not suspend."""
     try:
         coroutine.send(None)
@@ -340,7 +340,7 @@ class _MiddlewareOnLoop:
     thread waits.
     """
 
-    def __init__(self, hook: Hook, generator: AsyncGenerator[Any, None], thread: HandlerThread) -> None:
+    def __init__(self, hook: Hook, generator: AsyncGenerator[Any], thread: HandlerThread) -> None:
         self._hook = hook
         self._generator = generator
         self._loop = loop = thread.loop
@@ -393,17 +393,17 @@ def adopt(context: contextvars.Context) -> None:
 # ---- one generator
 
 
-def _enter_sync(hook: Hook, generator: Generator[Any, None, None]) -> None:
+def _enter_sync(hook: Hook, generator: Generator[Any]) -> None:
     if next(generator, _NOTHING) is _NOTHING:
         raise _no_yield_error(hook)
 
 
-async def _enter(hook: Hook, generator: AsyncGenerator[Any, None]) -> None:
+async def _enter(hook: Hook, generator: AsyncGenerator[Any]) -> None:
     if await anext(generator, _NOTHING) is _NOTHING:
         raise _no_yield_error(hook)
 
 
-def _leave_sync(hook: Hook, generator: Generator[Any, None, None], error: BaseException | None) -> BaseException | None:
+def _leave_sync(hook: Hook, generator: Generator[Any], error: BaseException | None) -> BaseException | None:
     """Resume the generator after its `yield`, and return the resulting exception, if any."""
     try:
         if error is None:
@@ -417,7 +417,7 @@ def _leave_sync(hook: Hook, generator: Generator[Any, None, None], error: BaseEx
     return _second_yield_error(hook)
 
 
-async def _leave(hook: Hook, generator: AsyncGenerator[Any, None], error: BaseException | None) -> BaseException | None:
+async def _leave(hook: Hook, generator: AsyncGenerator[Any], error: BaseException | None) -> BaseException | None:
     """Do what `_leave_sync` does, for an async generator."""
     try:
         if error is None:

@@ -367,7 +367,7 @@ class Worker:
             # A handler must have cancelled all tasks, including those of the pools and of other jobs.
             task = asyncio.current_task()
             if task is not None:
-                task.uncancel()  # otherwise asyncio.timeout would mistake it for its own (before Python 3.11.4)
+                task.uncancel()  # this task goes on, to drain
             self._replace_worker("a handler cancelled the worker's own tasks")
 
     def _replace_worker(self, reason: str) -> None:

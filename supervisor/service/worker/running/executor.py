@@ -268,7 +268,7 @@ class Executor:
         """
         self._capacity.record_payload_sizes(len(jobs), size)
         self._limited_queues = limited
-        runs = list(map(Run, jobs, self._board.claim_all(jobs, self._counts.queue_numbers)))
+        runs = list(map(Run, jobs, self._board.claim_all(jobs, self._counts.queue_numbers), strict=True))
         if self.batch_kinds and runs and not fills_batch:
             self._learn_batches(runs)
         if claim_sent < self._board.claims_withdrawn_before:

@@ -146,7 +146,7 @@ def _run_loop(
         nonlocal code
         with _exit_if_failed(config, board):
             asyncio.set_event_loop(loop)
-            # Create the task here: Python 3.14 does not list a task created outside the thread that runs it.
+            # Create the task here: asyncio does not list a task created outside the thread that runs it.
             code = _run_until_done(loop, loop.create_task(worker.main(), context=context))
 
     def exit_process() -> NoReturn:

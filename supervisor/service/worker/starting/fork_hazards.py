@@ -24,7 +24,6 @@ import os
 import re
 import socket
 import stat
-import sys
 import threading
 import time
 import warnings
@@ -114,9 +113,9 @@ def application_locations(places: Iterable[str]) -> list[str]:
 
 
 def breaks_fork_server() -> bool:
-    """Whether new sockets are non-blocking, which breaks communication with the fork server since Python 3.14."""
+    """Whether new sockets are non-blocking, which breaks communication with the fork server."""
     with socket.socket(socket.AF_UNIX) as sock:
-        return not os.get_blocking(sock.fileno()) and sys.version_info >= (3, 14)
+        return not os.get_blocking(sock.fileno())
 
 
 def needs_one_process(open_hazards: Iterable[Hazard]) -> bool:

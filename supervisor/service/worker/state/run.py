@@ -27,7 +27,7 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 from functools import lru_cache, partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from supervisor.core.db.connections.service_connection import shut_down_socket
 from supervisor.core.db.schema.constants import GATHERED_BY_KEY_HEADER
@@ -59,7 +59,7 @@ if TYPE_CHECKING:
     from supervisor.core.features.needs.call_sites import StepCalls
     from supervisor.workflows.root import Root
 
-RunKey: TypeAlias = tuple[int, int]
+type RunKey = tuple[int, int]
 """A job's id and the fencing token of one claim of it."""
 
 _MAX_TIMER_S = 366 * 86400.0

@@ -164,7 +164,7 @@ async def keep_alive(link: Link, session: Session, settings: Settings) -> None:
             )
             if session.id in renewed:
                 session.note_renewal(sent_at)
-        except (DatabaseUnavailable, DatabaseError):
+        except DatabaseUnavailable, DatabaseError:
             await asyncio.sleep(min(0.2, settings.renew_every_s))
             continue
         await asyncio.sleep(settings.renew_every_s)

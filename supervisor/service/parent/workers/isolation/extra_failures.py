@@ -32,7 +32,7 @@ class FailureStreak(NamedTuple):
     reason: str = ""
     at: float = 0.0
 
-    def extended(self, reason: str) -> "FailureStreak":
+    def extended(self, reason: str) -> FailureStreak:
         """The streak after one more failure."""
         return FailureStreak(self.starts + 1, reason, time.monotonic())
 

@@ -67,7 +67,7 @@ class ForkServer(Spawner):
     def _spawn(self, config: WorkerConfig, entries: int) -> SpawnedProcess:
         try:
             spawned = self._fork(config, entries)
-        except (OSError, EOFError):  # what the import has left may have broken the fork server itself
+        except OSError, EOFError:  # what the import has left may have broken the fork server itself
             if not self._handle_report():
                 raise
         else:

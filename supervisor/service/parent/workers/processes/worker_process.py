@@ -54,9 +54,9 @@ class WorkerProcess:
         config: WorkerConfig,
         spawned: SpawnedProcess,
         *,
-        on_message: Callable[["WorkerProcess", Message], None],
-        on_exit: Callable[["WorkerProcess", int | None], None],
-        on_overdue: Callable[["WorkerProcess", str], None],
+        on_message: Callable[[WorkerProcess, Message], None],
+        on_exit: Callable[[WorkerProcess, int | None], None],
+        on_overdue: Callable[[WorkerProcess, str], None],
     ) -> None:
         self.number = config.number
         self.identity = config.identity

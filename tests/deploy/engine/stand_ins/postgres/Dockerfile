@@ -1,5 +1,5 @@
 # Stands in for postgres:18 where no registry can be reached. The image that is built of it says so in a label.
-ARG PYTHON=python:3.13-slim
+ARG PYTHON=python:3.15-slim
 FROM ${PYTHON}
 RUN groupadd --system --gid 999 postgres \
     && useradd --system --uid 999 --gid 999 --home-dir /var/lib/postgresql postgres \

@@ -1,5 +1,5 @@
 # Stands in for prom/prometheus where no registry can be reached: Debian's program, the official image's places.
-ARG PYTHON=python:3.13-slim
+ARG PYTHON=python:3.15-slim
 FROM ${PYTHON}
 COPY deb/usr/bin/prometheus /bin/
 RUN install --directory --owner 65534 --group 65534 /prometheus
