@@ -56,7 +56,7 @@ def test_sentry_learns_of_a_killed_task_and_of_a_time_limit(db, service):
 
 def test_redbeat_fires_and_frees_its_lock_for_the_next_supervisor(db, service):
     tools.require("redis-server", "redis-server")
-    path = ":".join(map(str, [ROOT, beside("celery-redbeat==2.4.2"), beside("tenacity==9.2.1")]))
+    path = ":".join(map(str, [ROOT, beside("celery-redbeat==2.4.2"), beside("tenacity==9.3.0")]))
     with redis_server() as port, redis.Redis(port=port) as client:
         settings = {"beat_scheduler": "redbeat.RedBeatScheduler", "redbeat_redis_url": f"redis://127.0.0.1:{port}"}
         options = plant("", settings=OFTEN | settings, PYTHONPATH=path)

@@ -10,7 +10,7 @@ from tests.support.sizes import FULL
 
 NEIGHBOURS = ("sentry", "opentelemetry", "ddtrace", "gevent", "coverage", "anyio", "loguru", "structlog", "eager")
 LIBRARIES = (
-    *("anyio", "coverage", "ddtrace==4.16.1", "gevent", "loguru", "sentry-sdk", "opentelemetry-sdk"),
+    *("anyio", "coverage", "ddtrace==4.18.1", "gevent", "loguru", "sentry-sdk", "opentelemetry-sdk"),
     *("opentelemetry-instrumentation-asyncio", "opentelemetry-instrumentation-threading"),
 )
 UNPINNED = ("opentelemetry-api", "opentelemetry-sdk", "opentelemetry-semantic-conventions")

@@ -22,7 +22,7 @@ from tests.support.tools import require
 ROOT: Final = Path(__file__).parents[2]
 TOOLS: Final = Path(sys.executable).parent
 CONSTRAINTS: Final = str(ROOT / "constraints.txt")
-PSYCOPG2: Final = "psycopg2-binary==2.9.11"
+PSYCOPG2: Final = "psycopg2-binary==2.9.13"
 CELERY_BEAT: Final = (
     "django-celery-beat==2.9.0",
     "cron-descriptor==1.4.5",

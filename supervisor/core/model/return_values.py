@@ -33,7 +33,6 @@ from supervisor.core.model.conversions import (
     type_without_lazy_objects,
     with_snapshot,
 )
-from supervisor.core.model.large_floats import accept_large_floats
 from supervisor.core.model.losses import (
     first_loss,
     first_type_change,
@@ -84,7 +83,7 @@ class ReturnCodec:
             raise Unstorable(
                 f"its return type has no JSON form: {_first_line(error).partition('. Set `')[0]}"
             ) from error
-        self._validate_json = accept_large_floats(self._adapter.validate_json)
+        self._validate_json = self._adapter.validate_json
         self._simple_types = tuple(kind for kind in (type(None), int) if annotation is kind or annotation is Any)
 
     def encode_simple(self, value: object) -> str | None:

@@ -32,7 +32,6 @@ from supervisor.core.model.job import Job
 from supervisor.core.model.job_views import AsyncJob, SyncJob
 from supervisor.core.model.json_round_trip import find_difference
 from supervisor.core.model.keys import Arguments, arguments_of
-from supervisor.core.model.large_floats import accept_large_floats
 from supervisor.core.model.payload import TOO_DEEP, JsonText, encode, encode_flat, is_too_deep
 from supervisor.core.model.payload_bulk import as_columnar_payloads
 from supervisor.core.runtime import encryption
@@ -282,7 +281,7 @@ def read_signature(kind: str, fn: Callable[..., object]) -> Signature:
     return Signature(
         kind=kind,
         model=model,
-        read_json=accept_large_floats(model.__pydantic_validator__.validate_json),
+        read_json=model.__pydantic_validator__.validate_json,
         fields=fields,
         positional=tuple(positional),
         job_parameter=job_parameter,

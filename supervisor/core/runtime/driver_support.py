@@ -9,7 +9,7 @@ from typing import Final
 
 from supervisor.errors import SupervisorError
 
-OLDEST: Final = "3.2.4"
+OLDEST: Final = "3.3.6"
 NEWEST_TESTED: Final = "3.3.11"
 
 

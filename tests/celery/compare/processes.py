@@ -221,7 +221,7 @@ def beat_beside_recycling(side):
 @scenario({"fired by each beat": [True, True], "beat_init": 2})
 def restart_of_redbeat(side):
     """RedBeat holds a lock in Redis for an hour. The next beat can fire only if the last one has released it."""
-    side.import_path += [packages.beside(pin) for pin in ("celery-redbeat==2.4.2", "tenacity==9.2.1")]
+    side.import_path += [packages.beside(pin) for pin in ("celery-redbeat==2.4.2", "tenacity==9.3.0")]
     side.configure(beat_schedule=EACH_SECOND, beat_scheduler="redbeat.RedBeatScheduler", beat_max_loop_interval=1)
     side.configure(redbeat_redis_url=side.start_redis("redbeat"), redbeat_lock_timeout=3600)
     fired = []

@@ -58,8 +58,6 @@ async def wait_or_close[T](
 ) -> T:
     """Run the driver's generator *gen* on *conn*. If this is cancelled, close *conn* without a message."""
     try:
-        if timeout is None:
-            return await waiting.wait_async(gen, conn.pgconn.socket, interval)
         return await waiting.wait_async(gen, conn.pgconn.socket, interval, timeout)
     except asyncio.CancelledError, KeyboardInterrupt:
         shut_down_socket(conn)
@@ -108,7 +106,7 @@ class ServiceConnection(AsyncServerConnection):
     ) -> T:
         """Wait as the driver does. But if this is cancelled, close the connection and do not cancel the statement.
 
-        The driver limits a wait for notifications by *timeout*. Before release 3.3.6 it does so by *interval*.
+        The driver limits a wait for notifications by *timeout*.
         """
         return await wait_or_close(self, gen, interval, timeout)
 
