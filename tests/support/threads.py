@@ -2,4 +2,4 @@
 
 import os
 
-SHARED = min(32, (getattr(os, "process_cpu_count", os.cpu_count)() or 1) + 4)
+SHARED = min(32, (os.process_cpu_count() or 1) + 4)

@@ -148,7 +148,7 @@ import sys
 from supervisor.core.patches.caught_errors import patch, report_to
 report_to(id)
 assert patch.works()
-sys.monitoring.set_events(4, 0) if hasattr(sys, "monitoring") else sys.settrace(None)
+sys.monitoring.set_events(4, 0)
 assert not patch.works()
 """
     subprocess.run([sys.executable, "-c", code], check=True)

@@ -30,7 +30,7 @@ from typing import Any, Final, TypeVar
 
 from pydantic import BaseModel, RootModel
 
-from supervisor.core.model.annotations import inspect_signature
+from supervisor.core.model.annotations import inspect_signature, without_alias
 from supervisor.core.model.hooks import StartHook, start_hooks_by_parameter
 from supervisor.core.model.job import Job
 from supervisor.core.model.payload import JsonText
@@ -216,12 +216,12 @@ def _read_batch(kind: str, fn: Callable[..., object], size: object) -> BatchSign
         raise InvalidHandler(kind, f"batch must be a number from 1 to {MAX_BATCH:,}")
     provided = start_hooks_by_parameter(fn)
     parameters = [name for name in inspect_signature(fn).parameters if name not in provided]
-    annotations = annotations_of(kind, fn, provided)
+    annotations = {name: without_alias(hint) for name, hint in annotations_of(kind, fn, provided).items()}
     if len(parameters) != 1 or typing.get_origin(annotations.get(parameters[0])) is not Batch:
         raise InvalidHandler(
             kind, "a batch handler takes one parameter, such as `documents: Batch[Document]`, and values of start hooks"
         )
-    [item] = typing.get_args(annotations[parameters[0]])
+    [item] = map(without_alias, typing.get_args(annotations[parameters[0]]))
     if not _has_fields(item):
         type_name = getattr(item, "__name__", item)
         raise InvalidHandler(kind, f"Batch[{type_name}]: an item must be a dataclass, a TypedDict or a pydantic model")

@@ -19,7 +19,7 @@ from types import NoneType, UnionType
 from typing import Any, Final, NamedTuple, Union, get_args, get_origin
 
 from supervisor.core.model import signature
-from supervisor.core.model.annotations import inspect_signature
+from supervisor.core.model.annotations import inspect_signature, without_alias
 from supervisor.core.model.child_job import ChildJob
 from supervisor.core.model.ended import Ended, EndedStep
 from supervisor.core.model.handler import Handler, registry
@@ -168,8 +168,7 @@ def _signature_without(function: Callable[..., Any], hidden: str | None) -> insp
 
 def _union_members(annotation: Any) -> list[Any]:
     """The types that *annotation* allows, with those of `type` aliases."""
-    if type(annotation).__name__ == "TypeAliasType":
-        return _union_members(annotation.__value__)
+    annotation = without_alias(annotation)
     if get_origin(annotation) in (Union, UnionType):
         return [member for part in get_args(annotation) for member in _union_members(part)]
     return [annotation]

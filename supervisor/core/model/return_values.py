@@ -19,13 +19,13 @@ import typing
 from collections.abc import Callable, Coroutine, Hashable, Sequence
 from contextlib import suppress
 from functools import partial
-from types import NoneType, SimpleNamespace, UnionType
+from types import NoneType, UnionType
 from typing import Any, Final, NamedTuple
 
 from pydantic import ConfigDict, PydanticUserError, TypeAdapter, ValidationError
 from pydantic_core import PydanticSerializationError, to_json
 
-from supervisor.core.model.annotations import raw_annotations_of
+from supervisor.core.model.annotations import raw_annotations_of, resolve_annotations
 from supervisor.core.model.conversions import (
     FetchedValue,
     has_same_data,
@@ -306,11 +306,7 @@ def _return_annotation(fn: Callable[..., object]) -> Any:
         inner = type(inner).__call__
     raw_annotation = raw_annotations_of(inner).get("return", Any)
     try:
-        hints = typing.get_type_hints(
-            SimpleNamespace(__annotations__={"return": raw_annotation}),
-            getattr(inner, "__globals__", {}),
-            include_extras=True,
-        )
+        hints = resolve_annotations({"return": raw_annotation}, inner)
     except NameError as error:
         raise Unstorable(
             f"its return type names {error.name!r}, which is not there at run time: import it at module "
@@ -332,7 +328,7 @@ def _without_coroutines(annotation: Any) -> Any:
 
 def _has_same_containers(declared: Any, restored: Any) -> bool:
     """Whether JSON has kept each tuple and set in *declared*. It does not where the annotation allows anything."""
-    if isinstance(declared, dict) and isinstance(restored, dict):
+    if isinstance(declared, dict | frozendict) and isinstance(restored, dict | frozendict):
         return all(map(_has_same_containers, declared.values(), restored.values(), strict=False))
     if isinstance(declared, list | tuple | set | frozenset):
         return type(declared) is type(restored) and (

@@ -19,14 +19,14 @@ import re
 import typing
 from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import dataclass
-from types import NoneType, SimpleNamespace, UnionType
+from types import NoneType, UnionType
 from typing import Annotated, Any, ClassVar, Final, Literal, NamedTuple
 
 from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError, create_model
 from pydantic.errors import PydanticSchemaGenerationError
 from pydantic_core import ErrorDetails
 
-from supervisor.core.model.annotations import inspect_signature, raw_annotations_of
+from supervisor.core.model.annotations import inspect_signature, raw_annotations_of, resolve_annotations, without_alias
 from supervisor.core.model.hooks import StartHook, start_hooks_by_parameter
 from supervisor.core.model.job import Job
 from supervisor.core.model.job_views import AsyncJob, SyncJob
@@ -310,8 +310,7 @@ def annotations_of(kind: str, fn: Callable[..., object], provided: Container[str
             for name, value in raw_annotations_of(inner).items()
             if name != "return" and name not in provided
         }
-        scope = getattr(inner, "__globals__", {})
-        return typing.get_type_hints(SimpleNamespace(__annotations__=raw_annotations), scope, include_extras=True)
+        return resolve_annotations(raw_annotations, inner)
     except NameError as error:
         reason = f"its annotations name {error.name!r}, which is not there at run time: import it at module level"
         raise InvalidHandler(kind, f"{reason}, outside `if TYPE_CHECKING`") from error
@@ -320,7 +319,7 @@ def annotations_of(kind: str, fn: Callable[..., object], provided: Container[str
 
 
 def _is_job(annotation: object) -> bool:
-    if typing.get_origin(annotation) is Annotated:
+    if typing.get_origin(annotation := without_alias(annotation)) is Annotated:
         annotation = typing.get_args(annotation)[0]
     return any(annotation is job_type for job_type in (Job, AsyncJob, SyncJob))
 

@@ -40,7 +40,7 @@ _registered_at_import: Final[dict[partial[Any], str]] = {}
 
 @contextlib.contextmanager
 def recording_exit_functions() -> Iterator[None]:
-    """Note the functions that are registered inside this block. Newer Pythons drop them in a fork."""
+    """Note the functions that are registered inside this block. Python drops them in a fork."""
     if patch.apply():
         patch.wrap(atexit, "register", _register)
         patch.wrap(atexit, "unregister", _unregister)

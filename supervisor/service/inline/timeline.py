@@ -23,7 +23,7 @@ from supervisor.core.model.handler import Handler, registry
 from supervisor.core.runtime import encryption
 from supervisor.errors import InvalidJob
 
-type ScheduleChoice = "bool | str | Handler[...] | DjangoTask[...] | Iterable[str | Handler[...] | DjangoTask[...]]"
+type ScheduleChoice = bool | str | Handler[...] | DjangoTask[...] | Iterable[str | Handler[...] | DjangoTask[...]]
 
 
 class _Active(NamedTuple):

@@ -19,6 +19,7 @@ from supervisor.core.model.job import Job
 from supervisor.workflows.branches.tree import functions_of
 from supervisor.workflows.journal.call import TIMER, Call
 from supervisor.workflows.journal.origin import FORGOTTEN, NO_DIGEST, Origin, part_of
+from supervisor.workflows.journal.stable_repr import Repr, earlier_reprs, stable_repr
 from supervisor.workflows.queries.steps import StoredStep
 
 _PLAIN: Final = frozenset({str, int, float, bool, bytes, type(None)})
@@ -56,10 +57,13 @@ def has_other_data(call: Call, recorded_digest: str) -> bool:
     if not recorded or recorded.startswith(NO_DIGEST):  # a closure or a `with` block had the data
         return False
     without_job = tuple(argument for argument in call.args if not isinstance(argument, Job))  # it may have been added
+
+    def text_of(args: tuple[Any, ...], show: Repr) -> str:
+        return show(args) if _PLAIN.issuperset(map(type, args)) else _text_of(args, 0, show)
+
     try:
-        texts = [
-            repr(args) if _PLAIN.issuperset(map(type, args)) else _text_of(args, 0) for args in (call.args, without_job)
-        ]
+        reprs = [stable_repr, *earlier_reprs(text_of(call.args, stable_repr))]
+        texts = [text_of(args, show) for args in (call.args, without_job) for show in reprs]
     except _NotData:
         return False
     return all(part_of(call.branch.tree.job_id, text, call.key) != recorded for text in texts)
@@ -69,11 +73,11 @@ class _NotData(Exception):
     """The arguments contain an object of which inferred replay digested the attributes, or only a part."""
 
 
-def _text_of(value: Any, depth: int) -> str:
+def _text_of(value: Any, depth: int, show: Repr) -> str:
     """Return the text that inferred replay digested for *value*."""
     value_type = type(value)
     if value_type in _PLAIN:
-        return repr(value)
+        return show(value)
     if issubclass(value_type, _PRINTABLE):
         return str(value)
     if issubclass(value_type, Job):
@@ -81,10 +85,12 @@ def _text_of(value: Any, depth: int) -> str:
     if depth > _MAX_DEPTH or value_type not in (list, tuple, set, frozenset, dict):
         raise _NotData
     if value_type is dict:
-        pairs = sorted((_text_of(key, depth + 1), _text_of(member, depth + 1)) for key, member in value.items())
+        pairs = sorted(
+            (_text_of(key, depth + 1, show), _text_of(member, depth + 1, show)) for key, member in value.items()
+        )
         text = f"{{{','.join(map(':'.join, pairs))}}}"
     else:
-        members = [_text_of(member, depth + 1) for member in value]
+        members = [_text_of(member, depth + 1, show) for member in value]
         text = (
             f"[{len(value)}:{','.join(members)}]" if value_type in (list, tuple) else f"{{{','.join(sorted(members))}}}"
         )

@@ -8,7 +8,7 @@ a deploy or a rollback can add or remove a field that has a default.
 Elsewhere: the fields of our own models (own_fields.py).
 """
 
-from collections.abc import Callable
+from collections.abc import Iterator
 from dataclasses import MISSING
 from datetime import date, time, timedelta
 from decimal import Decimal
@@ -23,6 +23,7 @@ from supervisor.core.model.job import Job
 from supervisor.core.model.new_job import NewJob
 from supervisor.workflows.journal.origin import part_of
 from supervisor.workflows.journal.own_fields import DIGESTED_FIELDS, OwnFields, digested_headers
+from supervisor.workflows.journal.stable_repr import Repr, earlier_reprs, stable_repr
 
 _PLAIN_TYPES: Final = frozenset({str, int, float, bool, bytes})
 _SCALARS: Final = (str, int, float, bytes, Decimal, UUID, date, time, timedelta, PurePath, Enum)
@@ -33,6 +34,14 @@ _NOT_DATA: Final = object()
 type Fields = dict[str, str]
 """A digest for each dataclass field that has a default, by "Class.field", and one for all other data."""
 type _Defaults = dict[str, list[str]]
+
+
+class _Rules(OwnFields):
+    """How one digest is made. *show* writes data as text, and *mappings* are the types that count as a dict."""
+
+    def __init__(self, show: Repr, mappings: tuple[type, ...] = (dict, frozendict)) -> None:
+        self.show = show
+        self.mappings = mappings
 
 
 class Digest(str):
@@ -50,8 +59,17 @@ class DigestWithFields(Digest):
 def digest_of_data(salt: int, args: tuple[Any, ...], key: str | None) -> str:
     """The digest of the scalars, collections, pydantic models and frozen dataclasses among *args*."""
     if _PLAIN_TYPES.issuperset(map(type, args)):
-        return f"{part_of(salt, repr(args) if args else '', key)}.."
-    return digest_for_all_releases(lambda own: _digest(salt, args, key, own))
+        return f"{part_of(salt, stable_repr(args) if args else '', key)}.."
+    return _digest_for_all_releases(salt, args, key, _Rules(stable_repr))
+
+
+def digests_of_0_10(salt: int, args: tuple[Any, ...], key: str | None) -> Iterator[str]:
+    """Yield the other digests that releases up to 0.10 may have made, with an earlier Python or for a frozendict."""
+    text = stable_repr(_comparable_data(args, 0, {}, _Rules(stable_repr), whole=True))
+    for show in earlier_reprs(text):
+        yield _digest_for_all_releases(salt, args, key, _Rules(show))
+    if args:
+        yield _digest_for_all_releases(salt, args, key, _Rules(stable_repr, mappings=(dict,)))
 
 
 def with_job_moved(args: tuple[Any, ...]) -> list[tuple[Any, ...]]:
@@ -66,27 +84,25 @@ def with_job_keyword_moved(keywords: dict[str, Any]) -> list[dict[str, Any]]:
     return [data, {"job": _NOT_DATA} | data]
 
 
-def digest_for_all_releases(compute: Callable[[OwnFields], str]) -> str:
-    """Return the digest from *compute*, along with that of release 0.7.0 if it differs."""
-    own = OwnFields()
-    digest = compute(own)
-    if own.differs_in_0_7:
-        own.as_0_7 = True
+def _digest_for_all_releases(salt: int, args: tuple[Any, ...], key: str | None, rules: _Rules) -> str:
+    """Return the digest, along with that of release 0.7.0 if it differs."""
+    digest = _digest(salt, args, key, rules)
+    if rules.differs_in_0_7:
+        rules.as_0_7 = True
         digest = digest if isinstance(digest, Digest) else Digest(digest)
-        digest.in_0_7 = compute(own)
+        digest.in_0_7 = _digest(salt, args, key, rules)
     return digest
 
 
-def _digest(salt: int, args: tuple[Any, ...], key: str | None, own: OwnFields) -> str:
+def _digest(salt: int, args: tuple[Any, ...], key: str | None, rules: _Rules) -> str:
     defaults: _Defaults = {}
-    text = f"{part_of(salt, repr(_comparable_data(args, 0, defaults, own, whole=True)), key)}.."
+    text = f"{part_of(salt, rules.show(_comparable_data(args, 0, defaults, rules, whole=True)), key)}.."
     if not defaults:
         return text
     digest, defaults = DigestWithFields(text), {}
-    digest.fields = {
-        _REQUIRED_DATA_KEY: f"{part_of(salt, repr(_comparable_data(args, 0, defaults, own, whole=False)), key)}.."
-    }
-    digest.fields |= {name: part_of(salt, repr(sorted(values)), key) for name, values in defaults.items()}
+    required = rules.show(_comparable_data(args, 0, defaults, rules, whole=False))
+    digest.fields = {_REQUIRED_DATA_KEY: f"{part_of(salt, required, key)}.."}
+    digest.fields |= {name: part_of(salt, rules.show(sorted(values)), key) for name, values in defaults.items()}
     return digest
 
 
@@ -104,7 +120,7 @@ def as_recorded(digest: str, recorded: str, fields: Fields | None) -> str:
     return recorded if is_same else digest
 
 
-def _comparable_data(value: Any, depth: int, defaults: _Defaults, own: OwnFields, *, whole: bool) -> Any:
+def _comparable_data(value: Any, depth: int, defaults: _Defaults, rules: _Rules, *, whole: bool) -> Any:
     """Return the data in *value*. Unless *whole*, the fields that have a default are moved into *defaults*."""
     value_type = type(value)
     if value_type in _PLAIN_TYPES:
@@ -114,15 +130,17 @@ def _comparable_data(value: Any, depth: int, defaults: _Defaults, own: OwnFields
     if depth > _MAX_DEPTH:
         return None
     if issubclass(value_type, tuple) or value_type is list:
-        return tuple([_comparable_data(member, depth + 1, defaults, own, whole=whole) for member in value])
-    if value_type in (set, frozenset, dict):
-        members = list(value.items() if value_type is dict else value)
-        return sorted(repr(_comparable_data(member, depth + 1, defaults, own, whole=whole)) for member in members)
+        return tuple([_comparable_data(member, depth + 1, defaults, rules, whole=whole) for member in value])
+    if value_type in (set, frozenset) or value_type in rules.mappings:
+        members = list(value.items() if value_type in rules.mappings else value)
+        return sorted(
+            rules.show(_comparable_data(member, depth + 1, defaults, rules, whole=whole)) for member in members
+        )
     if issubclass(value_type, BaseModel):  # only fields that were set: a default, such as the time, may differ per run
         field_values = {name: vars(value).get(name) for name in value.model_fields_set}
         if value_type in DIGESTED_FIELDS:
-            field_values = own.select(value_type, field_values)
-        return _comparable_data(field_values, depth, defaults, own, whole=whole)
+            field_values = rules.select(value_type, field_values)
+        return _comparable_data(field_values, depth, defaults, rules, whole=whole)
     if getattr(getattr(value_type, "__dataclass_params__", None), "frozen", False):
         field_values = {name: getattr(value, name, None) for name in value_type.__dataclass_fields__}
         if value_type is NewJob:
@@ -131,6 +149,7 @@ def _comparable_data(value: Any, depth: int, defaults: _Defaults, own: OwnFields
             if field.default is not MISSING or field.default_factory is not MISSING:
                 values = defaults.setdefault(f"{value_type.__name__}.{name}", [])
                 if not whole:
-                    values.append(repr(_comparable_data(field_values.pop(name), depth + 2, defaults, own, whole=False)))
-        return _comparable_data(field_values, depth, defaults, own, whole=whole)
+                    data = _comparable_data(field_values.pop(name), depth + 2, defaults, rules, whole=False)
+                    values.append(rules.show(data))
+        return _comparable_data(field_values, depth, defaults, rules, whole=whole)
     return None

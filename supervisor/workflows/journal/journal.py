@@ -18,7 +18,7 @@ import re
 import time
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import product
+from itertools import chain, product
 from typing import Any, Final
 
 from supervisor.core.model.items import item_prefixes
@@ -31,6 +31,7 @@ from supervisor.workflows.journal.arguments import (
     Fields,
     as_recorded,
     digest_of_data,
+    digests_of_0_10,
     with_job_keyword_moved,
     with_job_moved,
 )
@@ -184,14 +185,14 @@ class Journal:
                 call.digest = entry.origin.digest
         elif entry is not None and (call.bound_args_digest or call.digest != entry.origin.digest):
             identity = entry.step.identity or {}
-            if call.jobs and "jobs" in identity:
-                set_job_digests(call, call.salt, identity["jobs"])
+            if call.jobs:
+                set_job_digests(call, call.salt, identity.get("jobs", ()), entry.origin.digest)
             call.digest = as_recorded(call.digest, entry.origin.digest, identity.get("fields"))
             call.bound_args_digest = call.bound_args_digest and as_recorded(
                 call.bound_args_digest, identity.get("bound", ""), identity.get("bound_fields")
             )
             if call.kind in _WITH_FUNCTION:
-                self._ignore_job_argument(call, entry.origin.digest, identity)
+                self._accept_same_data(call, entry.origin.digest, identity)
         if self.past and (call.replaces or (entry is not None and self._drop_outdated(call, entry))):
             return False
         reordered_step = (
@@ -230,11 +231,14 @@ class Journal:
         self._item_uses.discard((entry.name, str(entry.item), entry.use))
         return True
 
-    def _ignore_job_argument(self, call: Call, recorded: str, identity: Mapping[str, Any]) -> None:
-        """Give *call* the recorded digests if only a `job` among its arguments was added, moved or removed."""
+    def _accept_same_data(self, call: Call, recorded: str, identity: Mapping[str, Any]) -> None:
+        """Give *call* the recorded digests if only a `job` was added, moved or removed, or the way to digest data."""
 
         def is_among(digest: str, fields: Fields | None, variants: Iterable[tuple[Any, ...]]) -> bool:
-            digests = (digest_of_data(self._tree.job_id, args, call.key) for args in variants)
+            salt, key = self._tree.job_id, call.key
+            digests = chain.from_iterable(
+                (digest_of_data(salt, args, key), *digests_of_0_10(salt, args, key)) for args in variants
+            )
             return any(as_recorded(other, digest, fields) == digest for other in digests)
 
         if call.digest != recorded and is_among(recorded, identity.get("fields"), with_job_moved(call.args)):

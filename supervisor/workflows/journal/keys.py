@@ -24,6 +24,7 @@ from uuid import UUID
 from supervisor.core.model.claims import ClaimedJob
 from supervisor.core.model.steps import compensated_steps_of, compensating_job_of, restart_count_of, seed_of
 from supervisor.workflows.journal.origin import FORGOTTEN, NO_DIGEST, Origin, is_blank
+from supervisor.workflows.journal.stable_repr import stable_repr
 from supervisor.workflows.queries.steps import Identity, StoredStep
 
 _UUID_NAMESPACE: Final = UUID("5f0d5a3e-6a55-4c0e-9a43-6d1d1f0a8b7e").bytes
@@ -116,7 +117,7 @@ class Keys:
         """Return the part of a gather's identity from which `child_seeds` derives the seeds of its child jobs."""
         if self._reversals and (work := self._reversals.get((use.name, use.item))):
             return {"key": self.derive_key(f"reversal of {work}"), "reverses": True}
-        return {"key": self.derive_key(f"gather {(self.names_of(use.name)[0], *use.discriminator)}")}
+        return {"key": self.derive_key(f"gather {stable_repr((self.names_of(use.name)[0], *use.discriminator))}")}
 
     def upcoming_key(self, use: Use) -> str:
         """Return the key of an upcoming step: the recorded key, or the key that the step would get."""
@@ -141,7 +142,7 @@ class Keys:
         if self._reversals and (work := self._reversals.get((use.name, use.item))):
             key = self.derive_key(f"reversal of {work}")
         elif use.item is not None:
-            key = self.derive_key(repr((self.names_of(use.name)[0], str(use.item), use.number)))
+            key = self.derive_key(stable_repr((self.names_of(use.name)[0], str(use.item), use.number)))
         else:
             key = self._by_turn(use)
         while key in self._used or key in spent:

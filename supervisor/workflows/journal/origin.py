@@ -13,6 +13,7 @@ from hashlib import blake2b
 from typing import Final, NamedTuple
 
 from supervisor.core.db.schema.constants import FORGOTTEN_ORIGIN
+from supervisor.workflows.journal.stable_repr import Repr
 from supervisor.workflows.queries.steps import StoredStep
 
 NO_DIGEST: Final = "-"
@@ -44,9 +45,9 @@ class Origin(NamedTuple):
         return cls(int(turn), digest, code, branch)
 
 
-def digest_of_jobs(salt: int, jobs: list[str]) -> str:
+def digest_of_jobs(salt: int, jobs: list[str], show: Repr) -> str:
     """Return the digest of child *jobs*. Its parts cover the ordered list, the unordered list, and the count."""
-    return f"{part_of(salt, repr(jobs), None)}.{part_of(salt, repr(sorted(jobs)), None)}.{len(jobs)}"
+    return f"{part_of(salt, show(jobs), None)}.{part_of(salt, show(sorted(jobs)), None)}.{len(jobs)}"
 
 
 def are_same_jobs(digest: str, other: str) -> bool:

@@ -77,6 +77,8 @@ class StandIn:
             return facts.attributes[name]
         if name == "__class__" and facts.kind is not None:
             return facts.kind
+        if name == "__dir__":  # a traceback calls it to suggest names for an AttributeError
+            return list
         if name == "get" and facts.headers is not None:
             return lambda key, default=None: self[key] if key in self else default  # this is `get`
         if any(name == method for method, _, _ in facts.calls):

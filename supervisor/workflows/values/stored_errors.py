@@ -246,20 +246,25 @@ class _Decoder:
         self._values = ValueReader(refuse, self._blank_error)
         self._classes: dict[int, type] = {}
         self._errors: dict[int, BaseException] = {}
+        self._reworded: set[int] = set()
 
     def error(self) -> BaseException:
-        errors = [
-            (self._blank_error(number), stored) for number, stored in enumerate(self._stored) if "class" in stored
-        ]
-        for error, stored in errors:
-            self._fill(error, stored)
-        for error, stored in errors:
-            if type(error).__module__ == SupervisorError.__module__ and not _has_recorded_message(error, stored):
-                _keep_message(error, _stored_message(stored))
-        for error, stored in errors:  # only now: a message may quote other errors
-            if not _has_recorded_message(error, stored):
-                raise NotKept(f"the message of the step's {type(error).__name__}, which now reads differently,")
+        if differing := self._rebuild():
+            self._reworded = {number for number in differing if _may_be_reworded(self._errors[number])}
+            differing = self._rebuild()
+        if differing:
+            name = type(self._errors[differing[0]]).__name__
+            raise NotKept(f"the message of the step's {name}, which now reads differently,")
         return self._blank_error(0)
+
+    def _rebuild(self) -> list[int]:
+        """Build all exceptions. Returns the indexes of those whose message is not the recorded one."""
+        self._errors = {}
+        errors = {number: self._blank_error(number) for number, stored in enumerate(self._stored) if "class" in stored}
+        for number, error in errors.items():
+            self._fill(error, self._stored[number])
+        # Only now: a message may quote other errors.
+        return [number for number, error in errors.items() if not _has_recorded_message(error, self._stored[number])]
 
     def _blank_error(self, number: int) -> BaseException:
         """Return the exception with this index. Its attributes may still be unset, because they can refer to it."""
@@ -273,10 +278,13 @@ class _Decoder:
             cls = self._class(stored["class"])
             if not issubclass(cls, BaseException):
                 raise TypeError
+            is_placeholder = MADE_UP in vars(cls)
+            if number in self._reworded and (recorded_message := _stored_message(stored)) is not None:
+                cls = _with_message(cls, recorded_message)
             if "group" in stored:
                 message, *members = stored["group"]
                 self._errors[number] = blank(cls, message, [self._blank_error(member) for member in members])
-            elif "pydantic" in stored and MADE_UP not in vars(cls):
+            elif "pydantic" in stored and not is_placeholder:
                 self._errors[number] = self._validation(cls, stored)
             else:
                 self._errors[number] = blank(cls)
@@ -384,12 +392,21 @@ def _stored_message(stored: dict[str, Any]) -> str | None:
     return message
 
 
-def _keep_message(error: BaseException, message: str | None) -> None:
-    """Give one of this package's errors the *message* that another release has recorded for it."""
-    if message is not None:
-        cls = type(error)
-        names = {"__module__": cls.__module__, MADE_UP: True, "__str__": lambda _: message}
-        error.__class__ = type(cls.__name__, (cls,), names)
+def _may_be_reworded(error: BaseException) -> bool:
+    """Whether an upgrade of this package, of Python or of pydantic explains that *error* has another message.
+
+    The message of any other class is checked, because it shows whether the error was rebuilt completely.
+    """
+    cls = type(error)
+    author = next(base for base in cls.__mro__ if "__str__" in vars(base)).__module__.partition(".")[0]
+    is_known = author in sys.stdlib_module_names or author == "pydantic_core"
+    return cls.__module__ == SupervisorError.__module__ or (is_known and _has_no_subclass_hook(cls))
+
+
+def _with_message(cls: type[BaseException], message: str) -> type[BaseException]:
+    """Return a subclass of *cls* with the same name, whose instances have this *message*."""
+    names = {"__module__": cls.__module__, "__qualname__": cls.__qualname__, "__str__": lambda _: message}
+    return type(cls.__name__, (cls,), names | {MADE_UP: True})
 
 
 def _has_recorded_message(error: BaseException, stored: dict[str, Any]) -> bool:

@@ -32,6 +32,7 @@ _MAX_OBJECT_DEPTH: Final = 3
 _MAX_VALUES: Final = 50_000
 
 _AS_TEXT: Final = (float, complex, Decimal, Fraction, UUID, PosixPath, PurePosixPath, PureWindowsPath)
+_MAPPINGS: Final[dict[str, type]] = {"dict": dict, "frozendict": frozendict, "OrderedDict": OrderedDict}
 _COLLECTIONS: Final = (list, tuple, set, frozenset)
 # For each class: a function that splits a value into simple parts, and one that rebuilds it from them.
 _PARTS: Final[dict[type, tuple[Callable[[Any], Any], Callable[..., Any]]]] = {
@@ -147,7 +148,7 @@ class ValueWriter:
             return [cls.__name__, *self._without_stand_ins(value, depth)]
         if cls in (list, tuple):
             return [cls.__name__, *(self._value(item, depth + 1) for item in value)]
-        if cls in (dict, OrderedDict):
+        if cls in _MAPPINGS.values():
             keys = self._without_stand_ins(value, depth)
             return [cls.__name__, keys, [self._named_value(key, item, depth) for key, item in value.items()]]
         if issubclass(cls, BaseException):
@@ -303,9 +304,8 @@ class ValueReader:
         for collection in _COLLECTIONS:
             if tag == collection.__name__:
                 return collection(map(self.value, parts))
-        if tag in ("dict", "OrderedDict"):
-            pairs = zip(map(self.value, parts[0]), map(self.value, parts[1]), strict=True)
-            return dict(pairs) if tag == "dict" else OrderedDict(pairs)
+        if tag in _MAPPINGS:
+            return _MAPPINGS[tag](zip(map(self.value, parts[0]), map(self.value, parts[1]), strict=True))
         if tag == "error":
             return self._error(parts[0])
         return self._decode_with_class(tag, *parts)

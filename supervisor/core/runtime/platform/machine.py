@@ -11,7 +11,7 @@ _MIN_JUMP_S: Final = 0.1
 
 def processors() -> int:
     """Return on how many processors this process may run."""
-    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    return os.process_cpu_count() or 1
 
 
 def boot_id() -> str:
