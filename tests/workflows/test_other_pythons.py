@@ -1,6 +1,8 @@
 """A workflow that began on an earlier version of Python continues on this one, with the same steps and errors."""
 
+import enum
 import json
+import pickle
 import subprocess
 from collections import OrderedDict
 from dataclasses import make_dataclass
@@ -77,6 +79,18 @@ def test_arguments_with_new_characters_are_still_compared(stage, start_on, versi
     assert (stage.status, stage.effects) == (status, ["post"])
 
 
+def test_the_calls_for_one_item_get_their_own_results_in_any_order(stage, start_on):
+    def echo(text: str) -> str:
+        return text
+
+    def thank(job: SyncJob):
+        results = {text: job.step("echo", echo, text, item=1) for text in turned(job, [HEART, HARP], [HARP, HEART])}
+        job.wait_for("read")
+        return results
+
+    assert start_on("14.0.0", thank).signal("read").result == {HEART: HEART, HARP: HARP}
+
+
 def test_a_gather_with_new_characters_finds_its_child_jobs(stage, start_on):
     @handler("pythons.echo")
     def echo(text: str) -> str:
@@ -145,6 +159,31 @@ def test_an_error_keeps_the_message_that_an_earlier_python_gave_it(error, read):
     assert (str(replayed), read(replayed)) == ("as it was then", read(error))
 
 
-def test_a_message_of_the_application_is_still_checked():
+def test_a_reworded_error_can_be_pickled_and_raised_anew():
+    replayed = replayed_with("as it was then", ValueError("a", 1))
+    assert (type(copy := pickle.loads(pickle.dumps(replayed))), copy.args) == (ValueError, ("a", 1))
+    assert str(type(replayed)("new")) == "new"
+
+
+def test_a_reworded_validation_error_still_knows_that_it_came_from_json():
+    with pytest.raises(pydantic.ValidationError) as caught:
+        pydantic.TypeAdapter(tuple[int, list[int]]).validate_json('["one", 2]')
+    replayed = replayed_with(str(caught.value).replace("valid integer", "whole number"), caught.value)
+    assert replayed.errors() == caught.value.errors()
+
+
+class Right(enum.Flag):
+    READ = 1
+
+
+@pytest.mark.parametrize("error", [Described(), PermissionError(Right.READ), Declined(Order(number=1))])
+def test_a_message_in_which_the_application_has_a_part_is_still_checked(error):
     with pytest.raises(pytest.fail.Exception, match="now reads differently"):
-        replayed_with("as it was then", Described())
+        replayed_with("as it was then", error)
+
+
+@pytest.mark.parametrize("mapping", [dict, frozendict, OrderedDict])
+def test_the_headers_of_a_request_are_not_recorded(mapping):
+    error = Declined()
+    error.request = mapping(url="u", headers={"X-Signature": "s3cr3t"})
+    assert "s3cr3t" not in encode(error)

@@ -8,7 +8,7 @@ a deploy or a rollback can add or remove a field that has a default.
 Elsewhere: the fields of our own models (own_fields.py).
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import MISSING
 from datetime import date, time, timedelta
 from decimal import Decimal
@@ -39,6 +39,8 @@ type _Defaults = dict[str, list[str]]
 class _Rules(OwnFields):
     """How one digest is made. *show* writes data as text, and *mappings* are the types that count as a dict."""
 
+    has_met_frozendict = False
+
     def __init__(self, show: Repr, mappings: tuple[type, ...] = (dict, frozendict)) -> None:
         self.show = show
         self.mappings = mappings
@@ -63,13 +65,20 @@ def digest_of_data(salt: int, args: tuple[Any, ...], key: str | None) -> str:
     return _digest_for_all_releases(salt, args, key, _Rules(stable_repr))
 
 
-def digests_of_0_10(salt: int, args: tuple[Any, ...], key: str | None) -> Iterator[str]:
-    """Yield the other digests that releases up to 0.10 may have made, with an earlier Python or for a frozendict."""
-    text = stable_repr(_comparable_data(args, 0, {}, _Rules(stable_repr), whole=True))
-    for show in earlier_reprs(text):
-        yield _digest_for_all_releases(salt, args, key, _Rules(show))
-    if args:
-        yield _digest_for_all_releases(salt, args, key, _Rules(stable_repr, mappings=(dict,)))
+def digests_of_0_10(
+    salt: int, args: tuple[Any, ...], key: str | None, variants: Iterable[tuple[Any, ...]] = ()
+) -> Iterator[str]:
+    """Yield the other digests that releases up to 0.10 may have made, with an earlier Python or for a frozendict.
+
+    They are those of the *variants* of *args*, if any are given.
+    """
+    text = stable_repr(_comparable_data(args, 0, {}, rules := _Rules(stable_repr), whole=True))
+    reprs = earlier_reprs(text)
+    for variant in variants or [args]:
+        for show in reprs:
+            yield _digest_for_all_releases(salt, variant, key, _Rules(show))
+        if rules.has_met_frozendict:
+            yield _digest_for_all_releases(salt, variant, key, _Rules(stable_repr, mappings=(dict,)))
 
 
 def with_job_moved(args: tuple[Any, ...]) -> list[tuple[Any, ...]]:
@@ -132,6 +141,7 @@ def _comparable_data(value: Any, depth: int, defaults: _Defaults, rules: _Rules,
     if issubclass(value_type, tuple) or value_type is list:
         return tuple([_comparable_data(member, depth + 1, defaults, rules, whole=whole) for member in value])
     if value_type in (set, frozenset) or value_type in rules.mappings:
+        rules.has_met_frozendict |= value_type is frozendict
         members = list(value.items() if value_type in rules.mappings else value)
         return sorted(
             rules.show(_comparable_data(member, depth + 1, defaults, rules, whole=whole)) for member in members

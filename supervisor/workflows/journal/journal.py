@@ -17,7 +17,7 @@ import heapq
 import re
 import time
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain, product
 from typing import Any, Final
 
@@ -179,6 +179,8 @@ class Journal:
         """Match *call* to its recorded step if the match is already certain. Raises Unsure."""
         if self._tree.renames is not None and len(self._tree.renames) > self._applied_renames:
             self._rename(dict(self._tree.renames))
+        if call.item is not None and self._by_item and call.kind in _WITH_FUNCTION:
+            self._use_earlier_digest(call)
         entry = self.entry_of(call)
         if entry is not None and call.kind in _WITH_FUNCTION and entry.is_adopted:
             if not adopted.has_other_data(call, entry.origin.digest):
@@ -234,20 +236,26 @@ class Journal:
     def _accept_same_data(self, call: Call, recorded: str, identity: Mapping[str, Any]) -> None:
         """Give *call* the recorded digests if only a `job` was added, moved or removed, or the way to digest data."""
 
-        def is_among(digest: str, fields: Fields | None, variants: Iterable[tuple[Any, ...]]) -> bool:
+        def is_among(digest: str, fields: Fields | None, args: tuple[Any, ...], variants: list[Any]) -> bool:
             salt, key = self._tree.job_id, call.key
-            digests = chain.from_iterable(
-                (digest_of_data(salt, args, key), *digests_of_0_10(salt, args, key)) for args in variants
-            )
+            current = (digest_of_data(salt, variant, key) for variant in variants)
+            digests = chain(current, digests_of_0_10(salt, args, key, variants))
             return any(as_recorded(other, digest, fields) == digest for other in digests)
 
-        if call.digest != recorded and is_among(recorded, identity.get("fields"), with_job_moved(call.args)):
+        if call.digest != recorded and is_among(recorded, identity.get("fields"), call.args, with_job_moved(call.args)):
             call.digest = recorded
         bound = identity.get("bound", call.bound_args_digest)
         if call.bound_args is not None and bound != call.bound_args_digest:
             variants = product(with_job_moved(call.bound_args[0]), with_job_keyword_moved(call.bound_args[1]))
-            if is_among(bound, identity.get("bound_fields"), variants):
+            if is_among(bound, identity.get("bound_fields"), call.bound_args, list(variants)):
                 call.bound_args_digest = bound
+
+    def _use_earlier_digest(self, call: Call) -> None:
+        """If the item has several steps, only the digest tells them apart. An earlier Python may have made it."""
+        item = (call.family, str(call.item))
+        if len(self._by_item.get((*item, None, None), ())) > 1 and (*item, call.digest, None) not in self._by_item:
+            earlier = digests_of_0_10(self._tree.job_id, call.args, call.key)
+            call.digest = next((digest for digest in earlier if (*item, digest, None) in self._by_item), call.digest)
 
     def _note_other_arguments(self, entry: Entry) -> None:
         """Track an item's step whose arguments differ. Only later calls show if its data changed or it is ambiguous."""

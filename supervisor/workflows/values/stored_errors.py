@@ -250,7 +250,7 @@ class _Decoder:
 
     def error(self) -> BaseException:
         if differing := self._rebuild():
-            self._reworded = {number for number in differing if _may_be_reworded(self._errors[number])}
+            self._reworded = {n for n in differing if _may_be_reworded(type(self._errors[n]), self._stored[n])}
             differing = self._rebuild()
         if differing:
             name = type(self._errors[differing[0]]).__name__
@@ -279,8 +279,8 @@ class _Decoder:
             if not issubclass(cls, BaseException):
                 raise TypeError
             is_placeholder = MADE_UP in vars(cls)
-            if number in self._reworded and (recorded_message := _stored_message(stored)) is not None:
-                cls = _with_message(cls, recorded_message)
+            if number in self._reworded and _stored_message(stored) is not None:
+                cls = _with_recorded_message(cls)
             if "group" in stored:
                 message, *members = stored["group"]
                 self._errors[number] = blank(cls, message, [self._blank_error(member) for member in members])
@@ -365,11 +365,13 @@ class _Decoder:
             line = {"type": name, "loc": tuple(location), "input": values.value(input_value)}
             lines.append(line if context is None else line | {"ctx": context})
         # The error does not expose these two options, but its message depends on them.
+        candidates: list[BaseException] = []
         for source, hide in product(("python", "json"), (False, True)):
-            error: BaseException = cls.from_exception_data(title, lines, source, hide)
-            if _has_recorded_message(error, stored):
-                break
-        return error
+            candidates.append(cls.from_exception_data(title, lines, source, hide))
+            if _has_recorded_message(candidates[-1], stored):
+                return candidates[-1]
+        recorded_lines = set((_stored_message(stored) or "").splitlines())
+        return max(candidates, key=lambda error: len(recorded_lines.intersection((_message(error) or "").splitlines())))
 
 
 class _MissingAttribute:
@@ -392,20 +394,30 @@ def _stored_message(stored: dict[str, Any]) -> str | None:
     return message
 
 
-def _may_be_reworded(error: BaseException) -> bool:
-    """Whether an upgrade of this package, of Python or of pydantic explains that *error* has another message.
+def _may_be_reworded(cls: type, stored: dict[str, Any]) -> bool:
+    """Whether an upgrade of this package, of Python or of pydantic explains that an error has another message.
 
-    The message of any other class is checked, because it shows whether the error was rebuilt completely.
+    If the application's classes have a part in the message, it shows whether the error was rebuilt correctly.
     """
-    cls = type(error)
+    if cls.__module__ == SupervisorError.__module__:
+        return True
     author = next(base for base in cls.__mro__ if "__str__" in vars(base)).__module__.partition(".")[0]
-    is_known = author in sys.stdlib_module_names or author == "pydantic_core"
-    return cls.__module__ == SupervisorError.__module__ or (is_known and _has_no_subclass_hook(cls))
+    is_plain_class = type(cls) is type and _has_no_subclass_hook(cls)
+    has_objects = re.search(r'\["(enum|instance)"', json.dumps(stored))
+    return (author in sys.stdlib_module_names or author == "pydantic_core") and is_plain_class and not has_objects
 
 
-def _with_message(cls: type[BaseException], message: str) -> type[BaseException]:
-    """Return a subclass of *cls* with the same name, whose instances have this *message*."""
-    names = {"__module__": cls.__module__, "__qualname__": cls.__qualname__, "__str__": lambda _: message}
+def _with_recorded_message(cls: type[BaseException]) -> type[BaseException]:
+    """Return a subclass of *cls* with the same name, for an error that keeps its message in the attribute MADE_UP."""
+
+    def text(error: BaseException) -> Any:
+        return vars(error)[MADE_UP] if MADE_UP in vars(error) else cls.__str__(error)
+
+    def reduce(error: BaseException) -> tuple[Any, ...]:
+        constructor, *rest = tuple(cls.__reduce__(error))
+        return (cls if constructor is type(error) else constructor, *rest)
+
+    names = {"__module__": cls.__module__, "__qualname__": cls.__qualname__, "__str__": text, "__reduce__": reduce}
     return type(cls.__name__, (cls,), names | {MADE_UP: True})
 
 

@@ -121,7 +121,8 @@ class ValueWriter:
             harmless = value is None or type(value) in (bool, int, float) or issubclass(type(value), BaseException)
             if not harmless and not (type(value) is str and self._is_in_message(value)):
                 return self.encode_redacted(value)
-        if type(name) is str and name.lstrip("_") == "request" and type(value) is dict and "headers" in value:
+        is_request = type(name) is str and name.lstrip("_") == "request"
+        if is_request and type(value) in _MAPPINGS.values() and "headers" in value:
             return self.encode_redacted(value)
         return self._value(value, depth + 1)
 
