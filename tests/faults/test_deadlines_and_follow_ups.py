@@ -55,10 +55,11 @@ def test_a_deadline_stops_a_job_that_runs_waits_or_ignores_it(db, service):
     assert get_job(conn, ids[0]).reason == "deadline"
 
 
-def test_a_batch_is_killed_for_a_deadline_only_when_none_of_its_jobs_has_time_left(db, service):
+@pytest.mark.parametrize("handlers", [HANDLERS, "tests.faults.slow_ending_handlers"], ids=["plain", "slow ends"])
+def test_a_batch_is_killed_for_a_deadline_only_when_none_of_its_jobs_has_time_left(db, service, handlers):
     conn = db.connect()
     goes_on, deaf = ([enqueue(conn, kind).id for _ in range(2)] for kind in ("end.batch", "end.deaf_batch"))
-    running = service(handlers=HANDLERS, processes=1, concurrency=10)
+    running = service(handlers=handlers, processes=1, concurrency=10)
     db.wait_for("select count(*) from effects where note = 'call 2'", 2, 30)
 
     def miss_deadline(*ids):

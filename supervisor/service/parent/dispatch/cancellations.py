@@ -32,6 +32,8 @@ from supervisor.service.wire.scoreboard import Phase, ScoreboardEntry
 
 _CHECK_EVERY_S: Final = 0.1
 _MAX_RUNS_PER_QUERY: Final = 1000
+_BATCH_ENDING_S: Final = 5.0
+"""After a batch's call has returned, its jobs end one by one. An overdue one has this long after the others."""
 
 log = get_logger("parent")
 
@@ -67,6 +69,7 @@ class Cancellations:
         self._workers = workers
         self._health = health
         self._pending_kills: dict[_CancelledRun, tuple[WorkerProcess, float]] = {}  # the worker, and when to kill it
+        self._spared_at: dict[_CancelledRun, float] = {}
         self._kill_scheduled = asyncio.Event()
         self._query_requested = asyncio.Event()
 
@@ -104,8 +107,14 @@ class Cancellations:
         }
         runs = {target[:2] for target in late}
         spared = {run for worker in set(late.values()) for run in _runs_batched_with_others(worker, runs)}
-        due = {target: worker for target, worker in late.items() if not (target.overdue and target[:2] in spared)}
-        return {target: worker for target, worker in due.items() if _may_kill(worker, target)}
+        now = time.monotonic()
+        spared_now = {target: now for target in late if target.overdue and target[:2] in spared}
+        self._spared_at = {target: at for target, at in self._spared_at.items() if at > now - _BATCH_ENDING_S}
+        self._spared_at |= spared_now
+        due = {target: worker for target, worker in late.items() if target not in spared_now}
+        due = {target: worker for target, worker in due.items() if _may_kill(worker, target)}
+        doomed = {worker for target, worker in due.items() if target not in self._spared_at}
+        return {target: worker for target, worker in due.items() if worker in doomed}
 
     async def poll(self) -> None:
         """Ask the database for cancellations after each reconnect, and regularly while no notifications arrive."""
