@@ -25,6 +25,7 @@ from starlette.responses import HTMLResponse, Response
 from supervisor.core.control.selection import CONDITIONS
 from supervisor.core.db.schema import job_columns
 from supervisor.core.runtime import formatting
+from supervisor.core.runtime.formatting import indented_json
 from supervisor.core.runtime.tracebacks import shorten_traceback
 from supervisor.dashboard import backlog, cookies, csrf, plots, versions
 from supervisor.dashboard.cookies import DASHBOARD_ROOT_SCOPE_KEY
@@ -183,8 +184,7 @@ def ident(name: str) -> str:
 def pretty_json(value: object) -> str:
     """*value* as indented JSON."""
     try:
-        # Unlike `dumps`, this stops at the recursion limit, before it has indented gigabytes.
-        return "".join(json.JSONEncoder(ensure_ascii=False, indent=2, default=_json_default).iterencode(value))
+        return indented_json(value, default=_json_default)
     except RecursionError:
         return "(nested too deeply to show)"
 

@@ -44,7 +44,7 @@ from supervisor.core.model import hidden_arguments
 from supervisor.core.model.outcome import COMMITTED, REJECTED
 from supervisor.core.model.result_ids import ResultId
 from supervisor.core.runtime.encryption import key_id_of
-from supervisor.core.runtime.formatting import clean, first_line, format_duration, rate
+from supervisor.core.runtime.formatting import clean, first_line, format_duration, indented_json, rate
 from supervisor.core.runtime.tracebacks import shorten_traceback
 from supervisor.django.database import queue_alias, queue_connection
 from supervisor.django.models import Job, Queue, Schedule
@@ -547,7 +547,7 @@ def _format_json(job: Job, column: str) -> str:
         hidden_arguments.remove_hidden(value)
         if column == "headers" and isinstance(value, dict):
             value = {name: header for name, header in value.items() if not name.startswith("supervisor-")}
-        text = json.dumps(value, indent=2, ensure_ascii=False, allow_nan=False)
+        text = indented_json(value, allow_nan=False)
     if len(text) > _MAX_JSON_BYTES:
         encrypted = _ENCRYPTED.match(text)
         if encrypted:

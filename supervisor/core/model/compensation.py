@@ -147,7 +147,8 @@ class _Parameters(NamedTuple):
 
 def _read_parameters(kind: str, function: Callable[..., Any]) -> _Parameters:
     """Read the signature of a compensation. Raises InvalidHandler or Unstorable."""
-    if not inspect.isroutine(inspect.unwrap(function)) or function.__name__ == "<lambda>":
+    inner = inspect.unwrap(function)
+    if isinstance(inner, partial) or not inspect.isroutine(inner) or function.__name__ == "<lambda>":
         raise Unstorable("it must be a function, not a lambda, a partial or another object")
     annotations = signature.annotations_of(kind, function, start_hooks_by_parameter(function))
     types = {parameter: _union_members(annotation) for parameter, annotation in annotations.items()}

@@ -4,9 +4,11 @@ Elsewhere: tables and colours of the command line (cli/output.py), pages (dashbo
 """
 
 import itertools
+import json
 import unicodedata
 from collections.abc import Iterable
 from datetime import UTC, datetime
+from typing import Any
 
 PERIODS = {1.0: "s", 60.0: "min", 3600.0: "h", 86400.0: "d"}
 _SIZES = ((2**40, "TiB"), (2**30, "GiB"), (2**20, "MiB"), (2**10, "KiB"))
@@ -98,3 +100,8 @@ def first_few(items: Iterable[object], limit: int = 10) -> str:
 def with_article(noun: str) -> str:
     """*noun* after "a" or "an", such as "an int" or "a UUID"."""
     return f"{'an' if noun[:1].lower() in 'aeio' else 'a'} {noun}"
+
+
+def indented_json(value: object, **options: Any) -> str:
+    """Return *value* as indented JSON. Raises RecursionError where `json.dumps` would indent gigabytes."""
+    return "".join(json.JSONEncoder(ensure_ascii=False, indent=2, **options).iterencode(value))

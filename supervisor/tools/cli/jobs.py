@@ -33,6 +33,7 @@ from supervisor.core.model.steps import (
     SEED_HEADER,
 )
 from supervisor.core.runtime.encryption import key_id_of, unseal
+from supervisor.core.runtime.formatting import indented_json
 from supervisor.core.runtime.id_ranges import explain_foreign_id
 from supervisor.core.runtime.tracebacks import shorten_traceback, with_full_errors
 from supervisor.tools.cli import output
@@ -245,7 +246,10 @@ def _json_lines(value: Any) -> list[str]:
 
     if (key_id := key_id_of(value)) is not None:
         return [f"encrypted with key {key_id} (--decrypt shows it)"]
-    return json.dumps(value, ensure_ascii=False, indent=2).splitlines()
+    try:
+        return indented_json(value).splitlines()
+    except RecursionError:
+        return ["(nested too deeply to show)"]
 
 
 def _celery_call(kind: str, payload: Any) -> str | None:

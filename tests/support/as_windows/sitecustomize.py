@@ -47,6 +47,7 @@ for _name, _pattern in _NAMES.items():
         delattr(_module, _lacking)
         if _lacking in getattr(_module, "__all__", ()):
             _module.__all__.remove(_lacking)
+sys.modules["os"].process_cpu_count = sys.modules["os"].cpu_count
 selectors.DefaultSelector = selectors.SelectSelector
 del selectors.EpollSelector, selectors.PollSelector
 

@@ -27,8 +27,6 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from supervisor.core.runtime.platform.system_calls import pidfd_open
-
 ROOT: Final = Path(__file__).resolve().parents[3]
 # What Python, the C library and other libraries read when they start. All else is read later.
 _READ_AT_START: Final = (
@@ -131,6 +129,8 @@ def run(
 
 class _Transport(_UnixSubprocessTransport):
     def _start(self, args: Any, **given: Any) -> None:
+        from supervisor.core.runtime.platform.system_calls import pidfd_open  # earlier releases import this module too
+
         self._proc = process = Popen(args, **given)
         loop, ended = self._loop, pidfd_open(process.pid)
 

@@ -1,6 +1,7 @@
 """Deletes the names that Python does not have on macOS."""
 
 import importlib
+import os
 import re
 import runpy
 from pathlib import Path
@@ -13,5 +14,6 @@ for _modules, _names in ONLY_LINUX.items():
             delattr(_module, _name)
             if _name in getattr(_module, "__all__", ()):
                 _module.__all__.remove(_name)
+os.process_cpu_count = os.cpu_count
 # It has looked for epoll when `socket` was imported.
 importlib.reload(importlib.import_module("selectors"))
