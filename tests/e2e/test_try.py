@@ -116,7 +116,7 @@ def test_quitting_commits_nothing_whatever_the_handler_catches(
 ) -> None:
     with Terminal(["try", "stop.caught", f'{{"everything": {everything}}}', "--commit"], ROOT, env) as terminal:
         terminal.shows("(Pdb) ")
-        terminal.type("q\n")
+        terminal.type("q\ny\n")
         assert terminal.ends() == exit_codes.INTERRUPTED, terminal.text
         assert ("went on" in terminal.text, db.statuses()) == (everything == "true", {})
 

@@ -21,7 +21,7 @@ from tests.support.service import ROOT
 from tests.support.waiting import wait_until
 
 CTRL_C: Final = "\x03"
-_ESCAPE: Final = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
+_ESCAPE: Final = re.compile(r"\x1b(\[[0-9;?]*[@A-Za-z]|[=>])")
 _NOT_INHERITED: Final = ("SUPERVISOR_", "PG", "COLUMNS", "LINES", "PYTHONBREAKPOINT")
 
 
