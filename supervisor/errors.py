@@ -38,8 +38,9 @@ The exceptions that a handler raises on purpose, such as `Retry` and `Cancel`, a
 
 from __future__ import annotations
 
+import typing
 from collections.abc import Sequence
-from typing import Any, ClassVar, NamedTuple
+from typing import Any, ClassVar
 
 
 class SupervisorError(Exception):
@@ -421,7 +422,7 @@ class StepTimeout(SupervisorError, TimeoutError):
         return f"step {self.step!r} took longer than its timeout of {self.seconds:g} s"
 
 
-class FailedJob(NamedTuple):
+class FailedJob(typing.NamedTuple):
     """A child job that did not succeed, as listed in `JobsFailed.failed`.
 
     Attributes:

@@ -61,6 +61,11 @@ alter table {schema}.job add column tenant text;
 alter table {schema}.job add column hurry integer not null default 0;
 create table {schema}.tenant (name text primary key);
 """
+_PIDFD_CALLS = f"""
+import os as _os, runpy as _runpy, signal as _signal
+_calls = _runpy.run_path({str(ROOT / "supervisor/core/runtime/platform/system_calls.py")!r})
+_os.pidfd_open, _signal.pidfd_send_signal = _calls["pidfd_open"], _calls["pidfd_send_signal"]
+"""
 _FUNCTION = "create or replace function {schema}.renewed() returns integer language sql as $fn$ select 9 $fn$;\n"
 
 
@@ -165,6 +170,9 @@ def _unpack(commit: str, root: Path) -> None:
         pytest.fail(f"migrations of the published release {commit} were edited or removed: {', '.join(edited)}")
     with tarfile.open(fileobj=BytesIO(package)) as archive:
         archive.extractall(root)
+    if commit == COMMITS["0.1.0"]:  # it cannot start a worker without these calls, which some builds of Python lack
+        with (root / "supervisor/__init__.py").open("a") as file:
+            file.write(_PIDFD_CALLS)
     (root / "tests").symlink_to(ROOT / "tests")
     # Without metadata of its own it would find that of this tree, and take this tree's version for its own.
     version = tomllib.loads((_git("show", f"{commit}:pyproject.toml") or b"").decode())["project"]["version"]
