@@ -42,6 +42,7 @@ from supervisor.outbox.event_jobs import EventJobs, as_parked
 from supervisor.outbox.parked_events import ParkedEvents, Subscriptions
 from supervisor.outbox.queries import inbox as inbox_sql
 from supervisor.outbox.retention import run_retention
+from supervisor.outbox.tasks import cancel_until_done
 
 T = TypeVar("T")
 
@@ -112,9 +113,7 @@ class Consumer:
             if work_task.done():
                 work_task.result()
         finally:
-            for task in (work_task, tidy_task, replay_task, stop_task):
-                task.cancel()
-            await asyncio.gather(work_task, tidy_task, replay_task, stop_task, return_exceptions=True)
+            await cancel_until_done([work_task, tidy_task, replay_task, stop_task])
             await self._subscriber.close()
             await self._link.close()
             log.info("consumer.stopped", **dict(self.counts))

@@ -44,6 +44,7 @@ from supervisor.outbox.queries import relay as relay_sql
 from supervisor.outbox.reader import Reader
 from supervisor.outbox.retention import run_retention
 from supervisor.outbox.sender import Sender
+from supervisor.outbox.tasks import cancel_until_done
 from supervisor.outbox.writer import Writer
 
 _BUSY_S: Final = 0.2
@@ -206,9 +207,7 @@ class Relay:
                 running -= done
             return await self._shut_down()
         finally:
-            for task in (stopping, *loops):
-                task.cancel()
-            await asyncio.gather(stopping, *loops, return_exceptions=True)
+            await cancel_until_done([stopping, *loops])
             await self._sender.close()
             for link in (self._lead_link, self._read_link, self._write_link):
                 await link.close()

@@ -129,6 +129,28 @@ async def test_a_queue_that_another_consumer_has_for_itself_is_consumed_after_it
     await subscriber.close()
 
 
+async def test_closing_ends_although_the_client_answers_a_cancellation_with_an_error(rabbit, name, monkeypatch):
+    monkeypatch.setattr(rabbitmq_queue, "_REBIND_INTERVAL_S", 0.05)
+    subscriber = RabbitSubscriber(Address.parse(f"{rabbit.url}?exchange={name}", "URL"), ["a.*"], f"c-{name}")
+    await subscriber.connect()
+    binding = asyncio.Event()
+
+    async def bind(*_):
+        if not binding.is_set():
+            binding.set()
+            try:
+                await asyncio.Future()
+            except asyncio.CancelledError:
+                raise aio_pika.exceptions.ChannelInvalidStateError from None
+
+    [subscription] = subscriber._subscriptions
+    monkeypatch.setattr(subscription, "_bind", bind)
+    await binding.wait()
+    closing = asyncio.create_task(subscriber.close())
+    assert (await asyncio.wait([closing], timeout=20))[0] == {closing}
+    closing.result()
+
+
 async def test_a_queue_is_bound_again_when_its_exchange_was_made_again(
     rabbit: Rabbit, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

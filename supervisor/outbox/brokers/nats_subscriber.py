@@ -30,6 +30,7 @@ from supervisor.outbox.brokers.nats_connection import API_TIMEOUT_S, ERRORS, Nat
 from supervisor.outbox.brokers.nats_handled import HandledEvents, handled_by
 from supervisor.outbox.driver import Address, Delivery, split_headers
 from supervisor.outbox.event import BrokerDown, TopicDown
+from supervisor.outbox.tasks import cancel_until_done
 
 _FILTER: Final = re.compile(r"([^\s.>\x00-\x1f\x7f]+\.)*([^\s.>\x00-\x1f\x7f]+|>)")
 _INVALID_NAME_CHAR: Final = re.compile(r"[^A-Za-z0-9_-]")
@@ -191,8 +192,7 @@ class NatsSubscriber:
         """See Subscriber."""
         refresh_task, self._refresh_task = self._refresh_task, None
         if refresh_task is not None:
-            refresh_task.cancel()
-            await asyncio.gather(refresh_task, return_exceptions=True)
+            await cancel_until_done([refresh_task])
         fetching = list(self._fetching.values())
         self._fetching.clear()
         self._pulls.clear()

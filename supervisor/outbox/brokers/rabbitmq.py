@@ -46,6 +46,7 @@ from supervisor.outbox.brokers.message_ids import MessageIds
 from supervisor.outbox.brokers.rabbitmq_queue import QueueSubscription
 from supervisor.outbox.driver import Address, Delivery, split_headers
 from supervisor.outbox.event import BrokerDown, Event, EventRefused, TopicDown
+from supervisor.outbox.tasks import cancel_until_done
 
 _CONNECT_S: Final = 5.0
 _HEARTBEAT_S: Final = 10
@@ -333,9 +334,7 @@ class RabbitSubscriber:
     async def close(self) -> None:
         """See Subscriber."""
         tasks, self._subscription_tasks = self._subscription_tasks, []
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_until_done(tasks)
         await self._connection.close()
 
 
