@@ -27,7 +27,7 @@ from tests.support.waiting import wait_until
 # The first test waits for an engine, images and a build.
 pytestmark = [pytest.mark.deployment, pytest.mark.timeout(600)]
 
-LARGEST_MB = 260
+LARGEST_MB = 130  # over the base image, which may be a stand-in of any size
 """The limit of the image's size, its base included. It catches sudden growth."""
 
 SHARED_FLEET: dict[str, Any] = {"replicas": 1, "concurrency": 100, "drain_timeout_s": 60}
@@ -184,7 +184,7 @@ def test_the_service_is_process_1_and_neither_root_nor_able_to_write_nor_to_buil
     base = stack.docker("image", "inspect", "--format", "{{.Size}}", "python:3.15-slim")
     size, of_base = int(layers) / 1e6, int(base) / 1e6
     report(f"image: {size:.0f} MB, {size - of_base:.0f} of them over its base")
-    assert size < LARGEST_MB
+    assert size - of_base < LARGEST_MB
 
 
 def test_the_container_is_healthy_once_it_was_ready_and_while_its_loop_turns(stack: Stack) -> None:
