@@ -30,7 +30,7 @@ grep -E "^($tools)==" constraints.txt > "$work/tools.txt"
 extras=dashboard,embedded,encryption,kafka,nats,otel,rabbitmq,sentry,webhook
 .venv/bin/python scripts/lowest.py "$extras" > "$work/lowest.txt"
 install "$extras" --requirement "$work/tools.txt" \
-    asyncpg==0.32.0 django flask==2.2.5 flask-sqlalchemy==3.1.1 sqlalchemy==2.0.36 sqlmodel==0.0.22
+    asyncpg==0.32.0 django flask==3.0.0 flask-sqlalchemy==3.1.1 sqlalchemy==2.0.36 sqlmodel==0.0.32
 "$work/venv/bin/python" scripts/smoke.py
 [ -n "$quick" ] || run_tests "$@" -n 0 tests/unit/test_log.py # alone: it reads the log of its process, where other tests leave late lines
 [ -n "$quick" ] || run_tests "$@" \

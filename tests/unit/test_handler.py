@@ -350,7 +350,8 @@ def test_a_type_that_does_not_read_back_what_it_writes_is_refused_at_enqueue() -
         ('{"user_id": 1, "who": {"email": "secret"}}', "who.email (value_error)"),
         ('{"user_id": 1, "who": {"email": "boom@"}}', "a validator raised RuntimeError"),
         ('{"user_id": 1, "counts": {"x@secret": "y"}}', "counts.? (int_parsing)"),
-        ('{"uid": 1}', "user_id (missing), uid (extra_forbidden)"),
+        ('{"uid": 1}', "user_id (missing)"),  # the order of the two depends on the release of pydantic
+        ('{"uid": 1}', "uid (extra_forbidden)"),
         ("{}", "user_id (missing)"),
         ('{"user_id": "secret", "uid": 1}', "user_id must be an integer"),
         ('{"uid": 1}', ": uid is not a parameter of the handler"),
