@@ -53,7 +53,7 @@ install "$extras" --requirement "$work/tools.txt" \
 
 # Celery needs newer time zones.
 .venv/bin/python scripts/lowest.py celery | grep -v '^tzdata==' > "$work/lowest.txt"
-install celery kombu==5.3.0 "$(grep '^redis==' constraints.txt)"
+install celery kombu==5.3.7 "$(grep '^redis==' constraints.txt)"
 if [ -n "$quick" ]; then
     run_tests "$@" -n 0 tests/celery/test_allow_list.py tests/celery/test_check.py tests/celery/test_sending.py
     exit
