@@ -5,9 +5,22 @@ import subprocess
 
 import pytest
 
+from supervisor.core.db.schema import locking
 from supervisor.core.db.schema.migrate import migrate
+from supervisor.core.db.schema.script import script
+from supervisor.core.db.statements import render
 from tests.support.database import Database
 from tests.upgrade import releases
+
+UNPLANNED_TABLES = """
+select oid, relname from pg_class
+ where relnamespace = 'supervisor'::regnamespace and relkind in ('r', 'p', 'v') and not relispartition
+   and oid <> all (%s::oid[])
+"""
+LOCKS_THAT_BLOCK_WRITES = """
+select distinct relation from pg_locks
+ where pid = pg_backend_pid() and mode in ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')
+"""
 
 
 def catalog_of(db):
@@ -43,3 +56,20 @@ def test_so_has_the_stored_database_of_each_release(blank_db, server, request, r
     migrate(blank_db.conninfo)
 
     assert catalog_of(upgraded) == catalog_of(blank_db)
+
+
+@pytest.mark.pg("18")
+@pytest.mark.parametrize("release", releases.SCHEMAS)
+def test_a_migration_locks_each_table_that_it_changes_before_it_begins(blank_db, release):
+    """Later it waits for a lock only briefly, so under load it would never get a table that was left out."""
+    releases.restore(blank_db, release)
+    blank_db.execute("select supervisor.make_partitions(31)")  # the migration skips them if `history` is locked
+    planned = blank_db.value(render(f"select {locking.tables()}::oid[]", "supervisor"))
+    unplanned = dict(blank_db.rows(UNPLANNED_TABLES, [planned]))
+
+    with blank_db.connect(autocommit=False) as conn:
+        conn.execute(script("supervisor", releases.SCHEMAS[release]))
+        locked = conn.execute(LOCKS_THAT_BLOCK_WRITES).fetchall()
+
+    assert {oid for (oid,) in locked} >= set(planned) != set()
+    assert [unplanned[oid] for (oid,) in locked if oid in unplanned] == []

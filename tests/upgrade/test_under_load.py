@@ -22,7 +22,7 @@ from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
 from tests.upgrade import releases
 from tests.upgrade.test_stored import FUNCTIONS
-from tests.upgrade.traffic import ANYTHING, ENQUEUES, Traffic
+from tests.upgrade.traffic import ANYTHING, ENQUEUES, WITHOUT_UNIQUE_HOLD, Traffic
 
 pytestmark = pytest.mark.slow
 
@@ -53,7 +53,11 @@ def upgrade(db, release, way):
 @pytest.mark.parametrize("seed", range(ROUNDS))
 @pytest.mark.parametrize(("release", "way"), WAYS)
 def test_a_migration_gets_through_beside_transactions_that_overlap(blank_db, release, way, seed):
-    """A script in a transaction has no doors, so its clients only enqueue. Older supervisors must have stopped."""
+    """Older supervisors must have stopped.
+
+    A script in a transaction has no doors, so its clients only enqueue. They do not use `unique_hold`, because they
+    would take that table and `gated` in both orders. The next test shows what happens then.
+    """
     db, old = blank_db, releases.of(release)
     assert old.command(db, "migrate").returncode == 0
     settings = {"handlers": "tests.upgrade.plain_handlers", "processes": 1}
@@ -61,7 +65,7 @@ def test_a_migration_gets_through_beside_transactions_that_overlap(blank_db, rel
         if release == releases.LAST:
             service = stack.enter_context(Service(db, root=old.root, **settings))
             service.wait_ready(60)
-        with Traffic(db, ENQUEUES if way == "transaction" else ANYTHING, seed) as traffic:
+        with Traffic(db, WITHOUT_UNIQUE_HOLD if way == "transaction" else ANYTHING, seed) as traffic:
             wait_until(lambda: len(traffic.added) > 30, 30, "the clients are at work")
             began = time.monotonic()
             warnings = upgrade(db, release, way)
@@ -75,6 +79,25 @@ def test_a_migration_gets_through_beside_transactions_that_overlap(blank_db, rel
         assert service.stop() == 0
     assert db.value("select max(version) from supervisor.migration") == known_version()
     assert [event for event in service.log if event["level"] == "error"] == []
+
+
+def test_a_script_in_a_transaction_fails_no_call_and_is_whole_if_it_cannot_get_its_locks(blank_db):
+    db, since = blank_db, releases.SCHEMAS[releases.LAST]
+    releases.create_schema(db.conninfo)
+    expected_version = known_version()
+    with Traffic(db, ENQUEUES, 0) as traffic:
+        wait_until(lambda: len(traffic.added) > 30, 30, "the clients are at work")
+        try:
+            with db.connect(autocommit=False) as conn:
+                conn.execute("set lock_timeout = '10s'")
+                conn.execute(script("supervisor", since))
+        except psycopg.errors.LockNotAvailable as error:  # the usual outcome, unless the clients happen to leave a gap
+            refusal, expected_version = str(error), since
+
+    assert traffic.errors == []
+    assert db.value("select count(*) from supervisor.job") == len(traffic.added)
+    assert db.value("select max(version) from supervisor.migration") == expected_version
+    assert expected_version != since or "autocommit_block" in refusal
 
 
 @pytest.mark.pg("18")

@@ -14,11 +14,14 @@ def _bulk(**options):
     return f"select id from supervisor.enqueue_many('{jobs}')"
 
 
-ENQUEUES = [
+WITHOUT_UNIQUE_HOLD = [
     "select id from supervisor.enqueue('t.noop')",
     "select id from supervisor.enqueue('t.noop', ordering_key => 'KEY')",
-    "select id from supervisor.enqueue('t.noop', unique_key => 'KEY', unique_for => '1 h')",
     "select id from supervisor.enqueue('t.noop', concurrency_key => 'KEY', concurrency_limit => 1)",
+]
+ENQUEUES = [
+    *WITHOUT_UNIQUE_HOLD,
+    "select id from supervisor.enqueue('t.noop', unique_key => 'KEY', unique_for => '1 h')",
     _bulk(),
 ]
 ANYTHING = [

@@ -28,6 +28,7 @@ MIGRATION_LOCK: Final = "pg_advisory_xact_lock(hashtextextended('pg-supervisor m
 _CHANGED_TABLE: Final = re.compile(
     r"(?:alter table|(?:index|concurrently|trigger) \w+\s+on|references) \{schema\}\.(\w+)"
 )
+_TRIGGER: Final = re.compile(r"create trigger (\w+)[a-z\s]+ on \{schema\}\.(\w+)")
 _SHOWN_BY_VIEW: Final = {"job", "dead_letter", "history"}
 
 # Readers of the view take it before `job`, and most others take `job` first.
@@ -36,7 +37,10 @@ _TABLES: Final = """array(
              where c.relnamespace = {{schema_literal}}::regnamespace and c.relkind in ('r', 'p', 'v')
                and (c.oid in (select o.id from ({foreign}) o where o.movable)
                     or c.relname in (select t.name from unnest(array{names}, array{versions}) t (name, version)
-                                      where t.version > (select max(m.version) from {{schema}}.migration m)))
+                                      where t.version > (select max(m.version) from {{schema}}.migration m))
+                    or c.relname in (select t.name from (values {triggers}) t (trigger_name, name)
+                                      where not exists (select from pg_catalog.pg_trigger g
+                                                         where g.tgrelid = c.oid and g.tgname = t.trigger_name)))
              order by c.relname <> 'jobs', c.relname <> 'job', c.relname)"""
 
 _OTHER_SESSIONS_LOCKS: Final = """(select * from pg_catalog.pg_locks
@@ -157,14 +161,21 @@ _ACQUIRE_LOCKS: Final = f"""
 
 
 def tables() -> str:
-    """An expression for the array of the tables and views that the migration of the installed schema changes."""
+    """An expression for the array of the tables and views that the migration of the installed schema changes.
+
+    Those include the tables that lack a trigger, which the file of the trigger's function creates.
+    """
     last_change = {}
     for name, text in statements.scripts("schema/migrations"):
         changed = set(_CHANGED_TABLE.findall(text))
         for table in sorted(changed | {"jobs"} if changed & _SHOWN_BY_VIEW else changed):
             last_change[table] = int(name.split("_", 1)[0])
+    triggers = [found for _, text in statements.scripts("schema/functions") for found in _TRIGGER.findall(text)]
     return _TABLES.format(
-        foreign=ownership.wrong_owner_query(), names=list(last_change), versions=list(last_change.values())
+        foreign=ownership.wrong_owner_query(),
+        names=list(last_change),
+        versions=list(last_change.values()),
+        triggers=", ".join(map(str, triggers)),
     )
 
 
