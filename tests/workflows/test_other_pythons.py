@@ -1,6 +1,7 @@
 """A workflow that began on an earlier version of Python continues on this one, with the same steps and errors."""
 
 import enum
+import http
 import json
 import pickle
 import subprocess
@@ -150,6 +151,7 @@ def replayed_with(message, error):
         (FileNotFoundError(2, "No such file", "a"), lambda error: error.filename),
         (KeyError(OrderedDict(a=1)), lambda error: error.args),
         (Declined("card", frozendict(code=5)), lambda error: (error.args, type(error.args[1]))),
+        (Declined(http.HTTPStatus(422), "no address"), lambda error: error.args),
         (invalid_order(), lambda error: error.errors()),
     ],
 )
@@ -180,6 +182,25 @@ class Right(enum.Flag):
 def test_a_message_in_which_the_application_has_a_part_is_still_checked(error):
     with pytest.raises(pytest.fail.Exception, match="now reads differently"):
         replayed_with("as it was then", error)
+
+
+class Quoting(Exception):
+    def __str__(self):
+        return f"declined: {self.args!r}"
+
+
+def invalid_right():
+    with pytest.raises(pydantic.ValidationError) as caught:
+        pydantic.TypeAdapter(str | None).validate_python([Right.READ])
+    return caught.value
+
+
+@pytest.mark.parametrize("error", [invalid_order(), invalid_right(), Quoting(HEART), Declined(Right.READ, HEART)])
+def test_any_message_keeps_the_links_and_escapes_of_earlier_versions(error):
+    """A workflow may have passed the message to a step, whose arguments each replay compares."""
+    link = f"errors.pydantic.dev/{pydantic.version.version_short()}/"
+    then = str(error).replace(link, "errors.pydantic.dev/2.9/").replace(HEART, ascii(HEART)[1:-1])
+    assert str(replayed_with(then, error)) == then != str(error)
 
 
 @pytest.mark.parametrize("mapping", [dict, frozendict, OrderedDict])

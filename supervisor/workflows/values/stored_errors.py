@@ -249,8 +249,11 @@ class _Decoder:
         self._reworded: set[int] = set()
 
     def error(self) -> BaseException:
-        if differing := self._rebuild():
-            self._reworded = {n for n in differing if _may_be_reworded(type(self._errors[n]), self._stored[n])}
+        differing = self._rebuild()
+        self._reworded = {
+            number for number in differing if _may_be_reworded(self._errors[number], self._stored[number])
+        }
+        if self._reworded:
             differing = self._rebuild()
         if differing:
             name = type(self._errors[differing[0]]).__name__
@@ -394,17 +397,26 @@ def _stored_message(stored: dict[str, Any]) -> str | None:
     return message
 
 
-def _may_be_reworded(cls: type, stored: dict[str, Any]) -> bool:
+def _may_be_reworded(error: BaseException, stored: dict[str, Any]) -> bool:
     """Whether an upgrade of this package, of Python or of pydantic explains that an error has another message.
 
     If the application's classes have a part in the message, it shows whether the error was rebuilt correctly.
     """
+    cls = type(error)
     if cls.__module__ == SupervisorError.__module__:
         return True
+    if type(cls) is not type or not _has_no_subclass_hook(cls):
+        return False
+    if (message := _stored_message(stored)) and _without_versions(_message(error) or "") == _without_versions(message):
+        return True
     author = next(base for base in cls.__mro__ if "__str__" in vars(base)).__module__.partition(".")[0]
-    is_plain_class = type(cls) is type and _has_no_subclass_hook(cls)
-    has_objects = re.search(r'\["(enum|instance)"', json.dumps(stored))
-    return (author in sys.stdlib_module_names or author == "pydantic_core") and is_plain_class and not has_objects
+    packages = {author, *re.findall(r'\["(?:enum|instance)", "(\w*)', json.dumps(stored))}
+    return packages <= sys.stdlib_module_names | {"pydantic_core"}
+
+
+def _without_versions(message: str) -> bytes:
+    """Remove the version from pydantic's links, and escape the characters that an earlier Python may have escaped."""
+    return re.sub(r"errors\.pydantic\.dev/[^/]*", "", message).encode("ascii", "backslashreplace")
 
 
 def _with_recorded_message(cls: type[BaseException]) -> type[BaseException]:
@@ -435,9 +447,5 @@ def _has_recorded_message(error: BaseException, stored: dict[str, Any]) -> bool:
         return bool(_digest(actual) == stored["digest"])
     if actual == message:
         return True
-    if "pydantic" in stored:  # its links name its version, which a deploy may change
-        actual, message = (re.sub(r"errors\.pydantic\.dev/[^/]*", "", text) for text in (actual, message))
     # Each process prints a set in an order of its own.
-    return (
-        sorted(actual) == sorted(message) if re.search(r'\["(frozen)?set"', json.dumps(stored)) else actual == message
-    )
+    return sorted(actual) == sorted(message) and bool(re.search(r'\["(frozen)?set"', json.dumps(stored)))
