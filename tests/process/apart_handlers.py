@@ -108,6 +108,11 @@ def empty() -> None:
     """Do nothing."""
 
 
+@handler("a.clears_environment", isolated=True)
+def clears_environment() -> None:
+    os.environ.clear()
+
+
 @handler("a.empty_reused", isolated="reuse")
 def empty_reused() -> None:
     """Do nothing."""

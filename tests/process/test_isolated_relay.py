@@ -43,13 +43,14 @@ def test_an_empty_run_stays_within_its_budget_of_connections_and_commits(db, ser
     assert db.value("select count(*) from writes where session is not null") <= of_sessions * runs + 2 * processes + 1
 
 
-def test_each_isolated_run_is_in_the_metrics(db, service):
+@pytest.mark.parametrize("kind", ["a.empty", "a.clears_environment"])
+def test_each_isolated_run_is_in_the_metrics(db, service, kind):
     one = start(service, health_port="auto")
 
-    wait_status(db, enqueue(db, "a.empty", count=3), "done")
+    wait_status(db, enqueue(db, kind, count=3), "done")
 
     for name, labels in [("jobs_total", {"outcome": "done"}), ("job_run_seconds_count", {})]:
-        wait_until(lambda: one.metric(f"supervisor_{name}", kind="a.empty", **labels) == 3, DEADLINE_S)  # noqa: B023
+        wait_until(lambda: one.metric(f"supervisor_{name}", kind=kind, **labels) == 3, DEADLINE_S)  # noqa: B023
 
 
 def test_a_payload_that_is_too_large_for_a_message_reaches_its_run(db, service):

@@ -28,6 +28,7 @@ from supervisor.core.runtime.log import get_logger
 
 patch = Patch(__name__)
 
+_DIRECTORY_VARIABLE: Final = "PROMETHEUS_MULTIPROC_DIR"
 _FIRST_FILE_BYTES: Final = 2**16
 _ENTRY_BYTES: Final = 28  # the most that an entry needs besides its key: a length, padding and two floats
 
@@ -42,18 +43,25 @@ class _Writer(str):
 
 
 _writer = _Writer()
+_directory = ""
 
 
 def set_writer(writer: str, directory: str) -> None:
     """Write all values of this process to the files of *writer*. Those of its forks are dropped."""
-    global _writer
+    global _directory, _writer
     if patch.on:
-        os.environ["PROMETHEUS_MULTIPROC_DIR"] = directory
+        _directory = os.environ[_DIRECTORY_VARIABLE] = directory
         values.MmapedDict = _open_values  # type: ignore[attr-defined,assignment]
         _writer = _Writer(writer)
     if patch.apply():
-        value_class = values.ValueClass = values.MultiProcessValue(lambda: _writer)  # type: ignore[no-untyped-call]
-        patch.probe(lambda: values.ValueClass is value_class)
+
+        class Value(values.MultiProcessValue(lambda: _writer)):  # type: ignore[misc,no-untyped-call]
+            def __init__(self, *args: Any, **options: Any) -> None:
+                os.environ.setdefault(_DIRECTORY_VARIABLE, _directory)  # a handler may have cleared the environment
+                super().__init__(*args, **options)
+
+        values.ValueClass = Value
+        patch.probe(lambda: values.ValueClass is Value)
         os.register_at_fork(after_in_child=_drop_values)
 
 
