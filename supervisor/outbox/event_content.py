@@ -13,7 +13,8 @@ import json
 from base64 import b64decode
 from typing import Any, Final
 
-from supervisor.core.model.payload import json_text
+from supervisor.core.model import long_numbers
+from supervisor.core.model.payload import encode, json_text
 from supervisor.errors import InvalidJob
 from supervisor.outbox.driver import Delivery, as_texts
 
@@ -36,7 +37,9 @@ def decode_content(delivery: Delivery) -> tuple[str, dict[str, str]]:
     attributes = dict(as_texts(envelope))
     delivery.attributes = {**delivery.attributes, **attributes}
     delivery.event_id = attributes.get("id", delivery.event_id)
-    return json.dumps(data) if encoded is None else _decode_base64(encoded), attributes
+    if encoded is not None:
+        return _decode_base64(encoded), attributes
+    return encode(data) if isinstance(data, dict) else json.dumps(data), attributes
 
 
 def _envelope(delivery: Delivery, text: str) -> dict[str, Any] | None:
@@ -45,7 +48,7 @@ def _envelope(delivery: Delivery, text: str) -> dict[str, Any] | None:
     if not is_declared and (delivery.attributes or '"specversion"' not in text):
         return None
     try:
-        document = json.loads(text)
+        document = long_numbers.loads(text)
     except ValueError, RecursionError:
         document = None
     if isinstance(document, dict) and (

@@ -38,3 +38,16 @@ def test_the_list_and_the_job_show_its_fair_key(db: Database, tmp_path: Path) ->
     cli("enqueue", "mail.send", "--fair-key", "acme")
     assert "fair key: acme" in cli("jobs", "list").out
     assert "fair key acme" in " ".join(cli("jobs", "show", "1").out.split())
+
+
+def test_commands_store_every_digit_of_a_number(db: Database, tmp_path: Path) -> None:
+    cli = Cli(tmp_path, SUPERVISOR_DATABASE_URL=db.conninfo)
+    amounts = ["1.123456789012345678", "1.123456789012345679"]
+    (tmp_path / "jobs.jsonl").write_text("".join(f'{{"v": {amount}}}\n' for amount in amounts))
+
+    cli("enqueue", "pay", "--unique-key", "{v}", "--lines", str(tmp_path / "jobs.jsonl"))
+    cli("schedules", "add", "daily", "pay", f'{{"v": {amounts[0]}}}', "--every", "1d")
+
+    stored = db.rows("select payload ->> 'v', unique_key from supervisor.job order by id")
+    assert stored == [(amount, amount) for amount in amounts]
+    assert db.value("select payload ->> 'v' from supervisor.schedule") == amounts[0]

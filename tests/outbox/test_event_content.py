@@ -23,8 +23,14 @@ def delivery(body: Any, headers: dict[str, Any] | None = None) -> Delivery:
 def test_an_envelope_is_unwrapped_even_without_its_header(headers: dict[str, str]) -> None:
     """NATS's binding knows no header for it."""
     one = delivery({**EVENT, "data": {"n": 1}}, headers)
-    assert decode_content(one) == ('{"n": 1}', EVENT)
+    assert decode_content(one) == ('{"n":1}', EVENT)
     assert (one.event_id, one.attributes["source"]) == ("7", "/s")
+
+
+def test_the_data_of_an_envelope_keeps_the_digits_of_its_numbers() -> None:
+    data = '{"amount":1.000000000000000001}'
+    body = json.dumps({**EVENT, "data": "DATA"}).replace('"DATA"', data)
+    assert decode_content(Delivery("t", body.encode(), {}, {}, None, event_id="stream:1"))[0] == data
 
 
 @pytest.mark.parametrize(

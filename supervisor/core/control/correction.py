@@ -19,6 +19,7 @@ from supervisor.core.adapters.operation import Operation, RunAtomically
 from supervisor.core.control.jobs import ids_of
 from supervisor.core.db.queries.correction import run_edit_statement
 from supervisor.core.db.statements import queue_schema
+from supervisor.core.model import long_numbers
 from supervisor.core.model.batch import BatchSignature
 from supervisor.core.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.core.model.finders import find_handler
@@ -122,7 +123,7 @@ def check_with_handler(kind: str, kept: Mapping[str, Any], new: Mapping[str, Any
         raise InvalidJob("arguments", f"are not valid for {kind}: {error.reason}") from None
     if reason := signature.refusal(values):
         raise InvalidJob("arguments", f"are not valid for {kind}: {reason}")
-    raw_values = json.loads(payload)
+    raw_values = long_numbers.loads(payload)
     validated = (
         signature.item(payload)
         if isinstance(signature, BatchSignature)
@@ -182,7 +183,7 @@ class Correction:
         if self._edits_payload:
             kind, stored, key_arguments = yield from run_edit_statement(schema, "job_to_correct", id=self._id)
             plaintext = encryption.unseal(stored)
-            before = json.loads(plaintext)
+            before = long_numbers.loads(plaintext)
             after = {name: value for name, value in before.items() if name not in self._remove}
             new = dict(self._arguments)
             if "args" in before and isinstance(kwargs := after.get("kwargs"), dict):  # a task: merge kwargs
@@ -194,7 +195,7 @@ class Correction:
             serialized = check(kind, {name: after[name] for name in after.keys() - new}, new)
             checked_here = serialized is not None
             params["arguments"] = str(encode(new if serialized is None else serialized))
-            after |= json.loads(params["arguments"])
+            after |= long_numbers.loads(params["arguments"])
             if plaintext != stored and (ring := encryption.keyring()) is not None:
                 statement = "store_correction"
                 params = {

@@ -18,7 +18,7 @@ from functools import partial, wraps
 from types import NoneType, UnionType
 from typing import Any, Final, NamedTuple, Union, get_args, get_origin
 
-from supervisor.core.model import signature
+from supervisor.core.model import long_numbers, signature
 from supervisor.core.model.annotations import inspect_signature, without_alias
 from supervisor.core.model.child_job import ChildJob
 from supervisor.core.model.ended import Ended, EndedStep
@@ -83,7 +83,7 @@ class Compensation:
             reason = f"{self.result_name!r} could mean the step's result or an argument, and these differ"
         else:
             try:
-                return self.signature.bind(json.dumps(arguments), job)
+                return self.signature.bind(long_numbers.dumps(arguments), job)
             except PayloadInvalid as error:
                 reason = f"the recorded values do not fit: {error.reason}"
         raise InvalidStep(

@@ -15,7 +15,7 @@ Elsewhere: enqueueing that job (features/follow_ups/sql/when_dead.sql); compensa
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from itertools import chain
 from typing import Any, Literal
 
@@ -200,8 +200,8 @@ class RecordedWork:
         return seeds[index] if index < len(seeds) else None
 
 
-def decrypt_value(value: Any) -> Any:
+def decrypt_value(value: Any, loads: Callable[[str], Any] = json.loads) -> Any:
     """Return the plain JSON data of a *value* that may be encrypted."""
     if encryption.key_id_of(value) is None:
         return value
-    return json.loads(encryption.unseal(json.dumps({name: value[name] for name in ("key_id", "encrypted")})))
+    return loads(encryption.unseal(json.dumps({name: value[name] for name in ("key_id", "encrypted")})))

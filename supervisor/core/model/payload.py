@@ -22,6 +22,7 @@ from uuid import UUID
 
 from pydantic_core import to_json
 
+from supervisor.core.model.long_numbers import FLOAT_IS_INTEGER, MARKER, LongNumber, read_float, without_markers
 from supervisor.errors import InvalidJob
 
 MAX_DEPTH: Final = 128
@@ -33,9 +34,6 @@ MAX_KEY_BYTES: Final = 1024
 #: JSON allows numbers of any length, but beyond this the database or a reader fails.
 _MAX_INT_BITS: Final = 4096
 SIMPLE_INT_BITS: Final = 64
-
-#: Every float of at least this magnitude is an integer.
-_FLOAT_IS_INTEGER: Final = 2.0**53
 
 #: The reason for rejecting JSON text that is valid, but not an object.
 NOT_AN_OBJECT: Final = "must be the JSON text of an object"
@@ -85,6 +83,8 @@ def encode_value(value: Any, *, field: str, max_bytes: int, allow_nul: bool = Fa
         except _Refused as error:
             raise InvalidJob(field + "".join(reversed(error.path)), error.reason) from None
     data = to_json(value)
+    if MARKER in data:
+        data = without_markers(data)
     if len(data) > max_bytes:
         problem = f"is {len(data)} bytes encoded, the limit is {max_bytes}: store it elsewhere and pass a reference"
         raise InvalidJob(field, problem)
@@ -184,7 +184,7 @@ def json_text(data: bytes, encoding: str = "utf-8-sig") -> str:
 def parse_json(text: str, field: str) -> Any:
     """Parse external JSON *text*. Syntax errors show the line; `encode_value` reports values that cannot be stored."""
     try:
-        return json.loads(text.removeprefix("\ufeff"), parse_int=_parse_int)
+        return json.loads(text.removeprefix("\ufeff"), parse_int=_parse_int, parse_float=read_float)
     except RecursionError:
         raise InvalidJob(field, TOO_DEEP) from None
     except json.JSONDecodeError as error:
@@ -295,7 +295,7 @@ def _plain(value: Any, depth: int, nul: bool) -> Any:
         if not math.isfinite(value):
             raise _Refused("is not a finite number, which JSON does not know")
         # jsonb stores 1e23 as exactly 10^23, and returns an integer that differs from the float.
-        return int(value) if abs(value) >= _FLOAT_IS_INTEGER and not nul else value
+        return int(value) if abs(value) >= FLOAT_IS_INTEGER and not nul else value
     if isinstance(value, Mapping):
         _check_depth(depth)
         return {_plain_key(key, nul): _plain_member(f".{key}", item, depth, nul) for key, item in value.items()}
@@ -331,6 +331,8 @@ def _plain_other(value: Any, depth: int, nul: bool) -> Any:
     """Convert enums, subclasses of the JSON types, and types with a standard string form, such as dates."""
     if isinstance(value, Enum):
         return _plain(value.value, depth, nul)
+    if isinstance(value, LongNumber):
+        return value.as_marker()
     for base in (str, int, float):
         if isinstance(value, base):
             # The base's own conversion: a subclass may print itself in any way.

@@ -309,8 +309,8 @@ def _return_annotation(fn: Callable[..., object]) -> Any:
         hints = resolve_annotations({"return": raw_annotation}, inner)
     except NameError as error:
         raise Unstorable(
-            f"its return type names {error.name!r}, which is not there at run time: import it at module "
-            "level, outside `if TYPE_CHECKING`"
+            f"its return type names {error.name!r}, which is not there at run time: define or import it at module "
+            "level, above the function and outside `if TYPE_CHECKING`"
         ) from error
     except Exception as error:  # an annotation is the user's code
         raise Unstorable(f"its return type cannot be read: {error}") from error

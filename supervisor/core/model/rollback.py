@@ -18,11 +18,12 @@ from typing import Any, Final, cast
 
 from pydantic_core import PydanticUndefined
 
+from supervisor.core.model import long_numbers
 from supervisor.core.model.annotations import inspect_signature
 from supervisor.core.model.child_job import ChildJob, ChildRecord
 from supervisor.core.model.child_sagas import Calls, ChildSaga, ChildSagas
 from supervisor.core.model.compensation import Compensation
-from supervisor.core.model.ended import Ended, EndedJob, EndedStep, RecordedWork
+from supervisor.core.model.ended import Ended, EndedJob, EndedStep, RecordedWork, decrypt_value
 from supervisor.core.model.handler import Handler, handler, registry
 from supervisor.core.model.job import Job
 from supervisor.core.model.keys import json_form
@@ -102,7 +103,8 @@ class _Rollback:
         self._wait_s = workflow._compensate_after_s
         self._compensations = workflow.compensations
         self._job = job
-        self._ended = ended
+        # A compensation gets the same Decimal as the workflow, although pydantic has rounded the numbers of *ended*.
+        self._ended = ended.model_copy(update={"payload": decrypt_value(data.get("payload", {}), long_numbers.loads)})
         self._hook_values = hook_values
         self._sagas = sagas
         self._saga = saga

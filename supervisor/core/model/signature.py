@@ -32,6 +32,7 @@ from supervisor.core.model.job import Job
 from supervisor.core.model.job_views import AsyncJob, SyncJob
 from supervisor.core.model.json_round_trip import find_difference
 from supervisor.core.model.keys import Arguments, arguments_of
+from supervisor.core.model.long_numbers import keeping_decimals
 from supervisor.core.model.payload import TOO_DEEP, JsonText, encode, encode_flat, is_too_deep
 from supervisor.core.model.payload_bulk import as_columnar_payloads
 from supervisor.core.runtime import encryption
@@ -281,7 +282,7 @@ def read_signature(kind: str, fn: Callable[..., object]) -> Signature:
     return Signature(
         kind=kind,
         model=model,
-        read_json=model.__pydantic_validator__.validate_json,
+        read_json=keeping_decimals(model),
         fields=fields,
         positional=tuple(positional),
         job_parameter=job_parameter,
@@ -312,8 +313,10 @@ def annotations_of(kind: str, fn: Callable[..., object], provided: Container[str
         }
         return resolve_annotations(raw_annotations, inner)
     except NameError as error:
-        reason = f"its annotations name {error.name!r}, which is not there at run time: import it at module level"
-        raise InvalidHandler(kind, f"{reason}, outside `if TYPE_CHECKING`") from error
+        reason = f"its annotations name {error.name!r}, which is not there at run time: define or import it"
+        raise InvalidHandler(
+            kind, f"{reason} at module level, above the handler and outside `if TYPE_CHECKING`"
+        ) from error
     except (TypeError, SyntaxError) as error:
         raise InvalidHandler(kind, f"its annotations cannot be read: {error}") from error
 

@@ -15,6 +15,8 @@ import sys
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from supervisor.core.model import long_numbers
+
 if TYPE_CHECKING:
     from supervisor.core.db.connections.demand import DjangoDatabase
 
@@ -57,7 +59,7 @@ def check_arguments(
     """Do what `check_with_handler` does, with the handlers of *modules*. None if they cannot be imported."""
     from supervisor.errors import InvalidJob
 
-    reply = _import_in_subprocess(modules, IMPORT_TIMEOUT_S, json.dumps([kind, kept, new]))
+    reply = _import_in_subprocess(modules, IMPORT_TIMEOUT_S, long_numbers.dumps([kind, kept, new]))
     if "misfit" in reply:
         raise InvalidJob("arguments", reply["misfit"])
     return reply.get("written")
@@ -110,7 +112,7 @@ def _subprocess_main(modules: Sequence[str]) -> None:
         document: dict[str, object] = {"kinds": {kind: handler.queue for kind, handler in registry().items()}}
         document["django"] = _django_databases() if "django.db" in sys.modules else []
         if job_json:
-            document["written"] = check_with_handler(*json.loads(job_json))
+            document["written"] = check_with_handler(*long_numbers.loads(job_json))
     except InvalidJob as error:
         document = {"misfit": error.reason}
     except HandlersFailed as error:

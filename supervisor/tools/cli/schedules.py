@@ -5,7 +5,6 @@ Always true: a bad cron expression, time zone or policy is refused before any st
 
 from __future__ import annotations
 
-import json
 import shlex
 import warnings
 from collections.abc import Callable, Sequence
@@ -16,6 +15,7 @@ import typer
 
 from supervisor.core.db.queries.operator import StatementRefused, translate_database_errors
 from supervisor.core.features.cron.pitfalls import warn_of_schedule
+from supervisor.core.model import long_numbers
 from supervisor.core.model.connections import SyncConn
 from supervisor.core.model.cron import read_timing
 from supervisor.core.model.payload import check_json, check_name
@@ -132,7 +132,7 @@ def add(
             as_call(arguments) if needs_conversion(conn, schema, check_name("kind", kind), [arguments]) else arguments
         )
         is_new = add_schedule(
-            conn, name, kind, json.loads(text), cron=cron, every=every_s, tz=tz, missed=policy, queue=queue,
+            conn, name, kind, long_numbers.loads(text), cron=cron, every=every_s, tz=tz, missed=policy, queue=queue,
             jitter=jitter_s, schema=schema,
         )  # fmt: skip
         warn_of_unknown_arguments(conn, schema, kind, [text])

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from supervisor.core.db.statements import DEFAULT_SCHEMA
 from supervisor.core.features.follow_ups.queries import step_undone
+from supervisor.core.model import long_numbers
 from supervisor.core.model.child_job import ChildRecord
 from supervisor.core.model.ended import EndedStep, RecordedWork
 from supervisor.core.model.steps import (
@@ -96,7 +97,7 @@ def outcome_of_child(steps: WorkerSteps, job_id: int) -> Any:
 
 def ended_data(steps: WorkerSteps) -> dict[str, Any]:
     """Read the argument from the payload. Users pass `Ended` to steps, so a new field there would change digests."""
-    data: dict[str, Any] = json.loads(unseal(steps.run.job.payload))["ended"]
+    data: dict[str, Any] = long_numbers.loads(unseal(steps.run.job.payload))["ended"]
     return data
 
 

@@ -1,0 +1,55 @@
+"""A JSON number reaches a Decimal with all of its digits, and any other type as the nearest float."""
+
+import json
+from dataclasses import dataclass
+from decimal import Decimal
+from typing import Any
+
+import pytest
+from pydantic import BaseModel, Field
+
+from supervisor import NewJob
+from supervisor.core.model.signature import read_signature
+
+LONG = "1.000000000000000001"
+
+
+@pytest.mark.parametrize("number", [LONG, "-12345678901234567890.12", "9007199254740993.0", "1e23", "0.1", "19.90"])
+def test_json_text_is_stored_with_the_numbers_that_it_has(number):
+    stored = NewJob("pay", f'{{"amount": [{number}], "note": "{number}"}}').payload_json
+    assert json.loads(stored, parse_float=Decimal) == {"amount": [Decimal(number)], "note": number}
+
+
+@pytest.mark.parametrize("number", ["9007199254740993.0", "1e23"])
+def test_a_whole_number_reaches_an_int_unchanged(number):
+    def count(n: int) -> None: ...
+
+    stored = NewJob("count", f'{{"n": {number}}}').payload_json
+    assert read_signature("count", count).bind(stored, None) == {"n": Decimal(number)}
+
+
+class Line(BaseModel):
+    unit_price: Decimal = Field(alias="unitPrice")
+    weight: float = Field(strict=True)
+
+
+@dataclass
+class Fee:
+    amount: Decimal | None
+
+
+def pay(total: Decimal, lines: list[Line], fees: dict[int, Fee], rates: set[Decimal], extra: Any) -> None: ...
+
+
+def test_only_the_decimals_among_the_arguments_get_all_digits():
+    payload = """{"total": N, "lines": [{"unitPrice": N, "weight": N}], "fees": {"7": {"amount": N}}, "rates": [N, 1],
+                  "extra": [N, "N"]}"""
+    exact = Decimal(LONG)
+
+    assert read_signature("pay", pay).bind(payload.replace("N", LONG), None) == {
+        "total": exact,
+        "lines": [Line(unitPrice=exact, weight=1.0)],
+        "fees": {7: Fee(exact)},
+        "rates": {exact, 1},
+        "extra": [1.0, LONG],
+    }
