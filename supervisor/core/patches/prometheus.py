@@ -55,7 +55,7 @@ def set_writer(writer: str, directory: str) -> None:
         _writer = _Writer(writer)
     if patch.apply():
 
-        class Value(values.MultiProcessValue(lambda: _writer)):  # type: ignore[misc,no-untyped-call]
+        class Value(values.MultiProcessValue(lambda: _writer)):  # type: ignore[misc]
             def __init__(self, *args: Any, **options: Any) -> None:
                 os.environ.setdefault(_DIRECTORY_VARIABLE, _directory)  # a handler may have cleared the environment
                 super().__init__(*args, **options)
