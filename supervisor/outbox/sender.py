@@ -38,6 +38,7 @@ from supervisor.outbox.closed_topics import ClosedTopics
 from supervisor.outbox.driver import Publisher
 from supervisor.outbox.event import BrokerDown, Event, EventRefused, TopicDown
 from supervisor.outbox.event_buffer import EventBuffer
+from supervisor.outbox.tasks import cancel_until_done
 
 _FIRST_WINDOW: Final = 8
 _CONNECT_S: Final = 10.0
@@ -262,8 +263,5 @@ class Sender:
 
     async def close(self) -> None:
         """Cancel the events in flight, and close the connection."""
-        in_flight = [task for task, _ in self._in_flight.values()]
-        for task in in_flight:
-            task.cancel()
-        await asyncio.gather(*in_flight, return_exceptions=True)
+        await cancel_until_done([task for task, _ in self._in_flight.values()])
         await self._publisher.close()

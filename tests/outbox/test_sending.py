@@ -1,6 +1,7 @@
 """The relay's sender and its lease, in virtual time: what counts as confirmed, what as refused, and what waits."""
 
 import asyncio
+import contextlib
 import time
 
 import pytest
@@ -119,6 +120,24 @@ async def test_an_event_without_an_answer_is_refused_if_a_later_one_was_confirme
         await broker.answer(3)
         await asyncio.sleep(1.1 * TIMEOUT_S)
     assert (broker.refused, broker.sender.connected) == ([1], True)
+
+
+@in_virtual_time
+async def test_closing_ends_although_the_client_drops_a_cancellation():
+    broker = Broker(event(1))
+    publish = broker.publish
+
+    async def stubborn(one):
+        with contextlib.suppress(asyncio.CancelledError):
+            await publish(one)
+        await publish(one)
+
+    broker.publish = stubborn
+    async with broker.sending():
+        await asyncio.sleep(1)
+    closing = asyncio.create_task(broker.sender.close())
+    assert (await asyncio.wait([closing], timeout=60))[0] == {closing}
+    assert (broker.sent, broker.confirmed) == ([1, 1], [])
 
 
 class Lead:

@@ -136,8 +136,7 @@ class NatsSubscriber:
     async def _unsubscribe(self, source: TopicInStream) -> None:
         pull, fetching = self._pulls.pop(source, None), self._fetching.pop(source, None)
         if fetching is not None:
-            fetching.cancel()
-            await asyncio.gather(fetching, return_exceptions=True)
+            await cancel_until_done([fetching])
         if pull is not None:
             with contextlib.suppress(*ERRORS):  # if the connection is gone, so is the subscription
                 await pull.unsubscribe()
@@ -198,8 +197,7 @@ class NatsSubscriber:
         self._pulls.clear()
         if fetching:
             await asyncio.wait(fetching, timeout=_CLOSE_GRACE_S)
-            for task in fetching:
-                task.cancel()
+            await cancel_until_done(fetching)
             for messages in await asyncio.gather(*fetching, return_exceptions=True):
                 if isinstance(messages, list):
                     await self._give_back(messages)
