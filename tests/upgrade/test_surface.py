@@ -32,7 +32,7 @@ def documented(items):
 
 def unannounced(gone, changelog):
     """The items of *gone* that the newest section does not name. A name also covers what has gone with it."""
-    newest = changelog.split("\n## ")[1]
+    newest = changelog.replace("\n## Unreleased\n\n## ", "\n## ").split("\n## ")[1]  # a release adds an empty section
     quoted = {word for code in re.findall(r"`+([^`]+)`+", newest) for word in re.findall(r"[\w-]+", code)}
     named = [item for item in gone if re.findall(r"[\w-]+", item)[-1] in quoted]
     parts_of_named = tuple(item + mark for item in named for mark in ".(= ")
