@@ -15,6 +15,7 @@ from supervisor.core.adapters.psycopg import PsycopgAdapter
 from supervisor.core.control.correction import Corrected, Correction
 from supervisor.core.db.connections.dashboard_pool import Conn
 from supervisor.core.db.queries import operator as operator_sql
+from supervisor.core.model import long_numbers
 from supervisor.core.model.payload import parse_json
 from supervisor.core.runtime.encryption import key_id_of
 from supervisor.dashboard.error_pages import RequestRefused
@@ -114,4 +115,4 @@ def _edits(conn: Conn, schema: str, job_id: int, fields: Mapping[str, str]) -> t
 
 def _differ(old_value: object, new_value: object) -> bool:
     """Compare as JSON, where true is not 1."""
-    return json.dumps(old_value, sort_keys=True) != json.dumps(new_value, sort_keys=True)
+    return json.dumps(old_value, sort_keys=True) != long_numbers.dumps(new_value, sort_keys=True)

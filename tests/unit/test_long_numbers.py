@@ -3,10 +3,10 @@
 import json
 from dataclasses import dataclass
 from decimal import Decimal
-from typing import Any
+from typing import Annotated, Any
 
 import pytest
-from pydantic import BaseModel, Field
+from pydantic import BaseModel, BeforeValidator, Field
 
 from supervisor import NewJob
 from supervisor.core.model.signature import read_signature
@@ -29,7 +29,7 @@ def test_a_whole_number_reaches_an_int_unchanged(number):
 
 
 class Line(BaseModel):
-    unit_price: Decimal = Field(alias="unitPrice")
+    unit_price: Decimal = Field(validation_alias="unitPrice")
     weight: float = Field(strict=True)
 
 
@@ -38,7 +38,7 @@ class Fee:
     amount: Decimal | None
 
 
-def pay(total: Decimal, lines: list[Line], fees: dict[int, Fee], rates: set[Decimal], extra: Any) -> None: ...
+def pay(total: Decimal, lines: list[Line], fees: dict[int, Fee], rates: tuple[Decimal, int], extra: Any) -> None: ...
 
 
 def test_only_the_decimals_among_the_arguments_get_all_digits():
@@ -50,6 +50,25 @@ def test_only_the_decimals_among_the_arguments_get_all_digits():
         "total": exact,
         "lines": [Line(unitPrice=exact, weight=1.0)],
         "fees": {7: Fee(exact)},
-        "rates": {exact, 1},
+        "rates": (exact, 1),
         "extra": [1.0, LONG],
     }
+
+
+def from_german(value):
+    return value.replace(".", "").replace(",", ".") if isinstance(value, str) else value
+
+
+@pytest.mark.parametrize(
+    "annotation",
+    [
+        Annotated[Decimal, BeforeValidator(from_german)],
+        Annotated[Decimal, BeforeValidator(lambda value: round(value, 2))],
+        Annotated[Decimal, Field(decimal_places=2)],
+        str | Decimal,
+    ],
+)
+def test_a_type_that_treats_the_digits_differently_gets_the_rounded_number(annotation):
+    def charge(amount: annotation) -> None: ...
+
+    assert read_signature("charge", charge).bind('{"amount": 19.989999999999998}', None) == {"amount": Decimal("19.99")}

@@ -167,6 +167,11 @@ def test_a_reworded_error_can_be_pickled_and_raised_anew():
     assert str(type(replayed)("new")) == "new"
 
 
+def test_a_reworded_validation_error_can_be_pickled():
+    copy = pickle.loads(pickle.dumps(replayed_with("as it was then", invalid_order())))
+    assert (type(copy), copy.errors()) == (pydantic.ValidationError, invalid_order().errors())
+
+
 def test_a_reworded_validation_error_still_knows_that_it_came_from_json():
     with pytest.raises(pydantic.ValidationError) as caught:
         pydantic.TypeAdapter(tuple[int, list[int]]).validate_json('["one", 2]')

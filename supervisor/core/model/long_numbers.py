@@ -11,10 +11,13 @@ import json
 import math
 import os
 import re
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from decimal import Decimal
-from itertools import chain, repeat
+from functools import reduce
+from operator import getitem
 from typing import Any, Final
+
+type _Path = tuple[str | int, ...]
 
 #: Every float of at least this magnitude is an integer.
 FLOAT_IS_INTEGER: Final = 2.0**53
@@ -62,9 +65,9 @@ def loads(text: str | bytes) -> Any:
     return json.loads(text, parse_float=read_float)
 
 
-def dumps(value: object) -> str:
+def dumps(value: object, *, sort_keys: bool = False) -> str:
     """Like `json.dumps`, with all digits of what `loads` has read."""
-    return without_markers(json.dumps(_with_markers(value)).encode()).decode()
+    return without_markers(json.dumps(_with_markers(value), sort_keys=sort_keys).encode()).decode()
 
 
 def _with_markers(value: object) -> object:
@@ -76,7 +79,11 @@ def _with_markers(value: object) -> object:
 
 
 def keeping_decimals(model: Any) -> Callable[..., Any]:
-    """Return the JSON validator of a pydantic *model*. By itself, it reads a number for a Decimal through a float."""
+    """Return the JSON validator of a pydantic *model*. By itself, it reads a number for a Decimal through a float.
+
+    If that has rounded a number, the text is validated again with a string in its place. The user's validators and
+    constraints may treat that string differently, so the second result counts only if it has exactly those numbers.
+    """
     validate_json: Callable[..., Any] = model.__pydantic_validator__.validate_json
     if not _has_decimal(model.__pydantic_core_schema__):
         return validate_json
@@ -86,10 +93,21 @@ def keeping_decimals(model: Any) -> Callable[..., Any]:
         if not _MAY_BE_ROUNDED.search(text if isinstance(text, str) else text.decode()):
             return validated
         document = loads(text)
-        if _with_markers(document) == document:
+        rounded = {
+            path: number.digits
+            for path, number in _long_numbers(document, ())
+            if _decimal_at(validated, path) == Decimal(float.__repr__(number))
+        }
+        if not rounded:
             return validated
-        exact = _quote_decimals(document, validated.model_dump(by_alias=True, warnings=False))
-        return validate_json(json.dumps(exact), **options)
+        for (*parents, last), digits in rounded.items():
+            reduce(getitem, parents, document)[last] = digits
+        try:
+            exact = validate_json(json.dumps(document), **options)
+        except Exception:  # a validator takes only numbers, or a constraint only the rounded one
+            return validated
+        is_exact = all(_decimal_at(exact, path) == Decimal(digits) for path, digits in rounded.items())
+        return exact if is_exact else validated
 
     return read
 
@@ -100,13 +118,27 @@ def _has_decimal(schema: object) -> bool:
     return isinstance(schema, list | tuple) and any(map(_has_decimal, schema))
 
 
-def _quote_decimals(document: object, validated: object) -> object:
-    """Return *document* with a string for each LongNumber that has become a Decimal in *validated*."""
-    if isinstance(document, LongNumber) and isinstance(validated, Decimal):
-        return document.digits
-    if isinstance(document, dict) and isinstance(validated, dict):
-        members = {str(name): member for name, member in validated.items()}
-        return {name: _quote_decimals(member, members.get(name)) for name, member in document.items()}
-    if isinstance(document, list) and isinstance(validated, Collection):
-        return list(map(_quote_decimals, document, chain(validated, repeat(None)), strict=False))
-    return document
+def _long_numbers(document: object, path: _Path) -> Iterator[tuple[_Path, LongNumber]]:
+    if isinstance(document, LongNumber):
+        yield path, document
+    elif isinstance(document, dict | list):
+        for key, member in document.items() if isinstance(document, dict) else enumerate(document):
+            yield from _long_numbers(member, (*path, key))
+
+
+def _decimal_at(value: Any, path: _Path) -> Decimal | None:
+    """The Decimal that the member of the JSON text at *path* has become in the validated *value*, if any."""
+    for key in path:
+        value = _member(value, key)
+        while getattr(value, "__pydantic_root_model__", False):
+            value = value.root
+    return value if isinstance(value, Decimal) and value.is_finite() else None
+
+
+def _member(value: Any, key: str | int) -> Any:
+    if isinstance(key, int):
+        return value[key] if isinstance(value, Sequence) and key < len(value) else None
+    if isinstance(value, Mapping):
+        return value[key] if key in value else next((value[name] for name in value if str(name) == key), None)
+    fields = getattr(type(value), "__pydantic_fields__", {})
+    return getattr(value, next((name for name in fields if fields[name].validation_alias == key), key), None)

@@ -407,16 +407,17 @@ def _may_be_reworded(error: BaseException, stored: dict[str, Any]) -> bool:
         return True
     if type(cls) is not type or not _has_no_subclass_hook(cls):
         return False
-    if (message := _stored_message(stored)) and _without_versions(_message(error) or "") == _without_versions(message):
+    recorded, actual = (_without_versions(text or "") for text in (_stored_message(stored), _message(error)))
+    if recorded and _are_same_message(actual, recorded, stored):
         return True
     author = next(base for base in cls.__mro__ if "__str__" in vars(base)).__module__.partition(".")[0]
     packages = {author, *re.findall(r'\["(?:enum|instance)", "(\w*)', json.dumps(stored))}
     return packages <= sys.stdlib_module_names | {"pydantic_core"}
 
 
-def _without_versions(message: str) -> bytes:
+def _without_versions(message: str) -> str:
     """Remove the version from pydantic's links, and escape the characters that an earlier Python may have escaped."""
-    return re.sub(r"errors\.pydantic\.dev/[^/]*", "", message).encode("ascii", "backslashreplace")
+    return re.sub(r"errors\.pydantic\.dev/[^/]*", "", message).encode("ascii", "backslashreplace").decode()
 
 
 def _with_recorded_message(cls: type[BaseException]) -> type[BaseException]:
@@ -426,7 +427,10 @@ def _with_recorded_message(cls: type[BaseException]) -> type[BaseException]:
         return vars(error)[MADE_UP] if MADE_UP in vars(error) else cls.__str__(error)
 
     def reduce(error: BaseException) -> tuple[Any, ...]:
+        constructor: Any
         constructor, *rest = tuple(cls.__reduce__(error))
+        if getattr(constructor, "__self__", None) is type(error):  # a class method, as in pydantic's errors
+            constructor = getattr(cls, constructor.__name__)
         return (cls if constructor is type(error) else constructor, *rest)
 
     names = {"__module__": cls.__module__, "__qualname__": cls.__qualname__, "__str__": text, "__reduce__": reduce}
@@ -445,6 +449,10 @@ def _has_recorded_message(error: BaseException, stored: dict[str, Any]) -> bool:
         return False
     if message is None:
         return bool(_digest(actual) == stored["digest"])
+    return _are_same_message(actual, message, stored)
+
+
+def _are_same_message(actual: str, message: str, stored: dict[str, Any]) -> bool:
     if actual == message:
         return True
     # Each process prints a set in an order of its own.
