@@ -17,7 +17,7 @@ from tests.celery.compare.sides import OnRedis, OnSupervisor
 from tests.celery.sentry_server import sentry_server
 from tests.support import once, packages, tools
 
-OLD = ("celery==5.3.6", "kombu==5.3.7", "billiard==4.2.0", "redis==5.0.8", "sentry-sdk==2.19.2")
+OLD = ("celery==5.3.6", "kombu==5.3.7", "billiard==4.2.4", "redis==5.0.8", "sentry-sdk==2.19.2")
 ENVIRONMENTS = ("newest", "celery5.3")
 QUICK = {
     "recycling_by_count": "sentry",
