@@ -32,4 +32,9 @@ LISTED: Final[tuple[Listed, ...]] = (
         "calls",
         "Inferred replay evaluated a lazy default.",
     ),
+    Listed(
+        r"^(async )?compensation( of a child)?: partial\(",
+        "refused",
+        "On Python 3.15, the last release refuses a partial with AttributeError instead of InvalidHandler.",
+    ),
 )
