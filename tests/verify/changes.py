@@ -17,7 +17,8 @@ from typing import Final
 from tests.verify.parts import Command, Part
 from tests.verify.record import WHOLE_PART, Record, Result
 
-_PAGE: Final = re.compile(r"[A-Z]+\.md|tests/README\.md|docs/(?!reference/roles\.md).+\.md")  # logins.py reads roles.md
+# The charts belong to the page of the benchmarks. logins.py reads roles.md.
+_PAGE: Final = re.compile(r"[A-Z]+\.md|tests/README\.md|docs/(?!reference/roles\.md).+\.(md|svg)")
 _TEST: Final = re.compile(r"tests/(?!support/)(.+/)?test_\w+\.py")
 _BENCHMARK: Final = re.compile(r"bench/(?!tools/|__init__).+")
 

@@ -168,7 +168,10 @@ def test_what_has_failed_stays_due_after_a_small_change(project):
 @pytest.mark.parametrize(
     ("file", "is_small"),
     [
-        *((file, True) for file in ("README.md", "docs/page_new.md", "tests/db/test_new.py", "bench/drain.py")),
+        *(
+            (file, True)
+            for file in ("README.md", "docs/page_new.md", "docs/a.svg", "tests/db/test_new.py", "bench/drain.py")
+        ),
         *((file, False) for file in ("supervisor/a.py", "supervisor/README.md", "constraints.txt", "Makefile")),
         *((file, False) for file in ("tests/db/conftest.py", "tests/db/shared.py", "tests/support/test_a.py")),
         *((file, False) for file in ("bench/tools/ports.py", "docs/examples/a.py", "docs/reference/roles.md")),
