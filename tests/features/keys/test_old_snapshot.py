@@ -117,6 +117,16 @@ def test_a_gate_check_costs_the_same_after_many_jobs_of_its_key(db, backup, opti
     assert last <= 4 * first + 60, (first, last)
 
 
+def test_busy_keys_get_no_marks_without_an_old_snapshot(db):
+    """Reading marks costs more than the few dead rows of such keys. It halved their throughput."""
+    conn = db.connect()
+    jobs = [NewJob("k", concurrency_key=f"k{n % 20}", concurrency_limit=5, fair_key=f"f{n % 7}") for n in range(2000)]
+    waiting = {job.id for job in enqueue_many(conn, jobs)}
+    while waiting:
+        waiting -= set(finish(db, conn)[0])
+    assert db.value("select count(*) from supervisor.key_mark") == 0
+
+
 @pytest.mark.parametrize("key", [ORDERED, ALONE, ALONE | {"fair_key": "a"}], ids=["order", "concurrency", "fair"])
 @pytest.mark.parametrize("level", ["read committed", "repeatable read"])
 def test_a_job_that_commits_below_the_mark_is_next(db, backup, key, level):

@@ -16,13 +16,21 @@ $fn$;
 -- mark_keys: give keys a new mark, if their gate check has read more pages than its jobs explain. Internal.
 --
 -- Params   p_pages: key_pages() before the check. p_jobs: how many live jobs it has read.
+-- Switch   A check with marks takes about as long as reading c_switch times those pages, and a busy key reads several
+--          times as many even without an old snapshot. So only a check that has read more turns the switch on.
 -- Locks    tries marks_key. Once the switch exists, only another mark or an earlier writer can have that lock.
 create or replace function {schema}.mark_keys(p_gate integer, p_keys text[], p_pages bigint, p_jobs bigint) returns void
 language plpgsql as $fn$
 declare
-    v_locked boolean;
+    c_switch    constant integer := 12;
+    c_read      constant bigint := {schema}.key_pages() - p_pages;
+    c_explained constant bigint := 20 * cardinality(p_keys) + 10 * p_jobs;
+    v_locked    boolean;
 begin
-    if {schema}.key_pages() - p_pages <= 20 * cardinality(p_keys) + 10 * p_jobs then
+    if c_read <= c_explained then
+        return;
+    end if;
+    if c_read <= c_switch * c_explained and not exists (select from {schema}.key_mark m where m.gate = 0) then
         return;
     end if;
     v_locked := pg_try_advisory_xact_lock({schema}.marks_key());
