@@ -1,10 +1,13 @@
 -- Making and deleting the marks of keys. bounds.sql explains the terms and the rules.
 
 -- key_pages: a count of the pages of the keys' tables that this session has read. Internal.
+--
+-- It leaves out those that updates explain, because dealing turns updates many waiting jobs at once.
 create or replace function {schema}.key_pages() returns bigint
 language sql volatile as $fn$
     select pg_stat_get_xact_blocks_fetched('{schema}.gated'::regclass) + pg_stat_get_xact_blocks_fetched('{schema}.key_bound'::regclass)
          + pg_stat_get_xact_blocks_fetched('{schema}.rate'::regclass) + pg_stat_get_xact_blocks_fetched('{schema}.rate_owed'::regclass)
+         - 10 * pg_stat_get_xact_tuples_updated('{schema}.gated'::regclass)
 $fn$;
 
 -- pruning_cursor: the latest cursor, if prune_marks has begun and not finished. Internal; inlined.
@@ -16,13 +19,12 @@ $fn$;
 -- mark_keys: give keys a new mark, if their gate check has read more pages than its jobs explain. Internal.
 --
 -- Params   p_pages: key_pages() before the check. p_jobs: how many live jobs it has read.
--- Switch   A check with marks takes about as long as reading c_switch times those pages, and a busy key reads several
---          times as many even without an old snapshot. So only a check that has read more turns the switch on.
+-- Switch   Marks slow down every check. Busy keys can exceed those pages a little without any old snapshot, so turning
+--          the switch on has a higher limit than renewing a mark.
 -- Locks    tries marks_key. Once the switch exists, only another mark or an earlier writer can have that lock.
 create or replace function {schema}.mark_keys(p_gate integer, p_keys text[], p_pages bigint, p_jobs bigint) returns void
 language plpgsql as $fn$
 declare
-    c_switch    constant integer := 12;
     c_read      constant bigint := {schema}.key_pages() - p_pages;
     c_explained constant bigint := 20 * cardinality(p_keys) + 10 * p_jobs;
     v_locked    boolean;
@@ -30,7 +32,7 @@ begin
     if c_read <= c_explained then
         return;
     end if;
-    if c_read <= c_switch * c_explained and not exists (select from {schema}.key_mark m where m.gate = 0) then
+    if c_read <= 3 * c_explained and not exists (select from {schema}.key_mark m where m.gate = 0) then
         return;
     end if;
     v_locked := pg_try_advisory_xact_lock({schema}.marks_key());
