@@ -114,5 +114,6 @@ def _edits(conn: Conn, schema: str, job_id: int, fields: Mapping[str, str]) -> t
 
 
 def _differ(old_value: object, new_value: object) -> bool:
-    """Compare as JSON, where true is not 1."""
-    return json.dumps(old_value, sort_keys=True) != long_numbers.dumps(new_value, sort_keys=True)
+    """Compare as JSON, where true is not 1. The old value counts as the form has shown it."""
+    shown = long_numbers.loads(json.dumps(old_value))
+    return long_numbers.dumps(shown, sort_keys=True) != long_numbers.dumps(new_value, sort_keys=True)

@@ -9,7 +9,9 @@ import pytest
 from pydantic import BaseModel, BeforeValidator, Field
 
 from supervisor import NewJob
+from supervisor.core.model import long_numbers
 from supervisor.core.model.signature import read_signature
+from supervisor.dashboard.correction import _differ
 
 LONG = "1.000000000000000001"
 
@@ -26,6 +28,18 @@ def test_a_whole_number_reaches_an_int_unchanged(number):
 
     stored = NewJob("count", f'{{"n": {number}}}').payload_json
     assert read_signature("count", count).bind(stored, None) == {"n": Decimal(number)}
+
+
+def test_a_value_that_is_too_deep_to_store_can_be_passed_on_to_its_check():
+    text = "[" * 2000 + "]" * 2000
+    assert long_numbers.dumps(long_numbers.loads(text)) == text
+
+
+@pytest.mark.parametrize(
+    ("shown", "typed", "is_edited"), [(1.0, LONG, True), (1.2345678901234567e19, "1.2345678901234567e+19", False)]
+)
+def test_the_dashboard_saves_a_number_only_if_its_digits_were_edited(shown, typed, is_edited):
+    assert _differ(shown, long_numbers.loads(typed)) == is_edited
 
 
 class Line(BaseModel):

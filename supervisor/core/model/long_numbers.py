@@ -12,6 +12,7 @@ import math
 import os
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from decimal import Decimal
 from functools import reduce
 from operator import getitem
@@ -67,7 +68,9 @@ def loads(text: str | bytes) -> Any:
 
 def dumps(value: object, *, sort_keys: bool = False) -> str:
     """Like `json.dumps`, with all digits of what `loads` has read."""
-    return without_markers(json.dumps(_with_markers(value), sort_keys=sort_keys).encode()).decode()
+    with suppress(RecursionError):  # such a value cannot be stored, and gets the message of that limit later
+        value = _with_markers(value)
+    return without_markers(json.dumps(value, sort_keys=sort_keys).encode()).decode()
 
 
 def _with_markers(value: object) -> object:
