@@ -37,7 +37,7 @@ class Opened:
             check=ConnectionPool.check_connection,
         )
         with contextlib.suppress(PoolTimeout):  # the database is away: the pool goes on trying
-            self.pool.wait(3.0)
+            self.pool.putconn(self.pool.getconn(3.0))  # `wait` would close the pool at its timeout
 
     def _answer(self) -> None:
         while True:

@@ -5,6 +5,7 @@ A step may be called again only after a run whose session was closed: its worker
 Elsewhere: the programs and their judge (tests/workflows/programs).
 """
 
+import math
 import threading
 from collections import defaultdict
 from itertools import count
@@ -72,7 +73,11 @@ class Programs(threading.Thread):
         """Let the programs end. Returns their figures, and the findings."""
         self.join(20)
         with self._db.connect() as conn:
-            self._batch.finish(conn, revive)
+            least = math.inf
+            while (left := self._db.value("select count(*) from supervisor.job")) < least:
+                least = left  # a program may wait behind other jobs for as long as their backlog shrinks
+                if self._batch.finish(conn, revive):
+                    break
         cut_off = defaultdict(set)
         for job, token in self._db.rows(_CUT_OFF):
             cut_off[job].add(token)

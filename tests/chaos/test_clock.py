@@ -23,3 +23,23 @@ def test_a_process_with_a_wrong_clock_can_sleep(tmp_path, shift):
     printed = subprocess.check_output([sys.executable, "-c", program], env=os.environ | environment(clock), timeout=60)
 
     assert before <= float(printed) - shift <= time.time()
+
+
+@pytest.mark.parametrize("error", ["-3600s", "+3600s", "+0 x0.8", "+0 x1.2"])
+def test_a_process_with_a_wrong_clock_waits_for_a_lock_instead_of_spinning(tmp_path, error):
+    if not FAKETIME.exists():
+        missing("libfaketime is missing: apt install faketime")
+    clock = tmp_path / "clock"
+    clock.write_text(error)
+    program = """
+import threading, time
+until, waits = time.monotonic() + 0.5, 0
+while time.monotonic() < until:
+    threading.Event().wait(0.05)
+    waits += 1
+print(waits)
+"""
+
+    printed = subprocess.check_output([sys.executable, "-c", program], env=os.environ | environment(clock), timeout=60)
+
+    assert 1 <= int(printed) <= 11

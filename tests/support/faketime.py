@@ -14,9 +14,13 @@ from tests.support.tools import require
 _NAME: Final = "faketime/libfaketime.so.1"
 FAKETIME: Final = next(Path("/usr/lib").glob(f"*/{_NAME}"), Path("/usr/lib") / _NAME)
 
-# libfaketime 0.9.10 shifts the deadline of a sleep on the monotonic clock too, so that `time.sleep` fails with EINVAL.
-_TRUE_SLEEP: Final = """
+# libfaketime 0.9.10 converts deadlines wrongly. `time.sleep` would fail with EINVAL, and a wait for a lock with a
+# timeout would end at once, so that each thread that waits in a loop would use a whole core.
+_TRUE_WAITS: Final = """
+#include <dlfcn.h>
 #include <errno.h>
+#include <pthread.h>
+#include <semaphore.h>
 #include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
@@ -24,16 +28,44 @@ _TRUE_SLEEP: Final = """
 int clock_nanosleep(clockid_t clock, int flags, const struct timespec *time, struct timespec *left) {
     return syscall(SYS_clock_nanosleep, clock, flags, time, left) ? errno : 0;
 }
+
+static int (*true_clockwait)(sem_t *, clockid_t, const struct timespec *);
+static int (*true_cond_timedwait)(pthread_cond_t *, pthread_mutex_t *, const struct timespec *);
+
+__attribute__((constructor)) static void find_true_functions(void) {
+    void *libc = dlopen("libc.so.6", RTLD_LAZY);
+    true_clockwait = dlsym(libc, "sem_clockwait");
+    true_cond_timedwait = dlsym(libc, "pthread_cond_timedwait");
+}
+
+/* The interpreter lock and libuv give their conditions the monotonic clock. */
+int pthread_cond_timedwait(pthread_cond_t *condition, pthread_mutex_t *mutex, const struct timespec *deadline) {
+    return true_cond_timedwait(condition, mutex, deadline);
+}
+
+int sem_clockwait(sem_t *semaphore, clockid_t clock, const struct timespec *deadline) {
+    return true_clockwait(semaphore, clock, deadline);
+}
+
+int sem_timedwait(sem_t *semaphore, const struct timespec *deadline) {
+    struct timespec wrong, now;
+    clock_gettime(CLOCK_REALTIME, &wrong);
+    syscall(SYS_clock_gettime, CLOCK_MONOTONIC, &now);
+    long long ns = (deadline->tv_sec - wrong.tv_sec + now.tv_sec) * 1000000000LL
+                   + deadline->tv_nsec - wrong.tv_nsec + now.tv_nsec;
+    if (ns < 0) ns = 0;
+    return true_clockwait(semaphore, CLOCK_MONOTONIC, &(struct timespec){ns / 1000000000, ns % 1000000000});
+}
 """
 
 
 @cache
-def _true_sleep() -> tempfile.TemporaryDirectory[str]:
-    """A folder with `sleep.so`, which takes `clock_nanosleep` away from libfaketime. It is removed at exit."""
+def _true_waits() -> tempfile.TemporaryDirectory[str]:
+    """A folder with `waits.so`, which takes these functions away from libfaketime. It is removed at exit."""
     require("cc", "gcc")
     folder = tempfile.TemporaryDirectory(prefix="faketime-")
-    command = ["cc", "-shared", "-fPIC", "-o", f"{folder.name}/sleep.so", "-x", "c", "-"]
-    subprocess.run(command, input=_TRUE_SLEEP, text=True, check=True)
+    command = ["cc", "-shared", "-fPIC", "-o", f"{folder.name}/waits.so", "-x", "c", "-"]
+    subprocess.run(command, input=_TRUE_WAITS, text=True, check=True)
     return folder
 
 
@@ -43,7 +75,7 @@ def environment(clock: Path) -> dict[str, str]:
     A change of the file is seen within a second: the clock jumps.
     """
     return {
-        "LD_PRELOAD": f"{_true_sleep().name}/sleep.so {FAKETIME}",
+        "LD_PRELOAD": f"{_true_waits().name}/waits.so {FAKETIME}",
         "FAKETIME_TIMESTAMP_FILE": str(clock),
         "FAKETIME_CACHE_DURATION": "1",
         "FAKETIME_DONT_FAKE_MONOTONIC": "1",

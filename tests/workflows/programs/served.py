@@ -104,17 +104,18 @@ class Batch:
         return len(dead)
 
     def finish(self, conn, revive=lambda: None):
-        """Return when all jobs have ended, or none ends any more."""
+        """Wait until all jobs have ended, or none ends any more. Returns whether all have."""
         least, moved = None, time.monotonic()
         while time.monotonic() - moved < _STILL_S:
             revive()
             self.send_signals(conn)
             left = len(self.living(conn, compensations=True))
             if not self.retry(conn) and not left:
-                return
+                return True
             if least is None or left != least:
                 least, moved = left, time.monotonic()
             time.sleep(0.1)
+        return False
 
     def observed(self, killed):
         """What became of each program, by its number. *killed* gets a job's id and the events that begin its runs."""
