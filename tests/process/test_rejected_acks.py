@@ -50,3 +50,25 @@ def test_other_jobs_go_on_beside_a_rejected_ack(
     db.execute("drop trigger no_end on supervisor.job")
     db.wait_for("select status from supervisor.jobs where id = %s", ends, 40, params=[odd])
     assert db.value("select claims from supervisor.jobs where id = %s", [odd]) == attempts
+
+
+def test_a_claim_that_loses_a_deadlock_is_repeated_and_costs_no_attempt(
+    db: Database, service: Callable[..., Service]
+) -> None:
+    """The server can make a claim wait for a bulk enqueue in spite of SKIP LOCKED, and may then roll back either."""
+    db.execute("""
+        create sequence claims;
+        create function deadlock() returns trigger language plpgsql security definer as $$ begin
+            if nextval('public.claims') in (1, 4, 5) then raise deadlock_detected; end if;
+            return new;
+        end $$;
+        create trigger deadlock before update on supervisor.job for each row
+            when (old.lease is null and new.lease is not null) execute function deadlock();
+    """)
+    enqueue(db, "t.effect", {"note": "once"}, count=6, max_attempts=1)
+
+    service(processes=1, concurrency=1, prefetch=1)
+
+    db.wait_for("select count(*)::int from supervisor.jobs where status = 'done' and claims = 1", 6)
+    assert list(db.effects("once").values()) == [1] * 6
+    assert db.value("select last_value from claims") >= 9
