@@ -41,8 +41,8 @@ EACH = 20
 DEADLINE_S = 60.0
 # These modules import an optional library, or run a program when they are imported.
 LEFT_OUT = (
-    "supervisor.core.adapters.", "supervisor.celery", "supervisor.django", "supervisor.pydantic_ai",
-    "supervisor.sqlalchemy",
+    "supervisor.core.adapters.", "supervisor.celery", "supervisor.django", "supervisor.flask",
+    "supervisor.pydantic_ai", "supervisor.service.worker.frameworks.django_", "supervisor.sqlalchemy",
     "supervisor.testing.pytest",
 )  # fmt: skip
 

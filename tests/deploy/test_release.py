@@ -3,14 +3,19 @@
 import runpy
 import subprocess
 import sys
+import tomllib
+from importlib.metadata import packages_distributions
 from pathlib import Path
 from typing import Final
 
 import pytest
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
 
 from tests.deploy.engine import docker
 from tests.deploy.shipped import tool
 from tests.support.packages import repository, run
+from tests.support.service import ROOT
 from tests.support.sizes import FULL
 from tests.verify.parts import Command
 from tests.verify.runner import Runner
@@ -100,6 +105,24 @@ def test_no_shipped_file_keeps_the_old_version(clone: Path, tmp_path: Path) -> N
     assert [name for name in files if old in (clone / name).read_text()] == []
     assert (script["current_version"](), script["changes"]()) == (VERSION, "")
     script["build_chart"](clone, tmp_path, VERSION, tool("helm"))
+
+
+def test_the_trial_of_the_wheel_needs_no_library_that_only_developers_install() -> None:
+    extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
+    names = {name: {canonicalize_name(Requirement(line).name) for line in lines} for name, lines in extras.items()}
+    only_developers = (names.pop("dev") | names.pop("bench")).difference(*names.values(), {"pg-supervisor"})
+    absent = [
+        module
+        for module, distributions in packages_distributions().items()
+        if only_developers.issuperset(map(canonicalize_name, distributions))
+    ]
+    assert {"django", "flask_sqlalchemy", "pytest"} <= set(absent)
+    program = (
+        f"import runpy, sys; sys.modules.update(dict.fromkeys({[*absent, 'flask']}));"
+        " print(runpy.run_path('scripts/smoke.py')['import_all']())"
+    )
+
+    assert int(run(sys.executable, "-c", program, cwd=ROOT)) > 100
 
 
 if FULL:
