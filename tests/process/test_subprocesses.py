@@ -68,6 +68,21 @@ def test_a_stopped_run_ends_its_subprocesses_and_no_others(db: Database, service
     assert one.events("worker.exited") == []
 
 
+@shares_service
+def test_a_subprocess_that_was_just_starting_ends_with_its_run(db: Database, service: Start) -> None:
+    one = service(**ONE)
+    [stopped] = enqueue(db, "l.program", {"way": "late"})
+    wait_until(Path(one.env["TMPDIR"], f"starting-{stopped}").exists, 30, "the start has begun")
+    db.execute("select supervisor.cancel_job(%s::bigint[])", [[stopped]])
+    wait_until(lambda: any(e.get("job_id") == stopped for e in one.events("job.cancelling")), 30, "the run is stopped")
+
+    Path(one.env["TMPDIR"], f"stopped-{stopped}").touch()
+
+    until(db, stopped, "cancelled")
+    assert any(event.get("job_id") == stopped for event in one.events("programs.ended"))
+    assert one.events("worker.exited") == []
+
+
 @pytest.mark.slow
 @shares_service
 def test_a_subprocess_that_ignores_sigterm_is_killed_within_a_second(db: Database, service: Start) -> None:

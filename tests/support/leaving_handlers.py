@@ -34,6 +34,19 @@ def _in_process(job: Job, method: Literal["fork", "spawn"]) -> None:
     child.join()
 
 
+class _LineOnceStopped:
+    """An argument that holds up the start of its program until the run has been stopped."""
+
+    def __init__(self, job: Job) -> None:
+        self._job = job
+
+    def __fspath__(self) -> str:
+        Path(os.environ["TMPDIR"], f"starting-{self._job.id}").touch()
+        while not Path(os.environ["TMPDIR"], f"stopped-{self._job.id}").exists():
+            time.sleep(0.01)
+        return _line(self._job)
+
+
 @handler("l.program")
 def program(job: Job, way: str) -> None:
     """Wait for a program, and ignore its exit code."""
@@ -49,6 +62,8 @@ def program(job: Job, way: str) -> None:
             system(_line(job))
         case "posix_spawn":
             os.waitpid(os.posix_spawn("/bin/sh", ["sh", "-c", _line(job)], os.environ), 0)
+        case "late":
+            os.waitpid(os.posix_spawn("/bin/sh", ["sh", "-c", _LineOnceStopped(job)], os.environ), 0)
         case "fork" | "spawn":
             _in_process(job, way)
         case "step":

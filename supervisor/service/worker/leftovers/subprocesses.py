@@ -114,7 +114,19 @@ class RunSubprocesses:
         """Start terminating the current subprocesses. The handler may still start new ones, to clean up."""
         mark = self.marks[-1]
         self.marks.append(self._new_mark())
-        pids = program_marks.find_marked_pids(range(mark, mark + 1))
+        self._terminate_marked(run, mark)
+        if _loop is not None:
+            _loop.call_soon_threadsafe(_loop.call_later, GRACE_S, self._terminate_late_starts, run, mark)
+
+    def _terminate_late_starts(self, run: StartingRun, mark: int) -> None:
+        """A subprocess that was just starting could not be found yet, and the handler may now be waiting for it."""
+        if not _has_ended(run):
+            self._terminate_marked(run, mark)
+            asyncio.get_running_loop().call_later(GRACE_S, self._terminate_late_starts, run, mark)
+
+    def _terminate_marked(self, run: StartingRun, mark: int) -> None:
+        found = program_marks.find_marked_pids(range(mark, mark + 1))
+        pids = [pid for pid in found if pid not in self.terminated_pids]
         if pids and _loop is not None:
             self.terminated_pids += pids
             program_marks.send(pids, signal.SIGTERM)
@@ -145,7 +157,11 @@ class RunSubprocesses:
 def calling_run() -> StartingRun | None:
     """The run to which the calling task or thread belongs, unless it has ended."""
     run = cast("StartingRun | None", log.owner())
-    return run if run is not None and any(member.outcome is None for member in run.batch_runs or (run,)) else None
+    return None if run is None or _has_ended(run) else run
+
+
+def _has_ended(run: StartingRun) -> bool:
+    return all(member.outcome is not None for member in run.batch_runs or (run,))
 
 
 def use_marks(marks: range) -> None:
