@@ -11,11 +11,15 @@ from tests.support.faketime import FAKETIME, environment
 from tests.support.tools import missing
 
 
-@pytest.mark.parametrize("shift", [-3600, 3600])
-def test_a_process_with_a_wrong_clock_can_sleep(tmp_path, shift):
+@pytest.fixture
+def clock(tmp_path):
     if not FAKETIME.exists():
         missing("libfaketime is missing: apt install faketime")
-    clock = tmp_path / "clock"
+    return tmp_path / "clock"
+
+
+@pytest.mark.parametrize("shift", [-3600, 3600])
+def test_a_process_with_a_wrong_clock_can_sleep(clock, shift):
     clock.write_text(f"{shift:+}s")
     program = "import time; time.sleep(0.01); print(time.time())"
 
@@ -26,10 +30,7 @@ def test_a_process_with_a_wrong_clock_can_sleep(tmp_path, shift):
 
 
 @pytest.mark.parametrize("error", ["-3600s", "+3600s", "+0 x0.8", "+0 x1.2"])
-def test_a_process_with_a_wrong_clock_waits_for_a_lock_instead_of_spinning(tmp_path, error):
-    if not FAKETIME.exists():
-        missing("libfaketime is missing: apt install faketime")
-    clock = tmp_path / "clock"
+def test_a_process_with_a_wrong_clock_waits_for_a_lock_instead_of_spinning(clock, error):
     clock.write_text(error)
     program = """
 import threading, time

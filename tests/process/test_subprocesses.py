@@ -74,12 +74,12 @@ def test_a_subprocess_that_was_just_starting_ends_with_its_run(db: Database, ser
     [stopped] = enqueue(db, "l.program", {"way": "late"})
     wait_until(Path(one.env["TMPDIR"], f"starting-{stopped}").exists, 30, "the start has begun")
     db.execute("select supervisor.cancel_job(%s::bigint[])", [[stopped]])
-    wait_until(lambda: any(e.get("job_id") == stopped for e in one.events("job.cancelling")), 30, "the run is stopped")
+    one.wait_event("job.cancelling", 30, job_id=stopped)
 
     Path(one.env["TMPDIR"], f"stopped-{stopped}").touch()
 
     until(db, stopped, "cancelled")
-    assert any(event.get("job_id") == stopped for event in one.events("programs.ended"))
+    assert one.events("programs.ended", job_id=stopped)
     assert one.events("worker.exited") == []
 
 
