@@ -39,7 +39,7 @@ RUN --mount=type=secret,id=pip.conf,target=/etc/pip.conf,required=false \
     && cp deploy/docker/livez.py /opt/supervisor/
 
 FROM python:3.15-slim AS runtime
-ARG VERSION=0.11.0
+ARG VERSION=0.12.0
 ARG REVISION=""
 LABEL org.opencontainers.image.title="pg-supervisor" \
       org.opencontainers.image.description="Background jobs in PostgreSQL: jobs commit with your data, a supervisor runs them." \

@@ -36,7 +36,7 @@ More tests (see tests/README.md)
   make cancellations  500 sagas, cancelled during slow calls and with kills: is each charge refunded once?
   make ledger         2,000 random sagas under random commands: does each command do what its preview said?
   make restores       restore 200 random backups by the manual: is any effect repeated? (5 to 10 minutes)
-  make bad-neighbours ten minutes of healthy jobs next to kinds that hang, crash and leak, here and on 0.10.0
+  make bad-neighbours ten minutes of healthy jobs next to kinds that hang, crash and leak, here and on 0.11.0
   make mixer          half an hour of random jobs, options, commands, kills and deploys; the same ARGS
   make chat-turns     the processor time of the chat example in turns 10 and 100 of a conversation
   make chat-kills     the chat example in Chromium, while 50 workers are killed in the middle of an answer
@@ -218,7 +218,7 @@ restores:
 .PHONY: bad-neighbours
 bad-neighbours:
 	@sh scripts/venv.sh dev
-	@.venv/bin/python -m tests.chaos.neighbours --release 0.10.0 $(ARGS)
+	@.venv/bin/python -m tests.chaos.neighbours --release 0.11.0 $(ARGS)
 
 mixer:
 	@sh scripts/venv.sh dev

@@ -47,7 +47,7 @@ ROWS: Final = {
     "deploy": "a rolling deploy",
 }
 _THIS: Final = "this tree"
-_RELEASE: Final = "b49fcfa6"
+_RELEASE: Final = "956e0b29"
 _RATES: Final = {"steady": 60, "busy": 300}
 _MOST_COST: Final = {"steady": 0.6, "busy": 0.5}
 _MOST_DELAY_MS: Final = 100
@@ -81,7 +81,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument("--rounds", type=int, default=1, metavar="N", help="rounds of each side (default: %(default)s)")
     parser.add_argument(
-        "--versus", default=_RELEASE, metavar="COMMIT", help="or 'none' (default: %(default)s, which is release 0.10.0)"
+        "--versus", default=_RELEASE, metavar="COMMIT", help="or 'none' (default: %(default)s, which is release 0.11.0)"
     )
     server_options(parser)
 

@@ -1,6 +1,6 @@
 """Healthy jobs next to kinds that hang, crash and leak: how often does a healthy job have to start again?
 
-    python -m tests.chaos.neighbours --seconds 600 --processes 1 4 --release 0.10.0          (make bad-neighbours)
+    python -m tests.chaos.neighbours --seconds 600 --processes 1 4 --release 0.11.0          (make bad-neighbours)
 
 Healthy jobs take from 10 ms to two minutes, and fill about half of the slots. Only the leaking kind is declared with
 `isolated=True`. On a release without that option, SUPERVISOR_MAX_RSS_MB recycles its workers. All runs go on at once.
@@ -111,7 +111,7 @@ def main() -> int:
     words = argparse.ArgumentParser(prog="python -m tests.chaos.neighbours", description=__doc__)
     words.add_argument("--seconds", type=float, default=600.0)
     words.add_argument("--processes", type=int, nargs="+", default=[1, 4])
-    words.add_argument("--release", help="also run this release, such as 0.10.0")
+    words.add_argument("--release", help="also run this release, such as 0.11.0")
     words.add_argument("--seed", type=int, default=1)
     words.add_argument(
         "--memory-group", type=Path, help="run this tree in this control group, which has a memory limit"

@@ -21,20 +21,4 @@ class Listed:
         return re.search(self.cells, cell.name) is not None and set(aspects) <= set(self.aspects.split())
 
 
-LISTED: Final[tuple[Listed, ...]] = (
-    Listed(
-        r"^(child job|compensation of a child): .*( date\(2030, 1, 2\)}|Flight = Upgraded\(.*)$",
-        "calls jobs result",
-        "The workflow got a string for a date, or lost the fields of a subclass. The child job is now dead.",
-    ),
-    Listed(
-        r"^step of a handler: function with .*LocalProxy",
-        "calls",
-        "Inferred replay evaluated a lazy default.",
-    ),
-    Listed(
-        r"^(async )?compensation( of a child)?: partial\(",
-        "refused",
-        "On Python 3.15, the last release refuses a partial with AttributeError instead of InvalidHandler.",
-    ),
-)
+LISTED: Final[tuple[Listed, ...]] = ()

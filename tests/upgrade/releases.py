@@ -40,6 +40,7 @@ COMMITS = {
     "0.8.0": "66a36e45",
     "0.9.0": "28c68eaa",
     "0.10.0": "b49fcfa6",
+    "0.11.0": "956e0b29",
 }
 SCHEMAS = {
     "0.1.0": 11,
@@ -52,6 +53,7 @@ SCHEMAS = {
     "0.8.0": 57,
     "0.9.0": 58,
     "0.10.0": 58,
+    "0.11.0": 65,
 }
 *_, (LAST, PUBLISHED) = COMMITS.items()
 MIGRATIONS = "supervisor/core/db/schema/migrations"

@@ -13,6 +13,7 @@ That of 0.7.0 adds a quarantine, priorities at a key, messages for a held workfl
 That of 0.8.0 adds compensated gathers, exact results of child jobs, and the recorded starts of a lost machine.
 That of 0.9.0 adds children that a compensation gets as a `ChildJob`, a skipped compensation, and Django tasks.
 That of 0.10.0 adds sagas with `compensate_after`, one of whose compensations is waiting.
+That of 0.11.0 adds causes, derived keys, a backfill, a successor, a successful child saga and a `committed` job.
 """
 
 import sys
@@ -34,7 +35,7 @@ from tests.support.jobs import end_sleep
 from tests.support.servers import ROLE
 from tests.support.service import ROOT, Service
 from tests.upgrade import releases
-from tests.upgrade.releases import SCHEMAS, restore
+from tests.upgrade.releases import LAST, SCHEMAS, restore
 
 pytestmark = pytest.mark.pg("18")  # the server that wrote the dumps
 
@@ -50,6 +51,7 @@ JOBS = {
     "0.8.0": 561,
     "0.9.0": 569,
     "0.10.0": 572,
+    "0.11.0": 584,
 }
 KEY = "A" * 43 + "="
 HANDLERS = "tests.upgrade.stored_handlers"
@@ -104,7 +106,8 @@ def test_every_row_of_every_table_and_view_is_as_it_was(stored, release):
     report = migrate(stored.conninfo)
 
     assert (report.before, report.after) == (SCHEMAS[release], known_version())
-    stored.execute("delete from supervisor.past_release where release = '0.10'")  # the only row that a migration adds
+    if SCHEMAS[release] < SCHEMAS["0.11.0"]:  # the only row that a migration adds
+        stored.execute("delete from supervisor.past_release where release = '0.10'")
     assert content(stored, columns) == before
 
 
@@ -148,7 +151,7 @@ def test_a_right_on_all_objects_of_a_kind_covers_new_ones(stored, release, as_sc
 @pytest.mark.parametrize("as_script", [False, True])
 @pytest.mark.parametrize(
     ("release", "purpose"),
-    [*((release, "worker") for release in list(SCHEMAS)[2:]), ("0.10.0", "operator"), ("0.10.0", "reader")],
+    [*((release, "worker") for release in list(SCHEMAS)[2:]), (LAST, "operator"), (LAST, "reader")],
 )
 def test_a_custom_role_with_the_rights_of_a_group_has_exactly_those_after_the_upgrade(
     stored, release, purpose, as_script

@@ -18,7 +18,7 @@ components:
 images:
   - name: pg-supervisor
     newName: pg-supervisor
-    newTag: 0.11.0
+    newTag: 0.12.0
 replicas:
   - name: supervisor
     count: 3

@@ -14,4 +14,4 @@ resources:
 images:
   - name: pg-supervisor
     newName: pg-supervisor
-    newTag: 0.11.0
+    newTag: 0.12.0
