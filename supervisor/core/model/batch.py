@@ -151,10 +151,6 @@ class BatchSignature(Signature):
             raise InvalidJob(error.field.replace("payload.item", "payload", 1), error.reason) from None
         return JsonText(text[len(_ITEM_PREFIX) : -1])
 
-    def encode_many(self, payloads: Sequence[Any]) -> Sequence[JsonText]:
-        """Do the same as `encode` for each of *payloads*."""
-        return [self.encode(payload) for payload in payloads]
-
     def item(self, text: str | bytes) -> Any:
         """Decode the payload *text* into an item. Raises PayloadInvalid or UnknownArguments."""
         decoded = text if isinstance(text, str) else text.decode()

@@ -146,9 +146,9 @@ class BoundHandler[**P]:
         Returns one `Enqueued` per mapping, in the same order. Raises the same exceptions as `enqueue`.
         """
         argument_maps = [payload if type(payload) is dict else _check_mapping(payload) for payload in payloads]
-        texts = self._owner.signature.encode_many(argument_maps) if argument_maps else []
+        texts = list(map(self._owner.signature.encode, argument_maps))
         jobs: Sequence[NewJob] = []
-        if argument_maps:
+        if texts:
             first = self._build_job(texts[0])
             if "tags" in self._key_templates:
                 jobs = [self._build_job(text) for text in texts]

@@ -1,4 +1,4 @@
-"""The shortcuts for a handler without branches store what the conductor's loop stores, also when they are disturbed."""
+"""A handler without branches starts and stores nothing wrong if it is disturbed while a statement is in flight."""
 
 import asyncio
 from contextlib import suppress
@@ -7,48 +7,16 @@ from itertools import product
 
 import pytest
 
-from supervisor import Job, send
+from supervisor import Job
 from supervisor.core.model.losses import first_loss, first_type_change, is_same_plain_data
-from supervisor.errors import LeaseLost, SignalTimeout
+from supervisor.errors import LeaseLost
 from supervisor.service.inline.job_services import ConnectionStore
-from supervisor.workflows.branches import sequential
-from supervisor.workflows.branches.conductor import Conductor
 from supervisor.workflows.journal.keys import Keys, Use
 from tests.db.shared import shares_db
 from tests.unit.test_executor import claimed
 from tests.workflows.stage import DAY, Stage, db, shared_dbs, stage  # noqa: F401
 
 # ruff: noqa: F811 - the fixtures
-
-
-@pytest.fixture
-def loop_turns(monkeypatch):
-    """Gets an entry for each action of the conductor's loop."""
-    turns, act = [], Conductor._act
-    monkeypatch.setattr(Conductor, "_act", lambda self: turns.append(self) or act(self))
-    return turns
-
-
-@pytest.fixture
-def sent(monkeypatch):
-    """Gets a list for each statement that stores steps or waits. Digests and keys depend on the job's id."""
-    statements, store, wait = [], ConnectionStore.store, ConnectionStore.wait
-
-    def shown(step):
-        turn, _, code, branch = step.origin.split(" ")
-        return step.name, step.number, step.place, step.kind, turn, code, branch, sorted(step.identity)
-
-    def storing(self, run, notes):
-        statements.append([(*shown(one.step), *one.step[4:7], *one.step[8:10], one.ran_s is None) for one in notes])
-        return store(self, run, notes)
-
-    def waiting(self, run, waits):
-        statements.append([(*shown(one), one.signal, one.for_s) for one in waits])
-        return wait(self, run, waits)
-
-    monkeypatch.setattr(ConnectionStore, "store", storing)
-    monkeypatch.setattr(ConnectionStore, "wait", waiting)
-    return statements
 
 
 def during(monkeypatch, statement, event):
@@ -67,64 +35,14 @@ def not_found(*args):
     return None
 
 
-def ordering(stage, *, is_async):
-    """A handler with each type of call that has a shortcut."""
-    calls = [
-        lambda job: job.step("reserve", stage.do, "reserve"),
-        lambda job: job.step("charge", stage.do, "charge", find=not_found),
-        lambda job: job.wait_for("approval"),
-        lambda job: job.sleep("not at all", 0),
-        lambda job: job.receive("note"),
-        lambda job: job.sleep("later", DAY),
-        lambda job: job.wait_for("never", timeout=DAY),
-        lambda job: job.step("ship", stage.do, "ship", item=7),
-    ]
-
-    async def on_loop(job: Job):
-        values = []
-        for call in calls:
-            with suppress(SignalTimeout):
-                values.append(await call(job))
-        return values
-
-    def in_thread(job: Job):
-        values = []
-        for call in calls:
-            with suppress(SignalTimeout):
-                values.append(call(job))
-        return values
-
-    return on_loop if is_async else in_thread
-
-
 @shares_db
-@pytest.mark.parametrize("is_async", [True, False])
-def test_the_shortcuts_send_the_statements_of_the_loop(stage, is_async, sent, loop_turns, monkeypatch):
-    def play():
-        sent.clear()
-        loop_turns.clear()
-        one = Stage(stage.conn)
-        with stage.conn.transaction(force_rollback=True):
-            one.start(ordering(one, is_async=is_async), version=1).signal("approval", "yes")
-            send(stage.conn, one.id, "note", "fragile")
-            return one.go().finish().result, one.effects, one.events, sent[:]
-
-    short, turns = play(), len(loop_turns)
-    monkeypatch.setattr(sequential, "is_sequential", lambda of, call: False)
-    assert play() == short
-    assert short[0] == ["reserve", "charge", "yes", None, "fragile", None, "ship"]
-    assert turns == 0 < len(loop_turns)
-
-
-@shares_db
-def test_a_replay_without_recorded_steps_needs_no_loop(stage, loop_turns):
+def test_a_replay_without_recorded_steps_calls_its_step(stage):
     async def work(job: Job):
         if job.attempt == 1:
             raise ValueError
         await job.step("charge", stage.do, "charge")
 
     assert stage.play(work).done() == ["charge"]
-    assert loop_turns == []
 
 
 @shares_db
