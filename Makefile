@@ -208,7 +208,7 @@ ledger:
 .PHONY: cancellations
 cancellations:
 	@sh scripts/venv.sh dev
-	@TEST_FULL=1 .venv/bin/python -m pytest -s tests/features/follow_ups/test_slow_provider.py $(ARGS)
+	@TEST_FULL=1 .venv/bin/python -m pytest -s tests/features/failure_handlers/test_slow_provider.py $(ARGS)
 
 .PHONY: restores
 restores:

@@ -2,7 +2,7 @@
 
 Always true: a tree has a bounded number of rows, and shows failed jobs first. The counts include the jobs left out.
 
-Elsewhere: the markup (templates/job_family.html); the statements (features/follow_ups/queries.sql).
+Elsewhere: the markup (templates/job_family.html); the statements (features/failure_handlers/queries.sql).
 """
 
 from collections import deque
@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from supervisor.core.adapters.operation import Operation
-from supervisor.core.features.follow_ups import queries
+from supervisor.core.features.failure_handlers import queries
 
 _MAX_CHILDREN: Final = 10
 _MAX_ROWS: Final = 50

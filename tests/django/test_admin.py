@@ -12,8 +12,8 @@ from django.test.utils import setup_test_environment, teardown_test_environment
 
 from supervisor import enqueue
 from supervisor.core.model.result_ids import job_id_of
-from tests.features.follow_ups.sagas import sagas  # noqa: F401
-from tests.features.follow_ups.test_dependent_work import Subscription
+from tests.features.failure_handlers.sagas import sagas  # noqa: F401
+from tests.features.failure_handlers.test_dependent_work import Subscription
 from tests.support.database import Database
 from tests.support.project.tasks import add
 from tests.support.queue import Holder

@@ -19,5 +19,5 @@ procedures.py  the operator, who types the manual's commands
 books.py       what must hold after a restore
 
 To be quick, jobs run through `drain`, schedules fire by a clock that the run sets, and a backup copies the rows and
-sequences. follow_ups/test_skipping.py restores a real dump under real supervisors.
+sequences. failure_handlers/test_skipping.py restores a real dump under real supervisors.
 """

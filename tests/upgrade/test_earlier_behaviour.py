@@ -12,7 +12,7 @@ from supervisor import Cancel, Ended, delete_jobs, get_job, handler, list_jobs, 
 from supervisor.core.db.schema.earlier_behaviour import NOTICE
 from supervisor.core.db.schema.migrate import migrate
 from supervisor.core.db.schema.script import script
-from supervisor.core.features.follow_ups.model import declaration
+from supervisor.core.features.failure_handlers.model import declaration
 from supervisor.core.model.handler import _registry
 from supervisor.testing import drain
 from tests.support.logins import OWNER

@@ -13,7 +13,7 @@ from supervisor.core.model.handler import _registry
 from supervisor.core.model.hooks import StartHook
 from supervisor.errors import JobsFailed
 from supervisor.testing import drain, provide
-from tests.features.follow_ups.test_dependent_work import own_registry  # noqa: F401
+from tests.features.failure_handlers.test_dependent_work import own_registry  # noqa: F401
 from tests.support.jobs import enqueue, wait_done
 from tests.workflows.ledger.moved import Fare
 

@@ -155,7 +155,7 @@ end
 $fn$;
 
 -- celery_backlog: count the due tasks among the next p_most jobs of a queue. With p_purge, cancel all queued tasks among
--- these jobs instead, and count those. A purged task gets no failure handler (features/follow_ups/sql/when_dead.sql).
+-- these jobs instead, and count those. A purged task gets no failure handler (features/failure_handlers/sql/when_dead.sql).
 --
 -- Params   p_after: what the previous call has returned; null: start.
 -- Returns  the count, and where to continue; null at the end of the queue.

@@ -5,7 +5,7 @@
 Always true: a preview changes nothing. It is empty if no recorded step is affected, so commands for
 ordinary jobs ask no extra question.
 
-Elsewhere: the effects (features/follow_ups/sql/previews.sql); each step of a single retry (retry_preview.py).
+Elsewhere: the effects (features/failure_handlers/sql/previews.sql); each step of a single retry (retry_preview.py).
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ from supervisor.core.control.lineage import JobLineage, read_lineage
 from supervisor.core.control.story import Story, follow_up_label, tell
 from supervisor.core.db.queries import messages as messages_sql
 from supervisor.core.db.queries import operator as operator_sql
-from supervisor.core.features.follow_ups import queries as follow_ups_sql
+from supervisor.core.features.failure_handlers import queries as failure_handlers_sql
 
 if TYPE_CHECKING:
     from datetime import datetime
@@ -86,7 +86,7 @@ def describe(
     kind = next((related["kind"] for related in follow_ups.values()), None)
     notices: tuple[FamilyNotice, ...] = ()
     if row["waits_for"] in ("parents", "order") or row["parent"] is not None or steps or row["follow_up"]:
-        notice_rows = PsycopgAdapter(conn).run(follow_ups_sql.family_notices(schema, job_id, MAX_LISTED))
+        notice_rows = PsycopgAdapter(conn).run(failure_handlers_sql.family_notices(schema, job_id, MAX_LISTED))
         notices = tuple(map(FamilyNotice._make, notice_rows))
     mailbox = messages_sql.read_mailbox(conn, schema, job_id, chars=max_chars)
     return JobDescription(row, steps, mailbox, kind, notices, read_lineage(conn, schema, job_id))

@@ -2,7 +2,7 @@
 
 The preview reads only the database. It cannot know that the handler's code has renamed a step, which changes its key.
 
-Elsewhere: how a run chooses keys (workflows/journal/keys.py); the plan (features/follow_ups/sql/retry_plan.sql).
+Elsewhere: how a run chooses keys (workflows/journal/keys.py); the plan (features/failure_handlers/sql/retry_plan.sql).
 """
 
 from __future__ import annotations

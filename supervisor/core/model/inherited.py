@@ -10,7 +10,7 @@ A *mark* is a header that records a fact about one job, and so would be wrong on
 `job.headers`, but a new job does not store the marks among them, so that workers of every release treat it as unmarked.
 
 Elsewhere: adding the headers to new jobs (client/inheriting.py); what each mark does (job_timeout.py,
-task_signature.py, features/follow_ups/sql/failed_children.sql).
+task_signature.py, features/failure_handlers/sql/failed_children.sql).
 """
 
 import json

@@ -54,7 +54,7 @@ to all uses of the name, or is an object keyed by use ("TURN BRANCH"), with an o
 "items" has the uses that were discarded along with them, by the digest of their arguments.
 """
 DEPENDENT_WORK_HEADER: Final = "supervisor-dependent"
-"""On a retried job: its work that may depend on a compensated step (features/follow_ups/sql/dependent_work.sql)."""
+"""On a retried job: work that may depend on a compensated step (features/failure_handlers/sql/dependent_work.sql)."""
 DEPENDENT_WORK_ERROR: Final = (
     "the retry ran nothing, because step '%s' started after step '%s', whose compensation may have undone its work "
     "too. If that work is intact, preview keeping it with: supervisor jobs retry %s --dry-run --dependent keep. "

@@ -4,7 +4,7 @@
 
 Always true: the original job does not run in between. If it is retried, it waits until its failure handler is done.
 
-Elsewhere: what a retry repeats (features/follow_ups/sql/compensation.sql).
+Elsewhere: what a retry repeats (features/failure_handlers/sql/compensation.sql).
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from supervisor.core.db.statements import DEFAULT_SCHEMA
-from supervisor.core.features.follow_ups.queries import step_undone
+from supervisor.core.features.failure_handlers.queries import step_undone
 from supervisor.core.model import long_numbers
 from supervisor.core.model.child_job import ChildRecord
 from supervisor.core.model.ended import EndedStep, RecordedWork

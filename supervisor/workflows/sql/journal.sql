@@ -154,7 +154,7 @@ begin
                case when s.undone_at is not null then 'undone' when s.renewed then 'renewed'
                     when s.follow_up is null then 'repeated' else 'superseded' end, s.origin, s.identity
           from {schema}.past_step s
-         where s.job_id = any (p_ids) and (s.kind in ('step', 'transaction') or {follow_ups.is_reversed_gather(s)})
+         where s.job_id = any (p_ids) and (s.kind in ('step', 'transaction') or {failure_handlers.is_reversed_gather(s)})
          order by s.left_at, s.place
     loop
         return next;

@@ -24,7 +24,7 @@ from supervisor import (
 from supervisor.errors import JobsFailed
 from supervisor.schedules import add_schedule, run_schedule
 from supervisor.testing import drain
-from tests.features.follow_ups.test_dependent_work import own_registry  # noqa: F401
+from tests.features.failure_handlers.test_dependent_work import own_registry  # noqa: F401
 from tests.support.database import Database
 from tests.support.pages import examples
 

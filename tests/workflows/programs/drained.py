@@ -20,8 +20,8 @@ import psycopg
 from supervisor import answer_step, cancel_jobs, retry_jobs, signal
 from supervisor.core import adapters
 from supervisor.core.db.queries import testing as testing_sql
-from supervisor.core.features.follow_ups import queries as follow_ups
-from supervisor.core.features.follow_ups.model import declaration
+from supervisor.core.features.failure_handlers import queries as failure_handlers
+from supervisor.core.features.failure_handlers.model import declaration
 from supervisor.core.model.handler import registry
 from supervisor.service.inline.due_jobs import carry_out
 from supervisor.testing.deaths import DeathPlan, MortalRuns
@@ -322,7 +322,7 @@ class _Trial:
 
 
 def _declare_follow_up(kind):
-    yield follow_ups.declare(_SCHEMA, {kind: declaration(registry()[kind])})
+    yield failure_handlers.declare(_SCHEMA, {kind: declaration(registry()[kind])})
 
 
 def _ended(job_id):

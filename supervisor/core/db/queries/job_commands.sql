@@ -61,7 +61,7 @@ select m.id, to_json(m.run_at) #>> '{}',
   from {schema}.reschedule_job(%(ids)s::bigint[], %(at)s::timestamptz, make_interval(secs => %(delay_s)s::float8)) m
 
 
--- needed_by_cleanups: find the jobs that a deletion by filter keeps. See features/follow_ups/sql/kept_jobs.sql.
+-- needed_by_cleanups: find the jobs that a deletion by filter keeps. See features/failure_handlers/sql/kept_jobs.sql.
 --
 -- Params   ids.
 select * from {schema}.needed_by_cleanups(%(ids)s::bigint[])

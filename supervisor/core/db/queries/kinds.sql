@@ -14,7 +14,7 @@ select d.others, d.is_new, v.digest
 
 
 -- catch_up_follow_ups: add the follow-ups of the jobs that have ended in the last seconds. See
--- features/follow_ups/sql/when_dead.sql.
+-- features/failure_handlers/sql/when_dead.sql.
 select {schema}.catch_up_follow_ups(%(kinds)s::text[], now() - make_interval(secs => %(seconds)s::float8))
 
 

@@ -30,7 +30,7 @@ FEATURES: Final = {
     "deadlines": "core/features/deadlines/sql",
     "needs": "core/features/needs/sql",
     "paused_kinds": "core/features/paused_kinds/sql",
-    "follow_ups": "core/features/follow_ups/sql",
+    "failure_handlers": "core/features/failure_handlers/sql",
     "causes": "core/features/causes/sql",
     "results": "core/features/results/sql",
     "cron": "core/features/cron/sql",

@@ -5,7 +5,7 @@
 --
 -- Params   kinds: a JSON object that maps each kind, including former names, to its handler's options in the format of
 --          enqueue_many. These keys are not job options: `arguments` (filled_key), `when_dead`
---          (features/follow_ups/sql/when_dead.sql), `kill_after` (features/deadlines/sql/finish_within.sql),
+--          (features/failure_handlers/sql/when_dead.sql), `kill_after` (features/deadlines/sql/finish_within.sql),
 --          `parameters` (083_edit_job.sql) and `diagnostics` (for the doctor, the stuck-job check and are_aliases).
 --          ttl_s: seconds until the declaration expires unless it is repeated.
 -- Rule     If two sets of handlers declare a kind differently, the newer set wins until its last supervisor stops. A

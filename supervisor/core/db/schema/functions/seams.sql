@@ -254,7 +254,7 @@ v_waiting  bigint[];       -- the workflows that are suspended
 
 
 -- run_ended(job): a run has ended without success. job: its row in the loop of move_jobs.
-{follow_ups.note_start($job)}
+{failure_handlers.note_start($job)}
 if $job.gated then
     v_gated := v_gated || $job.id;
     v_due := v_due || $job.was_due;
@@ -328,7 +328,7 @@ begin
              or v_has_follow_up and exists (select from {schema}.follow_up f where f.kind = v_buried_kinds[array_position(v_buried, b.id)]
                                           and f.job ? 'job')
                            and not {schema}.must_hold(b.id)
-                           and not exists (select from {schema}.dead_letter d where d.id = b.id and {follow_ups.is_asking(d)});
+                           and not exists (select from {schema}.dead_letter d where d.id = b.id and {failure_handlers.is_asking(d)});
         if v_dead is not null then
             perform {schema}.note_diverged_children(v_dead);
         end if;
@@ -536,7 +536,7 @@ perform {schema}.prune_gates($ids, 0);  -- steps, links and keys
 
 -- keeps_dead(id): whether retention must keep a dead or cancelled job.
 {durable.keeps_dead($id)}
-or {follow_ups.keeps_dead($id)}
+or {failure_handlers.keeps_dead($id)}
 or {schema}.held_compensation($id) is not null
 or exists (select from {schema}.gated g  -- on_dead="hold": the next job must not run until someone has decided
             where g.job_id = $id and g.gate = {dead_gate} and coalesce(g.ordering_hold, false) and g.ordering_key is not null offset 0)

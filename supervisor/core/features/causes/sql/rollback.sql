@@ -18,7 +18,7 @@ begin
              union all select d.id, d.kind, d.status, d.headers from {schema}.dead_letter d) j
      where {schema}.own_seed(j.id, j.headers) is not null
         -- A compensation that takes a ChildJob derives the keys of that job.
-        or exists (select from {schema}.job_after l where l.child in (j.id, {follow_ups.ended_of(j)}) and l.member ->> 'seed' is not null)
+        or exists (select from {schema}.job_after l where l.child in (j.id, {failure_handlers.ended_of(j)}) and l.member ->> 'seed' is not null)
      order by j.id;
 end
 $fn$;

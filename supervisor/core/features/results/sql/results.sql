@@ -29,7 +29,7 @@ begin
     if current_setting('transaction_isolation') <> 'read committed' then
         raise exception 'finish_with_results needs READ COMMITTED, not %', current_setting('transaction_isolation') using errcode = 'QS002';
     end if;
-    select {follow_ups.has_child_workflow(p_ids)} into v_has_child_workflow from {schema}.session s where s.id = p_session and s.closed_at is null;
+    select {failure_handlers.has_child_workflow(p_ids)} into v_has_child_workflow from {schema}.session s where s.id = p_session and s.closed_at is null;
     if not found then
         raise exception 'session % is closed', p_session using errcode = 'QS001';
     elsif v_has_child_workflow then  -- a child job always has a result, so it ends here
