@@ -17,8 +17,6 @@ Elsewhere: enqueueing on Django's connection (adapters/django.py); its connectio
 (worker/frameworks/); the page for users (docs/django.md).
 """
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 

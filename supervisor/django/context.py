@@ -1,7 +1,5 @@
 """The context that a task of Django gets."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """`supervisor mcp` as an assistant meets it: through the protocol's own client, over stdin and stdout."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -8,8 +8,6 @@ ordinary jobs ask no extra question.
 Elsewhere: the effects (features/failure_handlers/sql/previews.sql); each step of a single retry (retry_preview.py).
 """
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from typing import TYPE_CHECKING, Any, Final, NamedTuple

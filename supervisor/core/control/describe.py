@@ -5,8 +5,6 @@ Each front end says how much of the long values it can show.
 Elsewhere: the event history in words (story.py); the steps in words (handler_steps.py); `get_job` (reading.py).
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from supervisor.core.adapters.psycopg import PsycopgAdapter

@@ -5,8 +5,6 @@ Always true: the cost is bounded by MAX_RELATIVES, whatever the size of the fami
 Elsewhere: how causes are recorded (features/causes/).
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass

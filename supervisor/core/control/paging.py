@@ -12,8 +12,6 @@ Always true: a command never reaches jobs that were enqueued after its first Bat
 Elsewhere: the filter (selection.py); the statements (db/queries/finding.py).
 """
 
-from __future__ import annotations
-
 import time
 from bisect import bisect_right
 from collections import deque

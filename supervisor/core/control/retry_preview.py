@@ -5,8 +5,6 @@ The preview reads only the database. It cannot know that the handler's code has 
 Elsewhere: how a run chooses keys (workflows/journal/keys.py); the plan (features/failure_handlers/sql/retry_plan.sql).
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from supervisor.core.control.handler_steps import steps_of

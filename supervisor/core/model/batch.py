@@ -26,7 +26,7 @@ import re
 import typing
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from pydantic import BaseModel, RootModel
 
@@ -39,14 +39,12 @@ from supervisor.core.model.signature import SIGNATURE_ATTRIBUTE, Signature, anno
 from supervisor.core.runtime import encryption
 from supervisor.errors import InvalidHandler, InvalidJob, PayloadInvalid
 
-T = TypeVar("T")
-
 MAX_BATCH: Final = 1000
 _NOT_IN_A_WORKER: Final = "this batch is not in a worker: there is no transaction to finish its jobs in"
 _ITEM_PREFIX: Final = '{"item":'
 
 
-class Batch(list[T]):
+class Batch[T](list[T]):
     """The list of items that a batch handler receives, one item per job.
 
         @handler("index.update", batch=100)

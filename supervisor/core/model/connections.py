@@ -6,7 +6,7 @@ one connection class has. At run time the adapters check the actual class.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Protocol, cast, overload
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -14,8 +14,6 @@ if TYPE_CHECKING:
     from psycopg import AsyncConnection, Connection
     from psycopg_pool import AsyncConnectionPool, ConnectionPool
 
-P = ParamSpec("P")
-T_co = TypeVar("T_co", covariant=True)
 
 type SyncConn = Connection[Any]
 type AsyncConn = AsyncConnection[Any]
@@ -102,16 +100,16 @@ type SyncSource = UserConn | ConnectionPool[Any]
 type AsyncSource = AsyncUserConn | AsyncConnectionPool[Any] | str | SharedWaits
 
 
-class SyncOrAsync(Protocol[P, T_co]):
+class SyncOrAsync[**P, T](Protocol):
     """A function that returns its result for a synchronous connection, and a coroutine for an async connection."""
 
     __name__: str
     __qualname__: str
 
     @overload
-    def __call__(self, conn: UserConn, *args: P.args, **kwargs: P.kwargs) -> T_co: ...
+    def __call__(self, conn: UserConn, *args: P.args, **kwargs: P.kwargs) -> T: ...
     @overload
-    def __call__(self, conn: AsyncUserConn, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, T_co]: ...
+    def __call__(self, conn: AsyncUserConn, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, T]: ...
 
 
 def sync_or_async[**P, T](function: Callable[Concatenate[Any, P], T | Coroutine[Any, Any, T]]) -> SyncOrAsync[P, T]:

@@ -17,7 +17,6 @@ from typing import (
     Any,
     Final,
     Literal,
-    ParamSpec,
 )
 
 from supervisor.core.features.cron.intervals import check_jitter
@@ -69,7 +68,6 @@ if TYPE_CHECKING:
 
     from supervisor.core.model.compensation import Compensation
 
-P = ParamSpec("P")
 
 _MAX_KILL_AFTER_S: Final = 3600.0
 _DEFAULT_KILL_AFTER_S: Final = 5.0
@@ -82,7 +80,7 @@ _FORBIDDEN_IN_FAILURE_HANDLER: Final = {
 }
 
 
-class Handler(BoundHandler[P]):
+class Handler[**P](BoundHandler[P]):
     """A function that is registered to run jobs. `@handler` and `@workflow` return one.
 
     Use its `enqueue` method to enqueue a job. Calling the handler itself runs the function directly, without the queue.

@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, ParamSpec, Protocol, runtime_checkable
+from typing import TYPE_CHECKING, Protocol, runtime_checkable
 
 if TYPE_CHECKING:
     from supervisor.core.model.handler import Handler
     from supervisor.core.model.new_job import NewJob
 
-P = ParamSpec("P")
-
 
 @runtime_checkable
-class DjangoTask(Protocol[P]):
+class DjangoTask[**P](Protocol):
     """A task that is declared with `supervisor.django.task`."""
 
     def new_job(self, *args: P.args, **kwargs: P.kwargs) -> NewJob: ...

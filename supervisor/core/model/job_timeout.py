@@ -6,8 +6,6 @@ marks such a copy, so that a deploy can still raise or remove the timeout. A dep
 Always true: the mark has no effect on other handlers, whose jobs can only have copied it (inherited.py).
 """
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING, Final
 

@@ -3,8 +3,6 @@
 Elsewhere: writing the header (`enqueue` and `new_job` in SQL); applying the limit (worker/services/timeouts.py).
 """
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING, Final
 

@@ -18,7 +18,6 @@ event a handler's exception causes (model/outcome.py); the delay before a retry 
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
-from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from supervisor.errors import IllegalMove
@@ -157,7 +156,7 @@ RUN_ENDS: Final[Mapping[JobEvent, RunEnd]] = {
 `exhausted`, and when `crashed`, `suspect` and `unknown` become their `_out` variants.
 """
 
-TRANSITIONS: Final[Mapping[tuple[Status, JobEvent], Move]] = MappingProxyType(
+TRANSITIONS: Final[Mapping[tuple[Status, JobEvent], Move]] = frozendict(
     {
         (Status.QUEUED, JobEvent.CLAIM): Move(Status.RUNNING, attempts=+1),
         (Status.QUEUED, JobEvent.CANCEL): Move(Status.CANCELLED),

@@ -7,8 +7,6 @@ Elsewhere: checks (model/new_event.py); the caller of this module (client/publis
 (supervisor/core/adapters); the SQL functions (outbox/sql/publish.sql).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 

@@ -10,8 +10,6 @@ Always true: in doubt a process runs a service of its own. Several services shar
 resources.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import hashlib

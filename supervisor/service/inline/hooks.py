@@ -9,8 +9,6 @@ not load a model that it does not need.
 Elsewhere: running hooks (worker/hooks/running_hooks.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final

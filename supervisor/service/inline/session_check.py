@@ -10,8 +10,6 @@ only logged, because a warning may fail a test. Neither shows the value of a set
 Elsewhere: the blocks (savepoints.py); the statements (db/queries/left_state.py).
 """
 
-from __future__ import annotations
-
 import inspect
 import os
 import warnings

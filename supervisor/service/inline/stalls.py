@@ -8,8 +8,6 @@ Always true: it only looks, on a connection of its own, which it opens once the 
 Elsewhere: running the job (foreground.py).
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterator

@@ -6,8 +6,6 @@ It logs to the owner's stderr, and what handlers print goes to the owner's stdou
 Elsewhere: the owner's side (attached/service_process.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -8,8 +8,6 @@ keys and a few numbers per line are in memory for the whole file.
 Elsewhere: the options (enqueue.py); reading (payload_file.py); the order of the parts (client/bulk_parts.py).
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from array import array

@@ -9,8 +9,6 @@ The current directory and the places of the handlers are watched, except virtual
 Always true: an error in the handlers never ends this command. It waits for the next change, even at its start.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

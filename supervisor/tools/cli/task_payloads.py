@@ -5,8 +5,6 @@
 Always true: a payload that already has the form of a task's, or that is for any other kind, is not changed.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable
 from itertools import islice

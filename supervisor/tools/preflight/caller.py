@@ -6,8 +6,6 @@ network only after an import without it has failed, and only if that is allowed.
 Elsewhere: the command (cli/check.py).
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -7,8 +7,6 @@ Always true: a branch that catches the exception and calls another step is termi
 Elsewhere: when a run is halted (conductor.py); the run's outcome (ending.py).
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from supervisor.core.model.outcome import InDoubt

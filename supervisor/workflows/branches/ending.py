@@ -13,8 +13,6 @@ slot and its lease, and the parent process kills the worker if the run exceeds i
 Elsewhere: halting a run (conductor.py, cancellation.py); a marked error that was in fact handled (replay.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import TYPE_CHECKING, Final

@@ -7,8 +7,6 @@ That starts no failure handler and cancels no child job. Other handlers only log
 Elsewhere: finding the work, and asking (features/failure_handlers/sql/dependent_work.sql).
 """
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING
 

@@ -3,8 +3,6 @@
 Elsewhere: when they continue (conductor.py, replay.py); calls with a recorded outcome (journal/journal.py).
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from heapq import heappop, heappush

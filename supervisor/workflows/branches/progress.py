@@ -5,8 +5,6 @@ Always true: the job releases its worker only when all branches are idle, or whe
 Elsewhere: outcomes and their order (conductor.py); a replay that does not catch up (replay.py).
 """
 
-from __future__ import annotations
-
 from itertools import filterfalse
 from typing import TYPE_CHECKING, Final
 

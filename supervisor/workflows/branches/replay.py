@@ -16,8 +16,6 @@ outcome to the handler. In a step, `place` and `seen` are sequence numbers: of i
 Elsewhere: a run that has caught up (progress.py).
 """
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING
 from urllib.parse import unquote

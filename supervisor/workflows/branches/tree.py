@@ -8,8 +8,6 @@ Always true: no two branches of a run have the same lineage.
 Elsewhere: how branches are registered (calls/spawn.py); whether a branch is idle (rest.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import threading

@@ -11,8 +11,6 @@ late.
 Elsewhere: when the job releases its worker (progress.py); the SQL (workflows/sql/journal.sql).
 """
 
-from __future__ import annotations
-
 import math
 import time
 from typing import TYPE_CHECKING, Final, cast

@@ -18,8 +18,6 @@ Elsewhere: enqueueing the children and reading their outcomes (workflows/worker/
 its result (worker/state/run.py).
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from functools import lru_cache

@@ -8,8 +8,6 @@ that a test or an operator has ended counts as elapsed, also for the compensatio
 Elsewhere: which calls are lost (model/rollback.py); showing the notes (control/lost_calls.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any

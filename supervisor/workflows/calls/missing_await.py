@@ -7,8 +7,6 @@ Always true: a coroutine that was abandoned because of an error or a cancellatio
 `tree.upsets` counts the cancellations and delivered errors of the run.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Coroutine
 from functools import partial

@@ -11,8 +11,6 @@ Elsewhere: the hooks of the ORMs (worker/frameworks/orm_statements.py); mistakes
 (inline/mistakes.py).
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, NamedTuple

@@ -11,8 +11,6 @@ Elsewhere: parts that are still open when their run ends (workflows/sql/streams.
 (client/streams.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections import deque

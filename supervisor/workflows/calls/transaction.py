@@ -11,8 +11,6 @@ Always true: if the outcome of the commit is unknown, the run ends, and the next
 Elsewhere: calling the function (step.py); the connection (`Host.transaction`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import threading

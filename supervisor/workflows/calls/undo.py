@@ -7,8 +7,6 @@ Always true: the original job does not run in between. If it is retried, it wait
 Elsewhere: what a retry repeats (features/failure_handlers/sql/compensation.sql).
 """
 
-from __future__ import annotations
-
 import inspect
 import json
 from collections.abc import Callable

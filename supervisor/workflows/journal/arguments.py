@@ -29,7 +29,7 @@ _PLAIN_TYPES: Final = frozenset({str, int, float, bool, bytes})
 _SCALARS: Final = (str, int, float, bytes, Decimal, UUID, date, time, timedelta, PurePath, Enum)
 _MAX_DEPTH: Final = 8
 _REQUIRED_DATA_KEY: Final = ""
-_NOT_DATA: Final = object()
+_NOT_DATA: Final = sentinel("_NOT_DATA")
 
 type Fields = dict[str, str]
 """A digest for each dataclass field that has a default, by "Class.field", and one for all other data."""

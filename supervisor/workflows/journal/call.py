@@ -3,8 +3,6 @@
 Elsewhere: how calls are matched (journal.py) and scheduled (branches/conductor.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -3,8 +3,6 @@
 Elsewhere: when the buffer is flushed (branches/conductor.py); the database writes (workflows/worker/step_store.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Awaitable

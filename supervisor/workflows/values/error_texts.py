@@ -23,7 +23,7 @@ _OS_MESSAGE: Final = re.compile(r"\[Errno (-?\d+)\] (.*?)(?:: (b?['\"].*?['\"])(
 _WITH_FIELDS: Final = (
     OSError, SyntaxError, ImportError, AttributeError, NameError, StopIteration, SystemExit, UnicodeError,
 )  # fmt: skip
-_NO_LITERAL: Final = object()
+_NO_LITERAL: Final = sentinel("_NO_LITERAL")
 
 
 def from_text(last_error: str, refuse: Refuse) -> BaseException:

@@ -4,7 +4,7 @@ A replay does not run the step that first used the module. So the module may not
 names it, which is too late for the exception to have its class.
 
 Always true: only modules that an import statement of this process has named are loaded. A recorded name alone never
-causes an import.
+causes an import, and our own lazy imports are completed only for the module that they name.
 """
 
 import sys
@@ -30,8 +30,10 @@ def load(module: str, handler_module: str | None = None) -> None:
 def _pending(module: str, handler_module: str | None) -> Iterator[Callable[[], object]]:
     tried: set[str] = set()
     yield from _pending_in_package(module, tried)
+    if handler_module is None or _is_ours(handler_module):
+        return
     # One of these may export the exception of another package.
-    for value in list(getattr(sys.modules.get(handler_module or ""), "__dict__", {}).values()):
+    for value in list(getattr(sys.modules.get(handler_module), "__dict__", {}).values()):
         if type(value) is types.LazyImportType:
             yield value.resolve
             yield from _pending_in_package(module, tried)
@@ -42,5 +44,11 @@ def _pending_in_package(module: str, tried: set[str]) -> Iterator[Callable[[], o
     package = module.partition(".")[0]
     while names := {name for name in {*sys.lazy_modules} - tried if name.partition(".")[0] == package}:
         nearest = min(names, key=lambda name: (not f"{module}.".startswith(f"{name}."), name))
+        if _is_ours(module) and not f"{module}.".startswith(f"{nearest}."):
+            return
         tried.add(nearest)
         yield partial(import_module, nearest)
+
+
+def _is_ours(module: str) -> bool:
+    return module.partition(".")[0] == "supervisor"

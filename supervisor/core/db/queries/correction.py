@@ -3,8 +3,6 @@
 Elsewhere: what they do (functions/083_edit_job.sql); their order (control/correction.py).
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from supervisor.core.adapters.operation import Operation, Row, database_message, sqlstate

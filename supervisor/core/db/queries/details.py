@@ -6,8 +6,6 @@ the same snapshot, and match what `supervisor jobs show` prints.
 Elsewhere: the public types (control/reading.py).
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final

@@ -9,8 +9,6 @@ locked, so only `usage` tells what is left.
 Elsewhere: the stores (db/schema/constants.py); the format (runtime/encryption.py); the commands (cli/keys.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from itertools import groupby
 from string import Template

@@ -19,7 +19,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from itertools import accumulate
-from typing import Any, Final, TypeVar, get_args
+from typing import Any, Final, get_args
 
 from psycopg import AsyncConnection, Connection
 from pydantic import TypeAdapter, ValidationError
@@ -28,8 +28,6 @@ from supervisor.core.db.fetch import FetchedRow, execute, rows, rows_sync
 from supervisor.core.db.queries import depths, failures, gates
 from supervisor.core.db.queries.parent import settled_pauses
 from supervisor.outbox.queries import operator as outbox_sql
-
-T = TypeVar("T")
 
 COSTLY_ROWS: Final = 5_000
 _ROWS_PER_LANE: Final = 25  # what the look-ups for an empty lane cost
@@ -88,7 +86,7 @@ class CacheEntry[T]:
 
 
 @dataclass(frozen=True)
-class CachedCount(CacheEntry[T]):
+class CachedCount[T](CacheEntry[T]):
     """A figure, and the function that counts it."""
 
     count: Callable[[AsyncConnection, str], Awaitable[T]]

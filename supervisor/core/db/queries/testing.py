@@ -16,8 +16,6 @@ Jobs are changed by the same SQL functions as in production, `work` and `settle`
 Elsewhere: running the operations (supervisor/core/adapters); running handlers (supervisor/testing).
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final

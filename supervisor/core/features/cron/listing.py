@@ -5,8 +5,6 @@ Always true: the cost of a call does not depend on the number of schedules.
 Elsewhere: the list of all schedules (queries.py).
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import TYPE_CHECKING, NamedTuple
 

@@ -8,8 +8,6 @@ Always true: both ends are included, and whatever has no UTC offset is read in t
 that the schedule itself follows when the clocks change.
 """
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, date, datetime, time, timedelta
 from typing import TYPE_CHECKING, Final, NamedTuple

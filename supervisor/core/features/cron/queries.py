@@ -8,8 +8,6 @@ Always true: a firing is a single statement. If it is sent twice, the second one
 Elsewhere: what the statements do (sql/schedules.sql); when schedules are due (timetable.py); firing them (parent.py).
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime

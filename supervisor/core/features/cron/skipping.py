@@ -11,8 +11,6 @@ entry counts as having run at that time. That is exact for a crontab, but starts
 Elsewhere: the command (cli/schedule_skip.py); Celery's timing (celery/beat_skipping.py); the writes (sql/skipping.sql).
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime

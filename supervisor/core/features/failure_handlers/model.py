@@ -1,7 +1,5 @@
 """What a worker declares to the database about the failure handlers of each kind (sql/when_dead.sql)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 lazy from supervisor.core.model.sources import fixed_step_names

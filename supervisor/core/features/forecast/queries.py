@@ -5,8 +5,6 @@ Always true: a forecast writes nothing, and adds no work to claims. Each stateme
 Elsewhere: the calculation (estimate.py); the public function (api.py).
 """
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 

@@ -9,8 +9,6 @@ buffered. Beyond that the oldest logs are dropped, and the supervisor's log says
 Elsewhere: which lines are kept (model.py); the statement (sql/store_logs.sql).
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import time

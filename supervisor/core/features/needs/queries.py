@@ -3,8 +3,6 @@
 Elsewhere: the functions (features/needs/sql/circuit_breaker.sql); the public module (supervisor/needs.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import datetime
 from typing import TYPE_CHECKING, Literal, NamedTuple

@@ -9,8 +9,6 @@
 Always true: evidence that the database has not accepted is sent again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

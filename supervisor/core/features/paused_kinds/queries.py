@@ -1,7 +1,5 @@
 """The SQL statements for paused kinds."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import TYPE_CHECKING, Final, NamedTuple
 

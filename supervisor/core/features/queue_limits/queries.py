@@ -6,8 +6,6 @@ Elsewhere: what the settings mean (sql/settings.sql); changing them (api.py); wh
 cli/queues.py).
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 

@@ -9,8 +9,6 @@ Always true: the thread sleeps until it is asked. If the application handles the
 Elsewhere: the parent's end of the socket (worker_socket.py); collecting the stacks (collect.py).
 """
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import faulthandler

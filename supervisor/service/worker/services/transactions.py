@@ -11,8 +11,6 @@ the worker's connections extends that deadline (timeouts.py).
 Elsewhere: the pools (db/connections/handler_pools.py); steps (workflows/calls/transaction.py).
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence

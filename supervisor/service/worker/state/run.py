@@ -18,8 +18,6 @@ Elsewhere: starting and stopping (executor.py); storing outcomes (result_writer.
 (job_services.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import sys
