@@ -42,6 +42,24 @@ from tests.upgrade import releases
 
 pytest_plugins = ["tests.support.second_try", "tests.support.skips"]
 
+# For the asserts in these helpers, pytest shows the values as it does in a test.
+pytest.register_assert_rewrite(
+    "tests.support.checked_application",
+    "tests.support.cli",
+    "tests.support.django_projects",
+    "tests.support.plans",
+    "tests.support.schedule_editing",
+    "tests.db.job_states",
+    "tests.django.admin_site",
+    "tests.faults.outages",
+    "tests.observe.rules",
+    "tests.features.failure_handlers.trips",
+    "tests.features.stacks.hangs",
+    "tests.outbox.commands",
+    "tests.unit.stories",
+    "tests.workflows.gathering",
+)
+
 VERSION = os.environ.get("TEST_PG", "18")
 SERVICES = pytest.StashKey[list[Service]]()
 

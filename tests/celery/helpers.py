@@ -4,6 +4,9 @@ import json
 import subprocess
 import sys
 
+from celery import Celery
+
+from tests.celery import shop
 from tests.support.service import ROOT, Service
 
 APP = "tests.celery.shop:app"
@@ -33,3 +36,9 @@ def plant(parts, *, signals="", settings=None, handlers="", **env):
     """The options of a service with one worker that runs plant.py with these *parts*, and notes these *signals*."""
     env |= {"PLANT": parts, "SHOP_SIGNALS": signals, "SHOP_SETTINGS": json.dumps(settings or {})}
     return {"celery": "tests.celery.plant:app", "handlers": handlers, "processes": 1, "env": env}
+
+
+def application(**settings):
+    app = Celery("other", set_as_current=False)
+    app.conf.update({**shop.SETTINGS, **settings})
+    return app

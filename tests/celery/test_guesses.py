@@ -8,7 +8,7 @@ import sys
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
-from tests.celery.test_django import FILES, SETTINGS
+from tests.celery.django_project import FILES, SETTINGS
 from tests.support.packages import with_celery_beat
 from tests.support.service import ROOT
 

@@ -16,8 +16,7 @@ from supervisor import enqueue, retry_jobs
 from supervisor.celery import inspection, internals, queues
 from supervisor.core.runtime import encryption
 from tests.celery import shop
-from tests.celery.helpers import APP, PATIENCE_S, job_of
-from tests.celery.test_sending import application
+from tests.celery.helpers import APP, PATIENCE_S, application, job_of
 from tests.support.advice import advised
 from tests.support.service import ROOT
 from tests.support.waiting import wait_until

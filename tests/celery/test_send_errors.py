@@ -14,7 +14,7 @@ from kombu.exceptions import OperationalError
 from supervisor.celery import commit_with, database, memory, sending
 from supervisor.errors import DatabaseUnavailable, SettingsInvalid
 from tests.celery import shop
-from tests.celery.test_sending import application
+from tests.celery.helpers import application
 from tests.support.advice import advised
 from tests.support.service import ROOT
 

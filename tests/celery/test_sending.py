@@ -6,7 +6,7 @@ from decimal import Decimal
 
 import pytest
 import sqlalchemy
-from celery import Celery, chord
+from celery import chord
 from kombu import Connection, Queue
 from kombu.exceptions import OperationalError
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
@@ -15,17 +15,12 @@ from supervisor.celery import commit_with
 from supervisor.celery.message import TaskMessage
 from supervisor.errors import InvalidJob
 from tests.celery import shop
+from tests.celery.helpers import application
 
 
 @pytest.fixture
 def engine(db):
     return sqlalchemy.create_engine("postgresql+psycopg://", creator=lambda: db.connect(autocommit=False))
-
-
-def application(**settings):
-    app = Celery("other", set_as_current=False)
-    app.conf.update({**shop.SETTINGS, **settings})
-    return app
 
 
 def test_a_task_is_a_job_with_its_name_arguments_route_and_times(db):

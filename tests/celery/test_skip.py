@@ -12,9 +12,9 @@ from psycopg.conninfo import conninfo_to_dict
 
 from supervisor.celery import store
 from supervisor.core.runtime.encryption import Keyring
-from tests.features.cron.test_cli import cli  # noqa: F401
-from tests.features.cron.test_skip import skip
 from tests.support import logins
+from tests.support.backfills import skip
+from tests.support.cli import cli  # noqa: F401
 
 # ruff: noqa: F811 - the fixture
 

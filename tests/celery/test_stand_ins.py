@@ -12,8 +12,7 @@ from bench.tools.redis_server import redis_server
 from supervisor.celery.worker_stand_in import WorkerStandIn
 from supervisor.core.runtime import this_worker
 from tests.celery import shop
-from tests.celery.helpers import PATIENCE_S
-from tests.celery.test_sending import application
+from tests.celery.helpers import PATIENCE_S, application
 from tests.support import tools
 
 

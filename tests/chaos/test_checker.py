@@ -8,8 +8,8 @@ import pytest
 
 from tests.chaos import calm, keys, load
 from tests.chaos.checker import check
-from tests.faults.test_lost_lease import freeze, thaw
 from tests.support.database import Database
+from tests.support.freezing import freeze, thaw
 from tests.support.gates import gated, look
 from tests.support.proxy import Proxy
 from tests.support.queue import Holder

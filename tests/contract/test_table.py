@@ -1,12 +1,12 @@
 """CI covers every row and column of the table, and the manual explains each cell that differs."""
 
-from tests.contract import test_guarantees
 from tests.contract.table import COLUMNS, DIFFERENCES, in_ci
 from tests.support.service import ROOT
+from tests.support.usage import Module
 
 
 def test_ci_runs_a_cell_of_every_row_and_every_column():
-    rows = [name for name in vars(test_guarantees) if name.startswith("test_")]
+    rows = list(Module((ROOT / "tests/contract/test_guarantees.py").read_text()).tests)
     assert [set(found) for found in zip(*in_ci(rows), strict=True)] == [set(rows), set(COLUMNS)]
 
 

@@ -8,11 +8,11 @@ from supervisor import NewEvent
 from supervisor.core.features.needs.api import close_need
 from supervisor.schedules import add_schedule
 from supervisor.workflows.queries.steps import Wait
-from tests.dashboard.test_durable_waiting import awaiting
-from tests.dashboard.test_outbox import park
+from tests.dashboard.parked_events import park
 from tests.support.database import Database
 from tests.support.jobs import dead, enqueue
 from tests.support.queue import Holder
+from tests.support.waits import awaiting
 
 
 @dataclass(frozen=True)

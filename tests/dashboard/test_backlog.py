@@ -15,14 +15,11 @@ from supervisor.core.db.queries.status import ParentRow, QueueDepth, kinds_that_
 from supervisor.dashboard import backlog
 from supervisor.service.parent.reporting.metrics_refresh import MetricsRefresh
 from tests.support.backlog import add_due, record
+from tests.support.dashboard import words
 from tests.support.jobs import dead, enqueue
 from tests.support.waiting import wait_slowly
 
 EMPTY_IN = "empty in about {} at that rate".format
-
-
-def words(html):
-    return " ".join(re.sub(r"<[^>]*>", " ", html).split())
 
 
 def test_every_page_shows_the_size_that_status_counts(db, dashboard):

@@ -5,8 +5,8 @@ import pytest
 from supervisor.core.db.queries.status import QueueDepth
 from supervisor.core.features.queue_limits import queries as queues_sql
 from supervisor.dashboard.bottlenecks import cause_of
-from tests.dashboard.test_backlog import words
 from tests.support import pacing_handlers
+from tests.support.dashboard import words
 from tests.support.jobs import enqueue
 from tests.support.waiting import wait_slowly
 

@@ -6,13 +6,13 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from selenium.webdriver.common.keys import Keys
 
-from tests.features.cron.test_sql import declare, entry
 from tests.support.browser import PHONE, WIDE, Browser
 from tests.support.dashboard import Dashboard
 from tests.support.database import Database
 from tests.support.jobs import enqueue, job
 from tests.support.logs import store_log
 from tests.support.run_stats import fill_month
+from tests.support.schedules import declare, entry
 from tests.support.service import Service
 from tests.support.sizes import FULL
 

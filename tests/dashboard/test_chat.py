@@ -11,9 +11,10 @@ import pytest
 
 from bench.tools.ports import free_port
 from tests.support.browser import CANARY, PHONE
+from tests.support.page_programs import environment
+from tests.support.service import ROOT
 from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
-from tests.workflows.test_docs import ROOT, environment
 
 pytestmark = pytest.mark.slow
 

@@ -3,10 +3,10 @@
 from collections.abc import Callable
 from datetime import datetime
 
-from tests.features.cron.test_sql import declare, entry
 from tests.support.browser import Browser
 from tests.support.dashboard import Dashboard
 from tests.support.database import Database
+from tests.support.schedules import declare, entry
 from tests.support.service import Service
 
 MARKUP = "<script>alert(1)</script>{{ 7*7 }}"

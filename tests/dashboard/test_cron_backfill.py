@@ -5,7 +5,7 @@ from urllib.parse import urlencode
 import pytest
 
 from supervisor.schedules import add_schedule, backfill_schedule
-from tests.features.cron.test_backfill import ticks
+from tests.support.backfills import ticks
 from tests.support.dashboard import Dashboard
 from tests.support.dashboard_forms import Operator, form, words
 

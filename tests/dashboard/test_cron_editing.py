@@ -8,31 +8,16 @@ import pytest
 from supervisor.dashboard.navigation import NAV
 from supervisor.dashboard.pages.schedules import MAX_SHOWN
 from supervisor.schedules import add_schedule, pause_schedule, set_schedule
-from tests.features.cron.test_sql import declare, entry
 from tests.support.browser import PHONE
 from tests.support.jobs import enqueue
+from tests.support.schedule_editing import add_many, fill, find_change_and_reset, overrides
+from tests.support.schedules import declare, entry
 
 ODD_NAMES = (
     "100%", "a_b", "it's \"so\"", " two  words ", "eu/../west", "a&b=c#d+e?", "back\\slash", "Köln 東京 🙂",
     "<b>{{ 7*7 }}",
 )  # fmt: skip
 AS_JSON = {"accept": "application/json"}
-
-
-def add_many(db, first, last):
-    """The schedules bill:00001 and so on, as a supervisor has planned them."""
-    db.execute(
-        "insert into supervisor.schedule (name, kind, cron, tz, missed, queue, priority, max_attempts, max_crashes,"
-        " payload, added_at, next_at)"
-        " select 'bill:' || to_char(n, 'FM00000'), 'bill', '0 6 1 * *', 'UTC', 1, 'default', 0, 20, 3,"
-        " jsonb_build_object('customer', n), now(), date_trunc('month', now(), 'UTC') + interval '1 month 6 hours'"
-        " from generate_series(%s::int, %s::int) n",
-        [first, last],
-    )
-
-
-def overrides(db):
-    return db.rows("select name, set_cron, set_tz from supervisor.schedule where set_at is not null order by name")
 
 
 def edit(page, name, **fields):
@@ -42,47 +27,6 @@ def edit(page, name, **fields):
 
 def names(data):
     return [schedule["name"] for schedule in data["schedules"]]
-
-
-def fill(browser, field, text):
-    browser.one(f"input[name={field}]").clear()
-    browser.one(f"input[name={field}]").send_keys(text)
-
-
-def find_change_and_reset(browser, db, root, author):
-    """What an operator does on the dashboard at *root*, which has the schedules of `add_many`."""
-    browser.open(f"{root}/schedules")
-    browser.one("a[rel=next]").click()
-    browser.wait_text("bill:00201", "#schedules")
-    fill(browser, "prefix", "bill:0987\n")
-    browser.wait_text("bill:09876", "#schedules")
-    assert len(browser.all("#schedules tbody tr")) == 10
-    browser.one("a[href*='name=bill%3A09876']").click()
-    fill(browser, "cron", "30 25 * * *\n")
-    browser.wait_text("bad hour", "#timing .notice.bad")
-    fill(browser, "cron", "30 7 * * *")
-    fill(browser, "tz", "Asia/Tokyo\n")
-    browser.wait_text("07:30:00 +0900", "#preview")
-    assert [run.text[11:] for run in browser.all("#preview li")] == ["07:30:00 +0900"] * 3
-    browser.screenshot("schedule-preview")
-
-    fill(browser, "cron", "45 7 * * *")
-    browser.one("#save").click()
-    browser.wait_text("07:45:00 +0900", "#preview")
-    assert overrides(db) == [], "only what was previewed is saved"
-    browser.one("#save").click()
-    browser.wait_text("The schedule bill:09876 was given the new timing", ".notice.good")
-    assert overrides(db) == [("bill:09876", "45 7 * * *", "Asia/Tokyo")]
-    assert f"set by {author}" in browser.text("#schedules")
-    browser.screenshot("schedules-found")
-
-    browser.one("a[href*='name=bill%3A09876']").click()
-    browser.one("#reset").click()
-    browser.wait_text("06:00:00 +0000", "#preview")
-    assert len(overrides(db)) == 1
-    browser.one("#save").click()
-    browser.wait_text("The schedule bill:09876 was reset", ".notice.good")
-    assert overrides(db) == []
 
 
 def test_one_of_many_schedules_is_found_changed_and_reset(db, dashboard, browser):

@@ -1,9 +1,9 @@
 """What people see of a job's journal, in the shell and on its page."""
 
-from tests.e2e.test_cli import Cli
+from tests.support.cli import Cli
+from tests.support.failed_jobs import ORIGIN, dead_with
 from tests.support.queue import Holder
-from tests.workflows.test_repair import ORIGIN, dead_with
-from tests.workflows.test_waiting_jobs import ends, waiting
+from tests.support.waits import ends, waiting
 
 SHOWN = (
     {"name": "bookkeeping", "kind": "branch", "state": "done"},

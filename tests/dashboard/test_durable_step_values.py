@@ -4,7 +4,7 @@ import json
 
 from supervisor import Job, answer_step, handler, signal, workflow
 from supervisor.testing import drain
-from tests.e2e.test_cli import Cli
+from tests.support.cli import Cli
 
 VALUE = {"a\x00": ["one\x00\x00two", "\\u0000", "\\\x00"]}
 IN_HISTORY = {"a\\u0000": ["one\\u0000\\u0000two", "\\u0000", "\\\\u0000"]}

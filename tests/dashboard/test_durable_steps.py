@@ -5,10 +5,10 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.e2e.test_cli import bury
 from tests.support.browser import CANARY, PHONE, Browser
 from tests.support.dashboard import Dashboard
 from tests.support.database import Database
+from tests.support.failed_jobs import bury
 from tests.support.jobs import enqueue, job
 from tests.support.service import Service
 from tests.support.sizes import within

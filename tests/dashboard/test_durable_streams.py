@@ -14,8 +14,8 @@ from bench.tools.ports import free_port
 from supervisor import Results, event_response
 from supervisor.errors import InvalidJob
 from tests.support.pages import examples
+from tests.support.streams import Writer, chunks
 from tests.support.waiting import wait_until
-from tests.workflows.test_streams import Writer, chunks
 
 
 class Site:

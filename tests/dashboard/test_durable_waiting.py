@@ -7,32 +7,22 @@ import httpx
 import pytest
 
 from supervisor import cancel_jobs
-from supervisor.core import adapters
 from supervisor.core.db.queries import status as status_sql
 from supervisor.core.features.needs.api import close_need
 from supervisor.core.runtime import encryption
 from supervisor.errors import InvalidJob
-from supervisor.workflows.queries.steps import StepNote, StoredStep, Wait, await_steps, store_steps_sync
-from tests.e2e.test_cli import Cli
-from tests.e2e.test_encryption import KEY, OTHER
+from supervisor.workflows.queries.steps import StepNote, StoredStep, Wait, store_steps_sync
 from tests.support.browser import CANARY, PHONE
+from tests.support.cli import Cli
+from tests.support.encryption_keys import KEY, OTHER
 from tests.support.gates import gated, look
 from tests.support.jobs import enqueue, job
 from tests.support.queue import Holder
 from tests.support.waiting import wait_until
-from tests.workflows.test_waiting_jobs import running, waiting
+from tests.support.waits import awaiting, waiting
 
 HANDLERS = "tests.dashboard.waiting_handlers"
 ODD = f"a%41 +\"'><script>window.{CANARY}=1</script>\n\u202e/é"
-
-
-def awaiting(db, holder, *names):
-    """The id of a job that waits for all of these signals."""
-    held = running(db, holder)
-    waits = [Wait(f"w{place}", 1, place, "signal", signal=name) for place, name in enumerate(names, 1)]
-    adapters.of(holder.conn).run(await_steps(db.schema, holder.session, held.id, held.token, waits))
-    holder.settle(held, "waiting")
-    return held.id
 
 
 def listed(page, address):

@@ -9,12 +9,12 @@ from selenium.webdriver.common.keys import Keys
 from supervisor import NewEvent, cancel_jobs
 from supervisor.schedules import add_schedule, set_schedule
 from tests.dashboard.action_table import TABLE
-from tests.dashboard.test_cron_editing import fill, overrides
-from tests.dashboard.test_outbox import park, parked
-from tests.db.test_failures import fail
-from tests.e2e.test_cli import Cli
+from tests.dashboard.parked_events import park, parked
+from tests.support.cli import Cli
+from tests.support.failed_jobs import fail
 from tests.support.jobs import dead, enqueue, job
 from tests.support.proxy import Proxy
+from tests.support.schedule_editing import fill, overrides
 
 pytestmark = pytest.mark.slow
 

@@ -9,11 +9,10 @@ from supervisor.core.adapters.psycopg import PsycopgAdapter
 from supervisor.core.control import filter_choices, paging
 from supervisor.core.control.selection import select, status_choices
 from supervisor.core.db.queries.depths import MAX_COUNTED, PLANS
-from tests.dashboard.test_many_rows import OWN_SCANS, expected
 from tests.support.browser import PHONE, WIDE
 from tests.support.gates import look
 from tests.support.jobs import dead, enqueue
-from tests.support.many import fill
+from tests.support.many import OWN_SCANS, expected, fill
 from tests.support.queue import Holder
 from tests.support.run_stats import fill_month
 from tests.support.waiting import wait_until

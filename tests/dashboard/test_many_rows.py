@@ -25,7 +25,7 @@ from supervisor.dashboard.shared_answers import SEARCH_BUDGET_S
 from tests.support import proc
 from tests.support.dashboard import Dashboard
 from tests.support.database import Database
-from tests.support.many import fill
+from tests.support.many import OWN_SCANS, expected, fill
 from tests.support.queue import Holder
 from tests.support.run_stats import fill_month
 from tests.support.sizes import FULL
@@ -36,9 +36,6 @@ ROWS: Final = 5_000_000 if FULL else 50_000
 AT_ONCE: Final = 5
 LIMIT_S: Final = 1.0
 ALL: Final = ("queued", "running", "done", "dead", "cancelled")
-OWN_SCANS: Final = (
-    "select sum(seq_scan) from pg_stat_xact_user_tables where relname in ('job', 'dead_letter') or relname ~ '^history'"
-)
 Start = Callable[..., Dashboard]
 
 
@@ -208,26 +205,6 @@ def processor_s(db: Database, page: Dashboard, path: str) -> float:
 
 def listed(conn: psycopg.Connection[Any], wanted: Selection, **options: Any) -> paging.JobPage:
     return PsycopgAdapter(conn).run(paging.page("supervisor", wanted, **options))
-
-
-def expected(db: Database, search: Selection) -> list[int]:
-    """The ids that match *search*, from a plain query of the public view."""
-    payload = search.conditions.get("payload_contains", {})
-    scheduled = {("scheduled",): True, ("due",): False}.get(search.statuses)
-    rows = db.rows(
-        "select id from supervisor.jobs where status = any(%(statuses)s)"
-        " and (%(queue)s::text is null or queue = %(queue)s)"
-        " and (%(holds)s::jsonb is null or payload @> %(holds)s::jsonb)"
-        " and (%(says)s::text is null or payload::text ilike '%%' || %(says)s || '%%')"
-        " and (%(scheduled)s::boolean = (run_at > now())) is not false order by id desc",
-        {
-            "statuses": list(search.statuses) if scheduled is None else ["queued"],
-            "queue": search.conditions.get("queue"),
-            "says": None if "json" in payload else payload.get("texts", [None])[0], "holds": payload.get("json"),
-            "scheduled": scheduled,
-        },
-    )  # fmt: skip
-    return [row[0] for row in rows]
 
 
 def look(

@@ -5,6 +5,7 @@ from collections.abc import Callable
 import pytest
 
 from supervisor import NewEvent, publish_many
+from tests.dashboard.parked_events import park, parked
 from tests.support.browser import PHONE, Browser
 from tests.support.dashboard import Dashboard
 from tests.support.database import Database
@@ -15,28 +16,12 @@ Start = Callable[..., Dashboard]
 MARKUP = "<script>alert(1)</script>{{ 7*7 }}"
 
 
-def park(db: Database, *events: NewEvent, error: str = "no stream takes the subject 'orders.created'") -> list[int]:
-    """Parked events, as a relay leaves them; their ids."""
-    ids = [event.id for event in publish_many(db.connect(), list(events))]
-    db.execute(
-        "with gone as (delete from supervisor.outbox where id = any(%s) returning *) insert into"
-        " supervisor.outbox_parked (id, created_at, attempts, part, topic, key, event_id, payload, headers, last_error)"
-        " select id, created_at, 10, part, topic, key, event_id, payload, headers, %s from gone",
-        [ids, error],
-    )
-    return ids
-
-
 def add_relay(db: Database, name: str, detail: str) -> None:
     db.execute(
         "insert into supervisor.relay (id, name, host, pid, version, broker, state, detail, expires_at)"
         " values (7, %s, 'h', 1, '0', 'nats://h', 'leading', %s, now() + interval '1 hour')",
         [name, detail],
     )
-
-
-def parked(db: Database) -> list[int]:
-    return [row[0] for row in db.rows("select id from supervisor.outbox_parked order by id")]
 
 
 def test_the_page_shows_parked_events_and_relays_as_text(db: Database, dashboard: Start) -> None:

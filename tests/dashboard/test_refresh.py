@@ -5,8 +5,8 @@ import random
 import pytest
 from selenium.webdriver.common.keys import Keys
 
-from tests.features.cron.test_sql import declare, entry
 from tests.support.jobs import enqueue
+from tests.support.schedules import declare, entry
 
 SET_UP = """
 return import('/static/update.js').then(({update}) => {

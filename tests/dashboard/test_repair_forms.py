@@ -10,10 +10,11 @@ import supervisor
 from supervisor.core.control import retry_preview
 from supervisor.core.model.steps import FOLLOW_UP_HEADER
 from supervisor.core.runtime import encryption
-from tests.dashboard.test_durable_waiting import KEY, awaiting
+from tests.support.encryption_keys import KEY
+from tests.support.failed_jobs import dead_with
 from tests.support.jobs import dead, enqueue, job
 from tests.support.queue import Holder
-from tests.workflows.test_repair import dead_with
+from tests.support.waits import awaiting
 
 STEPS = (
     {"name": "reserve", "state": "done"},

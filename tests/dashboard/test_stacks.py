@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.features.stacks.test_service import HANDLERS, LINES, SOURCE, Hangs
+from tests.features.stacks.hangs import HANDLERS, LINES, SOURCE, Hangs
 
 
 @pytest.mark.parametrize("arguments", [(), ("--read-only",)])

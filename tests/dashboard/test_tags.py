@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.e2e.test_cli import Cli
+from tests.support.cli import Cli
 from tests.support.dashboard import Dashboard
 from tests.support.database import Database
 

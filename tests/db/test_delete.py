@@ -20,24 +20,17 @@ from supervisor import (
     signal,
 )
 from supervisor.core.control.paging import BATCH
-from supervisor.core.db.schema.rights import TABLES
 from supervisor.core.runtime import encryption
 from supervisor.errors import InvalidJob, JobCancelled, JobUnknown
 from supervisor.workflows.queries.steps import Wait
-from tests.db.test_reading import finished
+from tests.db.job_states import finished
 from tests.support import jobs, logins
 from tests.support.database import Database
+from tests.support.erasure import MARK, marked
+from tests.support.gates import check_gates
 from tests.support.logs import store_log
 from tests.support.queue import Holder, stored
 from tests.support.waiting import wait_until
-
-MARK = "ann@example.org"
-
-
-def marked(db: Database) -> set[str]:
-    """The tables in which MARK occurs."""
-    found = "select exists (select from supervisor.{} x where strpos(x::text, %s) > 0)"
-    return {table for table in TABLES if table != "jobs" and db.value(found.format(table), [MARK])}
 
 
 def naming(db: Database) -> set[str]:
@@ -48,11 +41,6 @@ def naming(db: Database) -> set[str]:
     )
     every = ["jobs", "gate_note", *(table for (table,) in tables)]
     return {table for table in every if db.value(f"select exists (select from supervisor.{table})")}
-
-
-def check_gates(db: Database) -> None:
-    while db.value("select looked from supervisor.pass_notes('-infinity', 1000)"):
-        pass
 
 
 def add(db: Database, **options: Any) -> int:

@@ -17,8 +17,8 @@ from supervisor.core.runtime import encryption
 from supervisor.errors import CannotDecrypt, InvalidJob
 from supervisor.testing import drain
 from tests.db.shared import shares_db
-from tests.db.test_kinds import declare
-from tests.features.keys.test_templates import stored_as  # noqa: F401
+from tests.support.declarations import declare
+from tests.support.key_templates import stored_as  # noqa: F401
 from tests.support.queue import Holder
 
 pytestmark = shares_db

@@ -11,10 +11,10 @@ import pytest
 
 from supervisor import Enqueued, NewJob, enqueue, enqueue_many, handler
 from supervisor.errors import InvalidJob, UniqueConflict
+from tests.db.job_states import end
 from tests.db.shared import own_db, shares_db
-from tests.db.test_enqueue_unique import end
-from tests.db.test_kinds import declare
 from tests.support.database import Database
+from tests.support.declarations import declare
 from tests.support.queue import Conn, Holder
 
 pytestmark = [pytest.mark.slow, shares_db]

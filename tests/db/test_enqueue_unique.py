@@ -12,6 +12,7 @@ import pytest
 
 from supervisor import Enqueued, NewJob, enqueue, enqueue_batch, enqueue_many
 from supervisor.errors import UniqueConflict
+from tests.db.job_states import end
 from tests.db.shared import own_db, shares_db
 from tests.support.database import Database
 from tests.support.gates import look
@@ -32,22 +33,6 @@ def conn(db: Database) -> Conn:
 
 def hour_passes(db: Database) -> None:
     db.execute("update supervisor.unique_hold set until = until - interval '1 hour 1 second'")
-
-
-def end(db: Database, job_id: int, state: str) -> None:
-    """Bring a queued job to *state* as the service does."""
-    if state == "queued":
-        return
-    if state == "cancelled":
-        db.execute("select supervisor.cancel_job(array[%s]::bigint[])", [job_id])
-        return
-    holder = Holder(db)
-    [held] = holder.claim(1).jobs
-    assert held.id == job_id
-    if state == "done":
-        holder.ack(held)
-    elif state == "dead":
-        holder.settle([held], "dead")
 
 
 # -- for how long ------------------------------------------------------------------------------

@@ -10,6 +10,7 @@ from supervisor.core.db.queries.failures import Failure, failures, without_numbe
 from supervisor.errors import InvalidJob
 from supervisor.service.parent.reporting.database_metrics import failure_gauges
 from tests.support.database import Database
+from tests.support.failed_jobs import fail
 from tests.support.jobs import enqueue
 from tests.support.queue import Holder, pruning
 
@@ -20,15 +21,6 @@ TEXT = "ConnectError: {}\n  class: httpx.ConnectError\nTraceback (most recent ca
 
 def error(message: str, line: int = 7) -> str:
     return TEXT.format(message, line, line)
-
-
-def fail(db: Database, text: str, *, dead: bool, jobs: int = 1, kind: str = "k") -> list[int]:
-    """Jobs whose only run has failed with *text*; their ids."""
-    ids = enqueue(db, kind, count=jobs, max_attempts=1 if dead else 5)
-    holder = Holder(db)
-    for job in holder.claim(jobs).jobs:
-        holder.settle(job, "failed", error=text)
-    return ids
 
 
 def read(db: Database) -> dict[str, Failure]:

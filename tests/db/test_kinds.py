@@ -1,6 +1,5 @@
 """What handlers declare counts for jobs that are added by the name of their kind, from SQL and from Python."""
 
-import json
 from typing import Any
 
 import psycopg
@@ -11,16 +10,11 @@ from supervisor import NewJob, enqueue, enqueue_batch, enqueue_many, handler
 from supervisor.core.client.enqueueing import COPY_ABOVE
 from tests.db.shared import shares_db
 from tests.support.database import Database
+from tests.support.declarations import USUAL, declare
 
 pytestmark = shares_db
 
 MAIL = {"queue": "mail", "priority": -5, "max_attempts": 5, "max_crashes": 1}
-USUAL = {"queue": "default", "priority": 0, "max_attempts": 20, "max_crashes": 3}
-
-
-def declare(db: Database, kinds: dict[str, dict[str, Any]], ttl_s: float = 60) -> list[str]:
-    """Declare these handlers as a supervisor does. Return the kinds that only other supervisors have."""
-    return db.value("select others from supervisor.declare_kinds(%s::jsonb, %s)", [json.dumps(kinds), ttl_s])
 
 
 def stored(db: Database, where: str = "true") -> list[dict[str, Any]]:

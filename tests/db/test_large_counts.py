@@ -7,7 +7,7 @@ import pytest
 from supervisor.core.db.queries import depths as depths_sql
 from supervisor.core.db.queries import figures
 from supervisor.core.db.queries import status as status_sql
-from tests.db.test_sweep_passes import pause
+from tests.db.sweeping import pause
 from tests.support.jobs import enqueue
 from tests.support.queue import Holder
 from tests.support.waiting import wait_slowly

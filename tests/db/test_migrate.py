@@ -17,7 +17,10 @@ from supervisor.core.db.schema.migrate import InstalledSchema, MigrationReport, 
 from supervisor.errors import DatabaseUnavailable, InvalidJob, SchemaMissing, SchemaTooNew
 from supervisor.tools.cli.error_report import format_error_line
 from tests.db.shared import shares_db
-from tests.e2e.test_cli import Cli, cli  # noqa: F401
+from tests.support.cli import (
+    Cli,
+    cli,  # noqa: F401
+)
 from tests.support.database import Database
 from tests.support.queue import Conn, Holder, new_session_id, open_session, work
 from tests.support.sizes import FULL, within

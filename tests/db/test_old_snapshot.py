@@ -3,8 +3,8 @@
 import pytest
 
 from supervisor.core.model.claims import Lane, Mark
-from tests.db.test_plans import buffers, scans
 from tests.support.database import Database
+from tests.support.plans import buffers, scans
 from tests.support.queue import new_session_id, open_session, work
 from tests.support.queues import limit
 from tests.support.sizes import FULL

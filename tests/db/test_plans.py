@@ -8,15 +8,11 @@ worker serves, 2,000 claims. The default is 10,000 finished jobs, a fiftieth of 
 of that size has few pages, so the test also counts the rows and index entries that a claim reads.
 """
 
-import json
 import os
 import re
 import time
-from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Any
 
-import psycopg
 import pytest
 
 from supervisor import Job, Unavailable, cancel_jobs, delete_jobs, handler, reschedule_jobs, retry_jobs, signal
@@ -27,6 +23,7 @@ from supervisor.core.model.claims import Lane, Mark
 from supervisor.testing import drain
 from tests.support import proc
 from tests.support.database import Database
+from tests.support.plans import Explained, as_large_as, buffers, faults, nodes, reads_jobs, scans
 from tests.support.queue import Conn, Held, move_session, new_session_id, open_session, settle, sweep, work
 from tests.support.queues import limit, settings
 from tests.support.sizes import FULL
@@ -35,7 +32,6 @@ TIMES = 50 if FULL else 1
 AHEAD = 198_000 if FULL else 18_000
 STATISTICS = ("absent", "fresh", "misleading")
 LANES = [Lane(f"q{n:02}", 0) for n in range(20)]
-Plan = dict[str, Any]
 
 
 def fill(db: Database, ready: int, ahead: int, unserved: int = 0, finished: int = 0) -> None:
@@ -61,18 +57,6 @@ def fill(db: Database, ready: int, ahead: int, unserved: int = 0, finished: int 
         " from generate_series(1, %s) n",
         [finished],
     )
-
-
-def as_large_as(db: Database, jobs: int) -> int:
-    """How many jobs to add for indexes as large as those of *jobs*. By default a fifth, in nearly empty pages.
-
-    The jobs must come last in the order of lanes: only the last page of an index is split by its fillfactor.
-    """
-    if FULL:
-        return jobs
-    for index in ("job_pkey", "job_lane"):
-        db.execute(f"alter index supervisor.{index} set (fillfactor = 10)")
-    return jobs // 5
 
 
 def prepared(db: Database, statistics: str, conns: list[Conn], **sizes: int) -> None:
@@ -119,57 +103,6 @@ def everything(db: Database, conn: Conn) -> int:
 
 
 # -- the plans themselves -----------------------------------------------------------------------
-
-
-def nodes(plan: Plan) -> Iterator[Plan]:
-    yield plan
-    for child in plan.get("Plans", []):
-        yield from nodes(child)
-
-
-def reads_jobs(plan: Plan) -> bool:
-    return any(node.get("Relation Name") == "job" and "Scan" in node["Node Type"] for node in nodes(plan))
-
-
-def faults(plan: Plan) -> list[str]:
-    found = []
-    for node in nodes(plan):
-        kind = node["Node Type"]
-        if node.get("Relation Name") == "job" and kind in ("Seq Scan", "Bitmap Heap Scan"):
-            found.append(f"{kind} of job")
-        if "Sort" in kind and reads_jobs(node):
-            found.append("Sort of jobs")
-        if kind in ("Hash Join", "Merge Join") and reads_jobs(node):
-            found.append(f"{kind} of jobs")
-        if kind.startswith("Index") and node.get("Relation Name") == "job" and "Index Cond" not in node:
-            found.append(f"whole index {node['Index Name']} read")
-    return found
-
-
-class Explained:
-    """A connection that is sent the plan of each statement inside the functions it calls."""
-
-    def __init__(self, db: Database) -> None:
-        self.conn: Conn = psycopg.connect(db.server.superuser_conninfo(db.name), autocommit=True)
-        self.conn.execute("load 'auto_explain'")
-        for name, value in (
-            ("auto_explain.log_nested_statements", "on"),
-            ("auto_explain.log_format", "json"),
-            ("client_min_messages", "log"),
-        ):
-            self.conn.execute(f"set {name} = {value}".encode())
-        self.plans: list[tuple[str, Plan]] = []
-        self.conn.add_notice_handler(self._notice)
-
-    def begin(self) -> None:
-        """Collect the plans from now on."""
-        self.conn.execute("set auto_explain.log_min_duration = 0")
-
-    def _notice(self, diagnostic: psycopg.errors.Diagnostic) -> None:
-        text = diagnostic.message_primary or ""
-        if "plan:" in text:
-            document = json.loads(text[text.index("{") :])
-            self.plans.append((document["Query Text"], document["Plan"]))
 
 
 @pytest.mark.pg("15")
@@ -260,14 +193,6 @@ def test_no_statement_of_queues_with_settings_scans_or_sorts_jobs(db: Database, 
 # -- what they cost -----------------------------------------------------------------------------
 
 
-def scans(conn: Conn) -> int:
-    conn.execute("select pg_stat_force_next_flush()")
-    conn.execute("select 1")
-    row = conn.execute("select seq_scan from pg_stat_user_tables where relid = 'supervisor.job'::regclass").fetchone()
-    assert row is not None
-    return int(row[0])
-
-
 def entries_read(conn: Conn) -> int:
     """Rows and index entries that all scans of jobs and of their history have read so far."""
     conn.execute("select pg_stat_force_next_flush()")
@@ -276,29 +201,6 @@ def entries_read(conn: Conn) -> int:
         " where relnamespace = 'supervisor'::regnamespace and relname ~ '^(job|history)'"
     ).fetchall()
     return int(count)
-
-
-def buffers(conn: Conn, run: Callable[[Conn], Any]) -> int:
-    """Pages that the statement of *run* touches, those inside its functions included."""
-
-    class Explaining:
-        def execute(self, query: bytes, params: dict[str, Any]) -> Explaining:
-            with psycopg.ClientCursor(conn) as cur:
-                self.rows = cur.execute(b"explain (analyze, buffers, format json) " + query, params).fetchall()
-            raise Answered(self.rows[0][0][0]["Plan"])
-
-    with pytest.raises(Answered) as answered:
-        run(Explaining())  # type: ignore[arg-type]
-    plan = answered.value.plan
-    return int(plan["Shared Hit Blocks"] + plan["Shared Read Blocks"])
-
-
-class Answered(Exception):
-    """The plan came instead of the rows."""
-
-    def __init__(self, plan: Plan) -> None:
-        super().__init__()
-        self.plan = plan
 
 
 @pytest.mark.pg("15", "16", "18")

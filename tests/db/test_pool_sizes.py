@@ -15,8 +15,8 @@ from supervisor.core.db.connections.link import Link
 from supervisor.core.db.connections.pool_sizer import ConnectionLimit, share_of
 from supervisor.core.db.queries import worker as worker_sql
 from supervisor.core.db.queries.last_statement import send_last
-from tests.db.test_pooled_connections import claimed, ending
 from tests.support.database import Database
+from tests.support.pooled_sessions import claimed, ending
 from tests.support.waiting import wait_until_async
 
 both_pools = pytest.mark.parametrize("in_thread", [False, True], ids=["async", "sync"])

@@ -16,9 +16,8 @@ from supervisor.core.db.connections.handler_pools import HandlerPools
 from supervisor.core.db.queries.last_statement import send_last, send_last_sync
 from supervisor.core.runtime.log import LogThrottle
 from supervisor.service.worker.state.run import Run
-from tests.db.test_pooled_connections import claimed, ending, of_one
-from tests.faults.test_pooled_sessions import POOL, left_behind
 from tests.support.pgbouncer import PgBouncer
+from tests.support.pooled_sessions import POOL, claimed, ending, left_behind, of_one
 
 STATE = """
 select current_user, current_setting('search_path'), current_setting('work_mem'), current_setting('timezone'),

@@ -2,9 +2,8 @@
 
 import asyncio
 import math
-from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 
 import psycopg
 import pytest
@@ -14,12 +13,11 @@ from psycopg_pool import PoolTimeout
 
 from supervisor.core.db.connections import lent_connection, pool_limits
 from supervisor.core.db.connections.handler_pools import HandlerPools
-from supervisor.core.db.queries.last_statement import LastStatement, send_last, send_last_sync
-from supervisor.core.db.queries.run_ends import ack_statement
-from supervisor.core.model.claims import Ack
+from supervisor.core.db.queries.last_statement import send_last, send_last_sync
 from supervisor.errors import LeaseLost
 from tests.support.database import Database
-from tests.support.queue import Held, Holder, close_session, enqueue
+from tests.support.pooled_sessions import claimed, ending, of_one
+from tests.support.queue import Held, close_session
 from tests.support.waiting import wait_until, wait_until_async
 
 STATE = """
@@ -91,26 +89,6 @@ async def test_row_and_cursor_factories_end_with_the_checkout(db: Database) -> N
     finally:
         await pools.close()
     assert seen == [(42,)] * 4
-
-
-@asynccontextmanager
-async def of_one(db: Database) -> AsyncIterator[HandlerPools]:
-    made = HandlerPools(db.conninfo, name="t", size=1, timeout_s=30, connect_timeout_s=30)
-    try:
-        yield made
-    finally:
-        await made.close()
-
-
-def ending(holder: Holder, job: Held, result: str | None = None) -> LastStatement:
-    return ack_statement(holder.session, [(Ack(job.id, job.token, 0.001, job.tid), result, 60.0)], 2)
-
-
-def claimed(db: Database, count: int) -> tuple[Holder, list[Held]]:
-    db.execute("create table written (job bigint unique deferrable initially deferred)")
-    holder = Holder(db)
-    enqueue(holder.conn, count)
-    return holder, holder.claim(count).jobs
 
 
 async def test_registered_adapters_end_with_the_checkout(db: Database) -> None:

@@ -11,7 +11,7 @@ from supervisor.core.db.embedded.psql import variables
 from supervisor.core.db.embedded.server import EmbeddedPostgres
 from supervisor.core.db.schema.migrate import migrate
 from tests.db.clusters import used_before
-from tests.e2e.test_cli import Cli
+from tests.support.cli import Cli
 
 
 def start(data_dir: Path, project: Path) -> str:

@@ -10,29 +10,10 @@ from cryptography.fernet import Fernet
 from supervisor import enqueue, get_job, list_jobs, reschedule_jobs
 from supervisor.core.runtime import encryption
 from supervisor.errors import CannotDecrypt, InvalidJob
+from tests.db.job_states import finished
 from tests.support import jobs, logins
 from tests.support.database import Database
-from tests.support.queue import Holder, settle
-
-
-def finished(db: Database, job_id: int, value: str) -> None:
-    """Let the only queued job fail once, and then end with a step and a result, both the JSON text *value*."""
-    worker = Holder(db)
-    settle(worker.conn, worker.session, worker.claim().jobs, "failed", error="ValueError: odd")
-    assert reschedule_jobs(worker.conn, job_id) == (1, 0)
-    [run] = worker.claim().jobs
-    db.execute(
-        "select supervisor.lock_runs(%s, %s::bigint[], %s::bigint[], '{f}')", [worker.session, [job_id], [run.token]]
-    )
-    db.execute(
-        "insert into supervisor.step (job_id, name, number, place, kind, state, value, ended_at)"
-        " values (%s, 'pay', 1, 1, 'step', 'done', %s, now())",
-        [job_id, value],
-    )
-    db.execute(
-        "select supervisor.finish_with_results(%s, %s::bigint[], %s::bigint[], '{0}', 2, %s, '{60}')",
-        [worker.session, [job_id], [run.token], [value]],
-    )
+from tests.support.queue import Holder
 
 
 @pytest.mark.pg("15", "18")

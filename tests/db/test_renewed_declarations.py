@@ -11,7 +11,7 @@ from supervisor.core.db.connections.link import Link
 from supervisor.core.features.cron.parent import CronRunner
 from supervisor.service.parent.kinds import Kinds
 from supervisor.settings import Settings
-from tests.features.cron.test_sql import entry
+from tests.support.schedules import entry
 
 TABLES = ("handler", "handler_parameters", "follow_up", "schedule")
 

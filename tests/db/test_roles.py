@@ -23,10 +23,10 @@ from supervisor.core.features.forecast import queries as forecast
 from supervisor.core.model.new_job import NewJob
 from supervisor.errors import InvalidJob, UniqueConflict
 from tests.db.shared import shares_db
-from tests.db.test_pooled_connections import claimed, ending
-from tests.e2e.test_cli import Cli
 from tests.support import logins
+from tests.support.cli import Cli
 from tests.support.database import Database
+from tests.support.pooled_sessions import claimed, ending
 from tests.support.queue import Holder
 from tests.support.roles import Roles
 from tests.support.servers import ROLE, find_programs, server_account

@@ -24,6 +24,7 @@ from tests.support.queue import (
     close_session,
     enqueue,
     expire,
+    lose,
     move_session,
     new_session_id,
     open_session,
@@ -431,15 +432,6 @@ def test_a_clock_that_was_set_back_makes_no_lease_longer(db: Database) -> None:
 
 # -- what a lost machine costs ----------------------------------------------------------------------
 
-BOTH = (Lane("default", 0), Lane("default", SUSPECTS))
-
-
-def lose(db: Database, holder: Holder) -> dict[int, tuple[str, str]]:
-    """As if the machine of *holder* were gone and its lease had passed; what the sweep did, by job."""
-    expire(db, holder.session)
-    assert reap(db.connect()) == {holder.session}
-    return {job: found for lane in BOTH for job, found in sweep(db.connect(), lane).items()}
-
 
 def due(db: Database) -> None:
     db.execute("update supervisor.job set run_at = clock_timestamp() - interval '1 s' where lease is null")
@@ -461,9 +453,9 @@ def test_lost_machines_make_no_job_dead_unless_it_ran_alone_on_one(db: Database)
     assert [(stored(db, job)["crashes"], stored(db, job)["suspect"]) for job in (innocent, killer)] == [(2, True)] * 2
 
     alone = Holder(db)
-    [first] = alone.claim(1, lanes=BOTH[1:]).jobs
+    [first] = alone.claim(1, lanes=DEFAULT[1:]).jobs
     assert alone.ack(first).acked == 1
-    [killer] = alone.claim(1, lanes=BOTH[1:]).ids
+    [killer] = alone.claim(1, lanes=DEFAULT[1:]).ids
     assert lose(db, alone) == {killer: ("crashed", "dead")}
     assert stored(db, killer)["reason"] == "crashes"
 

@@ -8,9 +8,8 @@ import pytest
 
 from supervisor.core.db.connections.handler_pools import HandlerPools
 from supervisor.core.db.queries.last_statement import send_last_sync
-from tests.db.test_pooled_connections import claimed, ending
-from tests.faults.test_pooled_sessions import POOL, left_behind
 from tests.support.pgbouncer import PgBouncer
+from tests.support.pooled_sessions import POOL, claimed, ending, left_behind
 from tests.support.servers import ROLE
 
 STATE = """

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from supervisor.service.parent.maintenance import sweep_passes
-from tests.db.test_sweeper import insert_at, tending
+from tests.db.sweeping import insert_at, pause, tending
 from tests.support.queue import Holder, close_session, expire, reap
 
 WAITING = 600
@@ -25,11 +25,6 @@ async def entries_read(db, sweeper):
     """The total of index entries that were read in the lanes."""
     await sweeper._link.call(lambda conn: conn.execute("select pg_stat_force_next_flush()"))
     return db.value("select pg_stat_get_tuples_returned('supervisor.job_lane'::regclass)")
-
-
-def pause(db, queue="default"):
-    db.execute("select supervisor.pause_queue(%s)", [queue])
-    db.execute("update supervisor.queue set paused_at = paused_at - interval '1 minute' where name = %s", [queue])
 
 
 def hold_a_job_in_the_future(db):

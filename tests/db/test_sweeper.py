@@ -2,20 +2,20 @@
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 import psycopg
 import pytest
 
 import supervisor.service.parent.maintenance.sweeper as tender_module
-from supervisor.core.db.connections.link import DatabaseError, Link
+from supervisor.core.db.connections.link import DatabaseError
 from supervisor.core.db.queries import parent as parent_sql
 from supervisor.core.model.claims import Lane, Mark
 from supervisor.service.parent.maintenance.sweeper import MAX_IDLE_S, Sweeper, TickReport
-from supervisor.settings import Settings
 from tests.db.shared import shares_db
+from tests.db.sweeping import insert_at, tending
 from tests.support.database import Database
 from tests.support.queue import Holder, close_session, enqueue, expire, stored
 from tests.support.upkeep import retain
@@ -23,18 +23,6 @@ from tests.support.upkeep import retain
 pytestmark = shares_db
 
 LANE = Lane("default", 0)
-
-
-@asynccontextmanager
-async def tending(
-    db: Database, *, resting: bool = False, living: Sequence[int] = (), **flags: Any
-) -> AsyncIterator[Sweeper]:
-    link = Link(db.conninfo, name="test tend", statement_timeout_s=15, connect_timeout_s=5)
-    try:
-        settings = Settings.load(database_url=db.conninfo, **flags)
-        yield Sweeper(link, settings, 1, is_idle=lambda: resting, living=lambda: living)
-    finally:
-        await link.close()
 
 
 def marks(db: Database) -> dict[Lane, tuple[Any, int]]:
@@ -48,17 +36,6 @@ def set_mark(db: Database, age: str) -> None:
         " on conflict (queue, priority) do update set mark_at = excluded.mark_at",
         [age],
     )
-
-
-def insert_at(db: Database, age: str, count: int = 1, queue: str = "default") -> list[int]:
-    """Add jobs with a run_at in the past, without a notification."""
-    rows = db.rows(
-        "with new as (insert into supervisor.job (kind, queue, run_at)"
-        " select 'k', %s, clock_timestamp() - %s::interval from generate_series(1, %s) returning id)"
-        " select id from new order by id",
-        [queue, age, count],
-    )
-    return [row[0] for row in rows]
 
 
 async def until(sweeper: Sweeper, fact: Callable[[TickReport], bool], deadline_s: float = 10.0) -> TickReport:

@@ -10,8 +10,13 @@ from supervisor import NewJob, enqueue, enqueue_many, handler
 from supervisor.core.model.keys import fill_keys
 from supervisor.schedules import add_schedule, run_schedule
 from tests.db.shared import shares_db
-from tests.db.test_kinds import declare
-from tests.features.keys.test_templates import IN_PYTHON, IN_SQL, PAYLOADS, stored_as  # noqa: F401
+from tests.support.declarations import declare
+from tests.support.key_templates import (
+    IN_PYTHON,
+    IN_SQL,
+    PAYLOADS,
+    stored_as,  # noqa: F401
+)
 
 pytestmark = shares_db
 EXPECTED = [["a_1", "eu", "{other}"], ["a_{region}", "us", "{other}"], ["a_1", "eu", "{other}"]]

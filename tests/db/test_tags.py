@@ -15,8 +15,8 @@ from supervisor.core.control.selection import select
 from supervisor.errors import InvalidHandler, InvalidJob
 from supervisor.schedules import add_schedule, run_schedule
 from tests.db.shared import own_db, shares_db
-from tests.db.test_kinds import declare
 from tests.support.database import Database
+from tests.support.declarations import declare
 from tests.support.queue import Conn, Holder
 
 pytestmark = shares_db

@@ -15,8 +15,8 @@ import pytest
 from supervisor.core.model.claims import Lane, Mark, WorkAnswer
 from supervisor.service.worker.claiming.claim_order import AGEING_EVERY, LaneMarks
 from supervisor.settings import parse_queues
-from tests.db.test_plans import buffers
 from tests.support.database import Database
+from tests.support.plans import buffers
 from tests.support.queue import Claim, Held, Holder, work
 
 WEIGHTS = "critical*4,default*2,bulk"

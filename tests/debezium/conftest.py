@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from tests.debezium.engine import Engine, build
+from tests.outbox.commands import answer, command
 from tests.outbox.conftest import brokers_dir, kafka_server, name, role
-from tests.outbox.test_commands import answer, command
 from tests.support.arrivals import ground
 from tests.support.brokers import Kafka
 from tests.support.database import Database

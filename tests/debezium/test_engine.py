@@ -13,7 +13,7 @@ import pytest
 
 from supervisor import NewEvent, publish, publish_many
 from tests.debezium.engine import Engine
-from tests.outbox.test_commands import answer
+from tests.outbox.commands import answer
 from tests.support.arrivals import Arrival, ground
 from tests.support.brokers import Kafka
 from tests.support.database import Database

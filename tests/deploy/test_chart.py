@@ -14,21 +14,12 @@ import yaml
 from deploy.kubernetes import generate
 from supervisor.core.runtime.stop_budget import needed_s
 from tests.deploy import shipped
+from tests.deploy.chart import MIGRATE, pods, variables
 from tests.deploy.shipped import CHART, ROOT, VARIANTS, Manifest, chart, full_chart, kustomized, of_kind, tool
 from tests.support.pages import examples
 from tests.upgrade.releases import COMMITS
 
-MIGRATE = "supervisor-migrate"
 ONLY_HELM = ("helm.sh/", "app.kubernetes.io/instance", "app.kubernetes.io/managed-by", "checksum/settings")
-
-
-def pods(manifests: list[Manifest]) -> dict[str, Manifest]:
-    """The template of each Deployment and Job, by its name."""
-    return {one["metadata"]["name"]: one["spec"]["template"] for one in manifests if "template" in one.get("spec", {})}
-
-
-def variables(pod: Manifest) -> dict[str, str | None]:
-    return {one["name"]: one.get("value") for one in pod["spec"]["containers"][0]["env"]}
 
 
 def hooks(manifests: list[Manifest]) -> list[Manifest]:

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 import yaml
 
+from tests.deploy.chart import MIGRATE, pods, variables
 from tests.deploy.shipped import CHART, chart, run, tool
-from tests.deploy.test_chart import MIGRATE, pods, variables
 from tests.support.pages import examples
 
 VALUES = yaml.safe_load(examples("django.md", __file__)[0].code)

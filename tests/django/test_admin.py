@@ -1,48 +1,28 @@
 """Jobs, queues and schedules in Django's admin: who may do what, commands, and texts that stay texts."""
 
+# ruff: noqa: F811 - the fixture
+
 import html
 import json
 from typing import Any
 
 import pytest
-from django.contrib.auth.models import Permission, User
 from django.db import connection
-from django.test import Client, override_settings
-from django.test.utils import setup_test_environment, teardown_test_environment
+from django.test import override_settings
 
 from supervisor import enqueue
 from supervisor.core.model.result_ids import job_id_of
+from tests.django.admin_site import (
+    EVIL,
+    browser,  # noqa: F401
+    told,
+)
 from tests.features.failure_handlers.sagas import sagas  # noqa: F401
-from tests.features.failure_handlers.test_dependent_work import Subscription
 from tests.support.database import Database
 from tests.support.project.tasks import add
 from tests.support.queue import Holder
-from tests.workflows.test_waiting_jobs import waiting
-
-EVIL = "<script>alert(1)</script>"
-
-
-@pytest.fixture
-def browser(site: Any) -> Any:
-    """Logs in as a member of the staff with these permissions."""
-    setup_test_environment()
-
-    def log_in(*permissions: str) -> Client:
-        user = User.objects.create_user(f"user {len(permissions)}", is_staff=True)
-        user.user_permissions.set(Permission.objects.filter(codename__in=permissions))
-        client = Client()
-        client.force_login(user)
-        return client
-
-    yield log_in
-    teardown_test_environment()
-
-
-def told(client: Client, page: str, **form: object) -> list[str]:
-    """What the page says after this form was sent."""
-    answer = client.post(f"/admin/supervisor/{page}", form, follow=True)
-    assert answer.status_code == 200, answer.content
-    return [str(message) for message in answer.context["messages"]]
+from tests.support.subscriptions import Subscription
+from tests.support.waits import waiting
 
 
 @pytest.mark.filterwarnings("error:Overriding")
@@ -204,7 +184,7 @@ def test_a_waiting_job_is_labelled_waiting_and_its_count_links_to_it(browser: An
     assert "waiting in step go for" in page
 
 
-def test_a_command_that_reverses_or_repeats_a_step_asks_first(browser: Any, db: Database, sagas: Any) -> None:  # noqa: F811
+def test_a_command_that_reverses_or_repeats_a_step_asks_first(browser: Any, db: Database, sagas: Any) -> None:
     admin = browser("view_job", "change_job")
     for state, action, said, then in (
         ("waiting", "cancel", "is reversed by its compensation", "Cancelled: 1"),
@@ -220,7 +200,7 @@ def test_a_command_that_reverses_or_repeats_a_step_asks_first(browser: Any, db: 
         assert told(admin, "job/", action=action, _selected_action=[job], _sure=job) == [then]
 
 
-def test_a_retry_offers_to_keep_or_repeat_dependent_work(browser: Any, db: Database, sagas: Any) -> None:  # noqa: F811
+def test_a_retry_offers_to_keep_or_repeat_dependent_work(browser: Any, db: Database, sagas: Any) -> None:
     saga, admin = Subscription(db), browser("view_job", "change_job")
     form = {"action": "retry", "_selected_action": [saga.id]}
     assert 'name="_dependent" value="repeat"' in admin.post("/admin/supervisor/job/", form).content.decode()

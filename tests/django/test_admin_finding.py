@@ -6,11 +6,13 @@ from django.db import connection, transaction
 from django.test.testcases import LiveServerThread
 from django.test.utils import CaptureQueriesContext
 
-from tests.dashboard.test_many_rows import OWN_SCANS
-from tests.django.test_admin import EVIL, browser  # noqa: F401
+from tests.django.admin_site import (
+    EVIL,
+    browser,  # noqa: F401
+)
 from tests.support.browser import PHONE, started
 from tests.support.jobs import dead, enqueue
-from tests.support.many import fill
+from tests.support.many import OWN_SCANS, fill
 from tests.support.queue import Holder
 
 JOBS = "/admin/supervisor/job/"

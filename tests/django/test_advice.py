@@ -4,7 +4,7 @@ import pytest
 
 from supervisor import enqueue
 from supervisor.core.runtime.exit_codes import CONFIG
-from tests.django.test_projects import Project
+from tests.support.django_projects import Project
 
 TASK = "from supervisor.django import task\n\n@task\ndef receipt(): ...\n"
 HANDLER = "from supervisor import handler\n\n@handler('report')\ndef report() -> None: ...\n"

@@ -13,14 +13,13 @@ from django.db import connection
 from supervisor.django.models import Schedule
 from supervisor.schedules import run_schedule
 from tests.support.database import Database
+from tests.support.django_projects import MANAGE
 from tests.support.project.tasks import add, sync_stock
+from tests.support.service import ROOT
 from tests.support.terminal import CTRL_C, Terminal
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
-
-ROOT: Final = Path(__file__).parents[2]
-MANAGE: Final = "import sys\nfrom django.core.management import execute_from_command_line as run\nrun(sys.argv)\n"
 
 
 def test_the_service_runs_the_tasks_of_the_project(site: Any, db: Database, tmp_path: Path) -> None:

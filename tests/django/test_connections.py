@@ -6,8 +6,8 @@ from functools import partial
 
 import pytest
 
-from tests.django.test_projects import Project
 from tests.doctor.conftest import setting, sound
+from tests.support.django_projects import Project
 from tests.support.jobs import enqueue, enqueue_all, job, wait_done
 from tests.support.threads import SHARED
 from tests.support.waiting import wait_until

@@ -8,8 +8,8 @@ import pytest
 
 from supervisor import enqueue
 from supervisor.core.runtime.suggestions import PROGRAM_VARIABLE, as_typed
-from tests.django.test_command import MANAGE, ROOT
-from tests.django.test_projects import Project
+from tests.support.django_projects import MANAGE, Project
+from tests.support.service import ROOT
 from tests.support.waiting import wait_until
 
 RENDERING = """

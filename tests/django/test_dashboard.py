@@ -16,10 +16,11 @@ from starlette.routing import Route
 from bench.tools.ports import free_port
 from supervisor.dashboard import dashboard_app
 from tests.dashboard.conftest import browser, chromium
-from tests.dashboard.test_cron_editing import add_many, fill, find_change_and_reset, overrides
-from tests.django.test_projects import ROOT, Project
+from tests.support.django_projects import Project
 from tests.support.jobs import dead, enqueue, job
 from tests.support.pages import examples
+from tests.support.schedule_editing import add_many, fill, find_change_and_reset, overrides
+from tests.support.service import ROOT
 from tests.support.waiting import wait_until
 
 __all__ = ["browser", "chromium"]

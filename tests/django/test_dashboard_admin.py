@@ -20,6 +20,7 @@ from supervisor import enqueue, schedules
 from supervisor.dashboard.render import as_call
 from supervisor.django.admin import JobAdmin, QueueAdmin, ScheduleAdmin
 from supervisor.django.models import Job, Queue, Schedule
+from tests.django.admin_site import serving
 
 
 class AsksInHasPermission(admin.AdminSite):
@@ -40,14 +41,6 @@ class AsksInAdminView(admin.AdminSite):
 
 
 SECOND_FACTOR = {"x-second-factor": "1"}
-
-
-def serving(*sites, **arguments):
-    """The settings of a project with the dashboard, and with the first site at /office/0/."""
-    urls = ModuleType("urls")
-    office = [path(f"{number}/", site.urls) for number, site in enumerate(sites)]
-    urls.urlpatterns = [path("jobs/", include("supervisor.django.urls"), arguments), path("office/", include(office))]
-    return override_settings(ROOT_URLCONF=urls)
 
 
 @pytest.fixture

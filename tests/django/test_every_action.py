@@ -14,7 +14,7 @@ from starlette.routing import Route
 
 from supervisor.dashboard import dashboard_app
 from tests.dashboard.action_table import TABLE
-from tests.django.test_dashboard_admin import serving
+from tests.django.admin_site import serving
 from tests.support.dashboard import Dashboard
 from tests.support.dashboard_forms import Operator, form, forms, words
 from tests.support.proxy import Proxy

@@ -23,8 +23,14 @@ from supervisor.tools.cli.app import app, run
 from supervisor.tools.cli.mcp_tools import READ_COMMANDS, WRITE_COMMANDS, build_tools
 from supervisor.tools.cli.selection import option_of
 from supervisor.workflows.queries.steps import Wait
-from tests.django.test_admin import browser, told  # noqa: F401
-from tests.e2e.test_cli import Cli, cli  # noqa: F401
+from tests.django.admin_site import (
+    browser,  # noqa: F401
+    told,
+)
+from tests.support.cli import (
+    Cli,
+    cli,  # noqa: F401
+)
 from tests.support.dashboard import Dashboard
 from tests.support.database import Database
 from tests.support.gates import look

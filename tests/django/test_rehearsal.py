@@ -7,11 +7,11 @@ import pytest
 from django.contrib.contenttypes.models import ContentType
 
 from supervisor.rehearsal import rehearse
-from tests.faults.test_pooled_sessions import left_behind
 from tests.support import warm
 from tests.support.database import Database
 from tests.support.jobs import dead
 from tests.support.pgbouncer import PgBouncer
+from tests.support.pooled_sessions import left_behind
 from tests.support.service import ROOT
 
 WRITES_AT_IMPORT = """

@@ -9,7 +9,7 @@ from typing import Final
 import django
 import pytest
 
-from tests.django.test_tests_of_django import source
+from tests.django.django_source import source
 from tests.support.packages import ROOT, TOOLS, pins, run
 from tests.support.proc import OWN_SHARE
 

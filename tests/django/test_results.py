@@ -22,8 +22,8 @@ from supervisor.django import task as declare_task
 from supervisor.django.results import as_error
 from supervisor.errors import ResultGone, ResultNotStored
 from supervisor.testing import drain
-from tests.django.test_projects import Project
-from tests.django.test_tasks import KEY
+from tests.support.django_projects import Project
+from tests.support.encryption_keys import KEY
 from tests.support.jobs import wait_done
 from tests.support.libraries import DJANGO_NAMES
 from tests.support.project.tasks import add, fail, nothing, report

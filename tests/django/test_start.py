@@ -1,7 +1,7 @@
 """A web process of a project imports only what it uses."""
 
 from supervisor.core.control.job_commands import COMMANDS
-from tests.django.test_projects import Project
+from tests.support.django_projects import Project
 
 TASK = """
 from supervisor.django import job_atomic, task

@@ -22,11 +22,11 @@ from supervisor.django.backend import Backend
 from supervisor.django.declaration import declare
 from supervisor.testing import drain
 from tests.support.database import Database
+from tests.support.encryption_keys import KEY
 from tests.support.libraries import DJANGO_NAMES
 from tests.support.project.tasks import add, call, create, fail, no_json, report, task
 from tests.support.roles import Roles
 
-KEY = "b2xkIGtleSBvZiAzMiBieXRlcywgZm9yIHRlc3RzIS4="
 Status = interface.TaskResultStatus
 
 

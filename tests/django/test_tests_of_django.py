@@ -15,13 +15,12 @@ import django
 import pytest
 
 from supervisor.django.interface import IN_DJANGO
-from tests.support import once
+from tests.django.django_source import RELEASE, source
 from tests.support.database import Database
+from tests.support.service import ROOT
 
 pytestmark = pytest.mark.slow
 
-ROOT: Final = Path(__file__).parents[2]
-RELEASE: Final = "6.1.4"
 FILES: Final = ("__init__", "tasks", "test_dummy_backend", "test_immediate_backend", "test_tasks")
 FAIL: Final = {
     "ImmediateBackendTestCase.test_cannot_get_result": "ours can",
@@ -52,15 +51,6 @@ from tests.support.project.settings import *
 INSTALLED_APPS += ["tasks"]
 DATABASES["default"]["TEST"] = {"NAME": DATABASES["default"]["NAME"]}
 """
-
-
-def source() -> Path:
-    """Django's source archive. It is kept in build/, because pip takes long to look into it."""
-    place = ROOT / "build" / f"django-{RELEASE}.tar.gz"
-    words = ("--no-deps", "--no-binary=django", "--ignore-requires-python", f"--dest={place.parent}")
-    command = [sys.executable, "-m", "pip", "download", "--quiet", *words, f"django=={RELEASE}"]
-    once.made("django", lambda _: place.exists() or subprocess.run(command, check=True, timeout=300))
-    return place
 
 
 @pytest.mark.timeout(400)

@@ -14,9 +14,9 @@ from supervisor.core.adapters.django import conninfo_of, may_sign_tokens, with_p
 from supervisor.core.db.connections import server_choice
 from supervisor.core.runtime import secrets, tokens
 from supervisor.django import tokens as django_tokens
-from tests.django.test_projects import ROOT, Project
+from tests.support.django_projects import Project
 from tests.support.jobs import enqueue, wait_done
-from tests.support.service import Service
+from tests.support.service import ROOT, Service
 from tests.support.waiting import wait_until
 
 BACKEND = """

@@ -1,7 +1,7 @@
 """The two ways to develop without a PostgreSQL of one's own."""
 
 from supervisor.core.db.embedded.installation import find_programs
-from tests.django.test_projects import TASKS, Project
+from tests.support.django_projects import TASKS, Project
 
 TASK = """
 from supervisor.django import task

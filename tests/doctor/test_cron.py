@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 from supervisor.tools.doctor import Level
 from tests.doctor.conftest import Patient
-from tests.features.cron.test_sql import declare, entry
+from tests.support.schedules import declare, entry
 from tests.support.service import Service
 
 WARNING, PROBLEM, NOTE, OK = Level.WARNING, Level.PROBLEM, Level.NOTE, Level.OK

@@ -9,7 +9,7 @@ from supervisor.core.runtime import encryption
 from supervisor.tools.doctor import Level, Thresholds
 from supervisor.tools.doctor.report import commands
 from tests.doctor.conftest import Patient, matching
-from tests.e2e.test_encryption import KEY, OTHER
+from tests.support.encryption_keys import KEY, OTHER
 from tests.support.queue import Holder, enqueue
 from tests.support.service import Service
 

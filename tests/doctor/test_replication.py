@@ -4,9 +4,9 @@ import pytest
 
 from supervisor.outbox.queries.debezium import publication_statement
 from supervisor.tools.doctor import Level
-from tests.db.test_publication import refusing
 from tests.doctor.conftest import Patient
 from tests.support.database import Database
+from tests.support.publications import refusing
 
 
 @pytest.mark.pg("15", "18")

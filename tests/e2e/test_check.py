@@ -14,49 +14,17 @@ from psycopg.conninfo import conninfo_to_dict
 from supervisor import cancel_jobs, enqueue, signal
 from supervisor.core.runtime import encryption, exit_codes
 from supervisor.schedules import add_schedule
+from tests.e2e.checksums import checksums
 from tests.e2e.releases import EDITS, EFFECTS, source
-from tests.e2e.test_cli import cli  # noqa: F401
-from tests.e2e.test_rehearsal import checksums
 from tests.support import without_linux
+from tests.support.checked_application import (
+    shop,  # noqa: F401
+)
+from tests.support.cli import cli  # noqa: F401
 from tests.support.service import ROOT, Service
 from tests.support.waiting import wait_until
 
 # ruff: noqa: F811 - the fixture
-
-
-class Application:
-    """A module `shop` that is deployed and checked."""
-
-    def __init__(self, db, cli, service, place):
-        self._db, self._cli, self._service, self._place = db, cli, service, place
-        self.effects = place / "effects"
-        self.effects.touch()
-        self.env = {"PYTHONPATH": f"{ROOT}:{place}", "EFFECTS": str(self.effects), "PYTHONDONTWRITEBYTECODE": "1"}
-
-    def write(self, text):
-        (self._place / "shop.py").write_text(text)
-
-    def deploy(self):
-        return self._service(handlers="shop", processes=1, env=self.env)
-
-    def until_all_wait(self, count):
-        running = self.deploy()
-        waiting = "select count(*) from supervisor.jobs where waits_for = 'signal'"
-        self._db.wait_for(waiting, count, 90)
-        running.stop()
-
-    def check(self, *words, code=exit_codes.PROBLEMS):
-        ran = self._cli("check", "--handlers", "shop", *words, **self.env)
-        assert ran.code == code, ran
-        return ran
-
-    def found(self, *words, **options):
-        return json.loads(self.check("--json", *words, **options).out)
-
-
-@pytest.fixture
-def shop(db, cli, service, tmp_path):
-    return Application(db, cli, service, tmp_path)
 
 
 @pytest.mark.slow

@@ -1,93 +1,40 @@
 """The command line as its users meet it: as a process, with its exit code, its two streams and its signals."""
 
+# ruff: noqa: F811 - the fixture
+
 import json
 import os
 import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 from urllib.parse import quote
 
 import pytest
 
 from supervisor.core.runtime import exit_codes
-from tests.support import logins, proc, warm
+from tests.support import proc, warm
+from tests.support.cli import (
+    CODED,
+    COMMAND,
+    SECRET,
+    Cli,
+    cli,  # noqa: F401
+)
 from tests.support.database import Database
+from tests.support.failed_jobs import bury
 from tests.support.servers import PASSWORD, ROLE
 from tests.support.service import ROOT, Service
 from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
 
-CLEAN: Final = {key: value for key, value in os.environ.items() if not key.startswith(("SUPERVISOR_", "PG", "COLUMNS"))}
-COMMAND: Final = [sys.executable, "-m", "supervisor"]
-
-
-@dataclass(frozen=True)
-class Ran:
-    """A command that has ended."""
-
-    code: int
-    out: str
-    err: str
-
-    @property
-    def document(self) -> Any:
-        """What a program reads: stdout as one JSON document."""
-        assert self.code == 0, self.err
-        assert self.out.count("\n") == 1
-        return json.loads(self.out)
-
-    def refused(self, code: int, *words: str) -> None:
-        """Assert that it ended with *code* and one line on stderr that has *words*."""
-        assert (self.code, self.out) == (code, ""), self
-        [line] = [line for line in self.err.splitlines() if not line.startswith("{")]
-        assert line.startswith("supervisor: ")
-        assert "Traceback" not in self.err
-        for word in words:
-            assert word in line
-
-
-class Cli:
-    """Runs commands with an environment of its own, and with the rights that docs/reference/roles.md gives to each."""
-
-    def __init__(self, run_dir: Path, **env: str) -> None:
-        self.command = COMMAND
-        self.env = {**CLEAN, "PYTHONPATH": str(ROOT), "SUPERVISOR_RUN_DIR": str(run_dir), **env}
-
-    def __call__(self, *words: str, stdin: str = "", **env: str) -> Ran:
-        env = logins.as_documented({**self.env, **env}, words)
-        done = warm.run([*self.command, *words], cwd=ROOT, env=env, input=stdin, text=True, timeout=60)
-        return Ran(done.returncode, done.stdout, done.stderr)
-
 
 @pytest.fixture
 def bare(tmp_path: Path) -> Cli:
     return Cli(tmp_path)
-
-
-@pytest.fixture
-def cli(db: Database, tmp_path: Path) -> Cli:
-    return Cli(tmp_path, SUPERVISOR_DATABASE_URL=db.conninfo)
-
-
-def bury(
-    db: Database, count: int, *, status: str = "dead", kind: str = "mail", error: str = "no", key: str = ""
-) -> list[int]:
-    """Make dead letters, as a job's last failure does; their ids."""
-    ids = [
-        row[0]
-        for row in db.rows(
-            "insert into supervisor.job (kind, unique_key, attempts, last_error)"
-            " select %s, nullif(%s, ''), 3, %s from generate_series(1, %s) returning id",
-            [kind, key, error, count],
-        )
-    ]
-    db.execute("select supervisor.bury(id, %s, 'attempts') from unnest(%s::bigint[]) as x (id)", [status, ids])
-    return ids
 
 
 # -- enqueueing -------------------------------------------------------------------------
@@ -471,8 +418,6 @@ def test_an_unreachable_database_gives_a_one_line_error(bare: Cli, words: str) -
 
 # -- secrets ----------------------------------------------------------------------
 
-SECRET: Final = "s3kr1t@#%/?: x"
-CODED: Final = quote(SECRET, safe="")
 BAD_ADDRESSES: Final = {
     "wrong password": "postgresql://{role}:{coded}@{server}/postgres",
     "wrong password, raw": "postgresql://{role}:{secret}@{server}/postgres",

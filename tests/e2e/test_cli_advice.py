@@ -5,7 +5,7 @@
 import pytest
 
 from supervisor.core.runtime import encryption, exit_codes
-from tests.e2e.test_cli import cli  # noqa: F401
+from tests.support.cli import cli  # noqa: F401
 
 KEYS = ["A" * 43 + "=", "B" * 42 + "A="]
 

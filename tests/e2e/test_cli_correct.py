@@ -1,7 +1,7 @@
 """`supervisor jobs correct`, with the role of an operator."""
 
 from supervisor.core.runtime import exit_codes
-from tests.e2e.test_cli import Cli
+from tests.support.cli import Cli
 
 HANDLERS = "tests.support.progress_handlers"
 

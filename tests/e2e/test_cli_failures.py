@@ -4,8 +4,12 @@ from pathlib import Path
 
 from supervisor.core.runtime import exit_codes
 from supervisor.core.runtime.id_ranges import id_range_of
-from tests.e2e.test_cli import Cli, bury, cli  # noqa: F401
+from tests.support.cli import (
+    Cli,
+    cli,  # noqa: F401
+)
 from tests.support.database import Database
+from tests.support.failed_jobs import bury
 from tests.support.terminal import Terminal
 
 

@@ -2,7 +2,10 @@
 
 import pytest
 
-from tests.e2e.test_cli import Cli, cli  # noqa: F401
+from tests.support.cli import (
+    Cli,
+    cli,  # noqa: F401
+)
 from tests.support.database import Database
 
 NAME = "t:100:m [bold]a[/x]  \u0645\u200c\u06cc\u3000b"

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from supervisor.core.db.queries import figures
-from tests.e2e.test_cli import Cli
+from tests.support.cli import Cli
 from tests.support.database import Database
 from tests.support.jobs import enqueue
 

@@ -10,15 +10,14 @@ from supervisor import enqueue, enqueue_many, result_of, signal
 from supervisor.core.model.new_job import NewJob
 from supervisor.core.runtime import encryption
 from supervisor.errors import CannotDecrypt
-from tests.e2e.test_cli import Cli
+from tests.support.cli import Cli
 from tests.support.database import Database
+from tests.support.encryption_keys import HANDLERS, KEY, OTHER
 from tests.support.service import Service
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
-KEY, OTHER = "b2xkIGtleSBvZiAzMiBieXRlcywgZm9yIHRlc3RzIS4=", "bmV3IGtleSBvZiAzMiBieXRlcywgZm9yIHRlc3RzIS4="
-HANDLERS = "tests.support.durable_handlers,tests.support.handlers"
 STORED = """
 select string_agg(t::text, ' ') from (
     select payload::text from supervisor.jobs union all select value::text from supervisor.step

@@ -11,11 +11,11 @@ from supervisor.core.db.schema.constants import ENCRYPTED
 from supervisor.core.model.new_job import NewJob
 from supervisor.core.runtime import encryption, exit_codes
 from supervisor.schedules import add_schedule
-from tests.e2e.test_cli import Cli
-from tests.e2e.test_encryption import HANDLERS
-from tests.e2e.test_encryption import KEY as OLD
-from tests.e2e.test_encryption import OTHER as NEW
+from tests.support.cli import Cli
 from tests.support.database import Database
+from tests.support.encryption_keys import HANDLERS
+from tests.support.encryption_keys import KEY as OLD
+from tests.support.encryption_keys import OTHER as NEW
 from tests.support.service import Service
 
 pytestmark = pytest.mark.slow

@@ -16,9 +16,9 @@ from supervisor.core.runtime.id_ranges import id_range_of
 from supervisor.errors import DatabaseUnavailable
 from supervisor.settings import Settings
 from supervisor.tools.cli.each_database import MultiDatabaseCommand
-from tests.e2e.test_cli import COMMAND, Cli
 from tests.support import logins, warm
 from tests.support.browser import started
+from tests.support.cli import COMMAND, Cli
 from tests.support.dashboard import Dashboard
 from tests.support.database import Database
 from tests.support.jobs import enqueue

@@ -4,7 +4,6 @@ import itertools
 import shlex
 import shutil
 import sys
-import tomllib
 import zipfile
 from pathlib import Path
 from typing import Final
@@ -16,7 +15,7 @@ from bench.tools.ports import free_port
 from supervisor.core.runtime import exit_codes
 from supervisor.core.runtime.package import install_extra_command
 from tests.support.database import Database
-from tests.support.packages import ROOT, NewUser, lend_bytecode, repository, run, wheel
+from tests.support.packages import EXTRAS, ROOT, NewUser, lend_bytecode, repository, run, wheel
 from tests.support.sizes import FULL
 from tests.support.tools import require
 
@@ -26,7 +25,6 @@ INSTALL: Final = {
     "pipx": "pipx install --backend pip" if FULL else "pipx install",
 }
 WAYS: Final = list(itertools.product(INSTALL, ("wheel", "git"))) if FULL else [("uv", "git"), ("pipx", "wheel")]
-EXTRAS: Final = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
 
 pytestmark = pytest.mark.timeout(600)  # installing waits for downloads
 

@@ -9,9 +9,13 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from tests.e2e.test_cli import Cli, bury, cli  # noqa: F401
 from tests.support import logins, warm
+from tests.support.cli import (
+    Cli,
+    cli,  # noqa: F401
+)
 from tests.support.database import Database
+from tests.support.failed_jobs import bury
 from tests.support.jobs import enqueue
 from tests.support.service import ROOT, Service
 

@@ -1,6 +1,6 @@
 """The README's Django example stores an order and its task, or neither."""
 
-from tests.django.test_projects import Project
+from tests.support.django_projects import Project
 from tests.support.pages import examples
 
 MODELS = """

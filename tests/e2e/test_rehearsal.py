@@ -10,8 +10,12 @@ import pytest
 from supervisor import retry_jobs
 from supervisor.core.runtime import exit_codes
 from supervisor.rehearsal import GOOD, RehearsalFailed, Rehearsed, grouped, rehearse, traces
-from tests.e2e.test_cli import Cli, cli  # noqa: F401
+from tests.e2e.checksums import checksums
 from tests.support import warm
+from tests.support.cli import (
+    Cli,
+    cli,  # noqa: F401
+)
 from tests.support.database import Database
 from tests.support.jobs import dead
 from tests.support.service import Service
@@ -31,18 +35,6 @@ def writes(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     db.execute("create table writes (n int)")
     monkeypatch.setenv("EFFECTS_DATABASE_URL", db.conninfo)
     monkeypatch.setattr("subprocess.Popen", warm.Popen)
-
-
-def checksums(db: Database) -> dict[str, str]:
-    """A digest of all rows of each table."""
-    tables = db.rows(
-        "select format('%I.%I', schemaname, tablename) from pg_tables"
-        " where schemaname not in ('pg_catalog', 'information_schema')"
-    )
-    return {
-        name: db.value(f"select md5(coalesce(string_agg(t::text, '|' order by t::text), '')) from {name} t")
-        for (name,) in tables
-    }
 
 
 def run(db: Database, jobs: Jobs) -> dict[int, Rehearsed]:

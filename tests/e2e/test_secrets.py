@@ -11,8 +11,8 @@ from typing import Final
 import pytest
 
 from supervisor.core.runtime import exit_codes
-from tests.e2e.test_cli import CODED, Cli
 from tests.support import proc
+from tests.support.cli import CODED, Cli
 from tests.support.dashboard import Dashboard
 from tests.support.database import Database
 from tests.support.servers import ROLE

@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any
 
 from supervisor.core.runtime import exit_codes
-from tests.e2e.test_cli import Cli
+from tests.support.cli import Cli
 from tests.support.database import Database
 from tests.support.jobs import enqueue, job
 from tests.support.servers import LOGINS, ROLE

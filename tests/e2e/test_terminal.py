@@ -13,7 +13,7 @@ import pytest
 from supervisor import publish
 from supervisor.core.runtime import exit_codes
 from supervisor.tools.cli.app import run
-from tests.e2e.test_cli import CLEAN, Cli
+from tests.support.cli import CLEAN, Cli
 from tests.support.database import Database
 from tests.support.service import ROOT
 from tests.support.terminal import CTRL_C, Terminal

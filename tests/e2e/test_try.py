@@ -8,7 +8,7 @@ import pytest
 from cryptography.fernet import Fernet
 
 from supervisor.core.runtime import exit_codes
-from tests.e2e.test_cli import Cli
+from tests.support.cli import Cli
 from tests.support.database import Database
 from tests.support.service import ROOT, Service
 from tests.support.terminal import CTRL_C, Terminal

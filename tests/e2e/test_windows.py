@@ -14,9 +14,8 @@ from urllib.request import urlopen
 import pytest
 
 from supervisor.core.runtime import exit_codes
-from tests.e2e.test_install import EXTRAS
 from tests.support.database import Database
-from tests.support.packages import ROOT, TOOLS, run
+from tests.support.packages import EXTRAS, ROOT, TOOLS, run
 
 TEXT: Final = "Grüße, 世界"
 HANDLERS: Final = """

@@ -16,7 +16,7 @@ from psycopg.conninfo import make_conninfo
 from supervisor import NewJob, enqueue, enqueue_many
 from supervisor.core.db.queries import operator as operator_sql
 from supervisor.core.db.schema.migrate import migrate
-from tests.faults.test_outages import WARM_UP, Load, all_done, assert_every_part_works, error_rates, wait_out
+from tests.faults.outages import WARM_UP, Load, all_done, assert_every_part_works, error_rates, wait_out
 from tests.support.database import EFFECTS, Database
 from tests.support.fault_handlers import MODULES
 from tests.support.pgbouncer import PgBouncer

@@ -14,9 +14,9 @@ from supervisor.core.db.connections.link import Link
 from supervisor.core.db.connections.pooler_probe import free_connections
 from supervisor.core.db.queries import worker as worker_sql
 from supervisor.core.runtime import direct_hosts
-from tests.faults.test_pooled_sessions import left_behind
 from tests.support.jobs import enqueue, wait_done
 from tests.support.pgbouncer import PgBouncer
+from tests.support.pooled_sessions import left_behind
 from tests.support.waiting import wait_until_async
 
 SLOTS = 20

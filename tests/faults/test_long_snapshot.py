@@ -12,7 +12,7 @@ import pytest
 from supervisor.core.client.enqueueing import enqueue_many
 from supervisor.core.db.queries.database_health import TableHealth, table_health
 from supervisor.core.model.new_job import NewJob
-from tests.faults.test_outages import Load, wait_out
+from tests.faults.outages import Load, wait_out
 from tests.support.database import Database
 from tests.support.fault_handlers import MODULES
 from tests.support.roles import Roles

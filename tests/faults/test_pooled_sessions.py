@@ -21,40 +21,22 @@ from supervisor.core.db.schema import late_indexes
 from supervisor.core.db.schema.migrate import migrate
 from supervisor.core.runtime import direct_hosts
 from supervisor.errors import DatabaseUnavailable, JobCancelled, SettingsInvalid
-from tests.e2e.test_cli import Cli
+from tests.support.cli import Cli
 from tests.support.logins import as_login
 from tests.support.packages import psycopg2
 from tests.support.pgbouncer import PgBouncer
+from tests.support.pooled_sessions import LEFT, POOL, left_behind
 from tests.support.service import ROOT
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
-POOL = 6
 HANDLERS = "tests.faults.ending_handlers"
-# PgBouncer itself keeps the five settings for each client. The other two end with a transaction.
-LEFT = """
-select 'set ' || name from pg_settings where source = 'session'
-   and name not in ('application_name', 'client_encoding', 'DateStyle', 'standard_conforming_strings', 'TimeZone')
-   and name not in ('transaction_isolation', 'transaction_read_only')
-union all select 'lock ' || objid from pg_locks where locktype = 'advisory' and pid = pg_backend_pid()
-union all select 'listen ' || pg_listening_channels()
-union all select 'prepare ' || statement from pg_prepared_statements
-union all select 'cursor ' || name from pg_cursors where is_holdable
-union all select 'table ' || relname from pg_class where relnamespace = pg_my_temp_schema()
-"""
 FOR_A_SESSION = re.compile(
     r"""set_config\([^\n]*, false\)|advisory_lock(_shared)?\("""
     r"""|(execute|run|Statement|send_query_params)\(\s*[fb]?"set """
     r"(?!local |transaction |constraints )"
 )
-
-
-def left_behind(pooled):
-    """What the sessions of the pool have. Each open transaction takes another one."""
-    with ExitStack() as stack:
-        conns = [stack.enter_context(psycopg.connect(pooled, prepare_threshold=None)) for _ in range(POOL)]
-        return [what for conn in conns for (what,) in conn.execute(LEFT)]
 
 
 @pytest.fixture

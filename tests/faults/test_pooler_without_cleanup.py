@@ -11,12 +11,11 @@ from supervisor import enqueue
 from supervisor.core.db.connections import lent_connection
 from supervisor.core.db.connections.handler_pools import HandlerPools
 from supervisor.core.db.queries.last_statement import send_last, send_last_sync
-from tests.db.test_pooled_connections import claimed, ending
-from tests.e2e.test_cli import Cli
-from tests.faults.test_pooled_sessions import POOL, left_behind
+from tests.support.cli import Cli
 from tests.support.jobs import wait_done
 from tests.support.logins import as_login, roles_of
 from tests.support.pgbouncer import PgBouncer
+from tests.support.pooled_sessions import POOL, claimed, ending, left_behind
 from tests.support.waiting import wait_until_async
 
 HANDLERS = "tests.faults.session_handlers"

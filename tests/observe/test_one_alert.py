@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.observe.test_rules import alerts, run
+from tests.observe.rules import alerts, run
 from tests.support.prometheus import tool
 
 

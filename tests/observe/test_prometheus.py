@@ -21,7 +21,7 @@ import pytest
 from supervisor.core.client.enqueueing import enqueue, enqueue_many
 from supervisor.core.client.publish import publish
 from supervisor.core.model.new_job import NewJob
-from tests.observe.test_rules import OF_THE_CLIENT, RULES, alerts, described, panels
+from tests.observe.rules import OF_THE_CLIENT, RULES, alerts, described, panels
 from tests.support import proc
 from tests.support.arrivals import ground
 from tests.support.brokers import Nats

@@ -7,7 +7,7 @@ import psycopg
 
 from supervisor.core.db.queries import run_stats
 from supervisor.service.parent.reporting.database_metrics import recent_event_gauges
-from tests.observe.test_rules import RULES
+from tests.observe.rules import RULES
 from tests.support.database import Database
 from tests.support.jobs import enqueue, wait_done
 from tests.support.prometheus import Prometheus

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.observe.test_rules import TESTS, alerts, read, run
+from tests.observe.rules import TESTS, alerts, read, run
 from tests.support.prometheus import tool
 
 EACH_RULE = pytest.mark.parametrize("rule", alerts(), ids=lambda rule: rule["alert"])

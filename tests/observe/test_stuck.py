@@ -7,7 +7,7 @@ import pytest
 from supervisor import handler
 from supervisor.core.db.queries.stuck import stuck_jobs
 from supervisor.core.metrics.counters import RUN_SECONDS
-from tests.e2e.test_cli import Cli
+from tests.support.cli import Cli
 from tests.support.dashboard import Dashboard
 from tests.support.jobs import enqueue
 from tests.support.queue import Holder

@@ -17,7 +17,7 @@ from supervisor.outbox.queries import operator as outbox_sql
 from supervisor.outbox.queries.debezium import SwitchRefused
 from supervisor.tools.doctor import Level, Thresholds
 from tests.doctor.conftest import Patient
-from tests.outbox.test_commands import answer, command, park
+from tests.outbox.commands import answer, command, park
 from tests.support.dashboard import Dashboard
 from tests.support.database import Database
 from tests.support.logical import db, logical_servers

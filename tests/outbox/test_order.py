@@ -18,8 +18,7 @@ from supervisor.outbox.leadership import Leadership
 from supervisor.outbox.queries import relay as relay_sql
 from supervisor.outbox.relay import Relay
 from supervisor.settings import Settings
-from tests.outbox.test_reading import SCHEMA, lead
-from tests.outbox.test_regained_leadership import SlowBroker, relaying
+from tests.outbox.leaders import SCHEMA, SlowBroker, lead, relaying
 from tests.support.proxy import Proxy
 from tests.support.waiting import wait_until_async as until
 

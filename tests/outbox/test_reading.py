@@ -2,28 +2,17 @@
 
 import json
 from collections.abc import Iterable
-from typing import Any
 
-import psycopg
 import pytest
 
 from supervisor import NewEvent, publish, publish_many
 from supervisor.outbox.queries import relay as relay_sql
 from supervisor.outbox.queries.relay import Lead, Row, TransactionSnapshot
+from tests.outbox.leaders import SCHEMA, Conn, lead
 from tests.support.database import Database
 from tests.support.sizes import FULL
 
-Conn = psycopg.AsyncConnection[Any]
-SCHEMA = "supervisor"
 EVENTS = 200_000 if FULL else 10_000
-
-
-async def lead(conn: Conn, relay: int = 1, lease_s: float = 60.0) -> dict[int, Lead]:
-    led = await relay_sql.lead_parts(
-        conn, SCHEMA, relay=relay, name="r", host="h", pid=1, version="0", broker="b", leaving=False, waiting=False,
-        detail={}, lease_s=lease_s,
-    )  # fmt: skip
-    return {one.part: one for one in led}
 
 
 async def look(

@@ -4,61 +4,18 @@ The relay and the database are real; the broker answers when the test says so.
 """
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 
 import pytest
 
 from supervisor import publish
-from supervisor.outbox.event import Event, EventRefused
+from supervisor.outbox.event import EventRefused
 from supervisor.outbox.relay import Relay
-from supervisor.settings import Settings
+from tests.outbox.leaders import SlowBroker, relaying
 from tests.support.database import Database
 from tests.support.waiting import wait_until_async
 
 ELSEWHERE = "a"
 """A key of another part than "k"."""
-
-
-class SlowBroker:
-    """A broker that keeps the answer for some events until it is given."""
-
-    def __init__(self) -> None:
-        self.sent: list[int] = []
-        self.slow: dict[int, asyncio.Future[None]] = {}
-
-    async def connect(self) -> None:
-        pass
-
-    async def publish(self, event: Event) -> None:
-        self.sent.append(event.id)
-        answer = self.slow.pop(event.id, None)
-        if answer is not None:
-            await answer
-
-    async def check(self) -> None:
-        pass
-
-    async def close(self) -> None:
-        pass
-
-
-@asynccontextmanager
-async def relaying(db: Database, broker: SlowBroker, **settings: object) -> AsyncIterator[Relay]:
-    """A relay in this process, stopped at the end."""
-    made = Relay(
-        Settings.model_validate({"outbox_lease_s": 4, "retry_base_s": 0.1, "poll_every_s": 0.2, **settings}),
-        db.conninfo,
-        broker,
-        broker="slow",
-    )
-    stop = asyncio.Event()
-    running = asyncio.create_task(made.run(stop))
-    try:
-        yield made
-    finally:
-        stop.set()
-        await running
 
 
 async def lose_the_lease(db: Database, relay: Relay) -> None:

@@ -6,13 +6,13 @@ import signal
 import pytest
 
 from supervisor.core.runtime import exit_codes
-from tests.process.test_subprocesses import cancel, runs, started, until
-from tests.process.test_thread_and_process_state import application, run
 from tests.support import proc
 from tests.support.jobs import enqueue, job
 from tests.support.leaving_handlers import MODULES
 from tests.support.service import ROOT
 from tests.support.waiting import wait_until
+from tests.support.watched_jobs import cancel, runs, started, until
+from tests.support.written_handlers import application, run
 
 LOOK = """
 import json

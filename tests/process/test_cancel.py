@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from supervisor import cancel_jobs
-from tests.e2e.test_cli import Cli
+from tests.support.cli import Cli
 from tests.support.database import Database
 from tests.support.jobs import enqueue, enqueue_all, job
 from tests.support.service import Service

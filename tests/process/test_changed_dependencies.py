@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from supervisor.core.runtime import driver_support, exit_codes
-from tests.process.test_thread_and_process_state import application
 from tests.support.jobs import enqueue
 from tests.support.service import ROOT, Service
+from tests.support.written_handlers import application
 
 HANDLERS = """
     import os

@@ -3,7 +3,7 @@
 import pytest
 
 from supervisor import NewJob, cancel_jobs, delete_jobs, remove_signal, send_or_start, signal
-from tests.db.test_delete import MARK, marked
+from tests.support.erasure import MARK, marked
 
 OTHER = "bob@example.org"
 ENDS = ("done", "dead", "need", "jobs")

@@ -7,7 +7,7 @@ import pytest
 from supervisor import forecast
 from supervisor.errors import SettingsInvalid
 from supervisor.settings import Settings
-from tests.e2e.test_cli import cli  # noqa: F401
+from tests.support.cli import cli  # noqa: F401
 from tests.support.jobs import enqueue, job, wait_done
 from tests.support.waiting import wait_until
 

@@ -3,9 +3,9 @@
 import pytest
 
 from supervisor.queues import set_queue
-from tests.e2e.test_cli import cli  # noqa: F401
 from tests.process.apart import CONTAINER, DEADLINE_S, most_at_once, pids, start, wait_started, wait_status
-from tests.process.test_quarantine import quarantine
+from tests.process.quarantines import quarantine
+from tests.support.cli import cli  # noqa: F401
 from tests.support.jobs import enqueue
 from tests.support.service import ROOT
 

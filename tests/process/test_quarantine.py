@@ -6,15 +6,11 @@ from bench.tools.ports import free_port
 from supervisor import cancel_jobs
 from supervisor.core.runtime import exit_codes
 from supervisor.queues import set_queue
-from tests.e2e.test_cli import Cli
 from tests.process.apart import DEADLINE_S, ROOM_FOR_TWO, most_at_once, pids, start, wait_started, wait_status
+from tests.process.quarantines import quarantine
+from tests.support.cli import Cli
 from tests.support.jobs import enqueue, job
 from tests.support.waiting import wait_until
-
-
-def quarantine(db, one, kind="a.fragile", how="crash"):
-    wait_status(db, enqueue(db, kind, {"how": how}), "dead")
-    return one.wait_event("kind.quarantined", DEADLINE_S, kind=kind)
 
 
 @pytest.mark.parametrize(("how", "cause"), [("hang", "timeout"), ("crash", "crash")])

@@ -7,11 +7,10 @@ import pytest
 
 from supervisor import cancel_jobs, enqueue
 from supervisor.service.worker.state.claim_size import Capacity
-from tests.db.test_sessions import lose
 from tests.process.recorded_handlers import may_end, starts
 from tests.support import inside
 from tests.support.proxy import Proxy
-from tests.support.queue import Holder, close_session, stored
+from tests.support.queue import Holder, close_session, lose, stored
 from tests.support.waiting import wait_until_async
 
 KIND = "r.once"

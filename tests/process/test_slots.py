@@ -5,7 +5,7 @@ import signal
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.e2e.test_cli import Cli
+from tests.support.cli import Cli
 from tests.support.database import Database
 from tests.support.jobs import enqueue
 from tests.support.service import Service

@@ -3,7 +3,6 @@
 import json
 import multiprocessing
 import signal
-import textwrap
 from collections.abc import Callable
 from pathlib import Path
 
@@ -12,32 +11,17 @@ import pytest
 from supervisor.core.runtime import exit_codes
 from supervisor.service.worker.lifecycle.gevent_check import ADVICE
 from supervisor.service.worker.starting.fork_hazards import application_locations
-from tests.process.test_subprocesses import notes, until
-from tests.support import proc, warm
+from tests.support import proc
 from tests.support.database import Database
 from tests.support.jobs import enqueue
 from tests.support.leaving_handlers import MODULES
 from tests.support.service import ROOT, Service
+from tests.support.watched_jobs import until
+from tests.support.written_handlers import application, run
 
 pytestmark = pytest.mark.slow
 
 Start = Callable[..., Service]
-
-
-def application(place: Path, code: str) -> dict[str, object]:
-    """The options of a service whose handlers are *code*. In it, `HERE` is *place*."""
-    head = "from pathlib import Path\nfrom supervisor import *\nHERE = Path(__file__).parent\n"
-    (place / "shop.py").write_text(head + textwrap.dedent(code))
-    return {
-        "handlers": "tests.support.handlers,shop",
-        "env": {"PYTHONPATH": f"{ROOT}:{place}", warm.STARTS_OTHERS: "1"},
-    }
-
-
-def run(db: Database, kind: str, **arguments: object) -> list[str]:
-    [job_id] = enqueue(db, kind, arguments)
-    until(db, job_id, "done")
-    return notes(db, job_id)
 
 
 @pytest.mark.parametrize("digits", [28, 6])

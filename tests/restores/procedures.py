@@ -15,7 +15,7 @@ from typer.main import get_command
 
 from supervisor.tools.cli.app import app
 from tests.restores import shop
-from tests.restores.test_ledger import EXAMPLE_IDS, commands_of_manual, fill
+from tests.restores.manual_commands import EXAMPLE_IDS, commands_of_manual, fill
 from tests.restores.world import SAGAS
 
 _OF_0_9_0 = (

@@ -156,3 +156,7 @@ class Dashboard:
 
         wait_until(true, deadline_s, what or f"{path} as expected")
         return seen[0]
+
+
+def words(html):
+    return " ".join(re.sub(r"<[^>]*>", " ", html).split())

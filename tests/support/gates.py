@@ -83,3 +83,8 @@ def at_gate(db: Database, job_id: int) -> str | None:
 def bring_notes(db: Database) -> None:
     """As if the time of every note had come."""
     db.execute("update supervisor.gate_note set at = clock_timestamp()")
+
+
+def check_gates(db: Database) -> None:
+    while db.value("select looked from supervisor.pass_notes('-infinity', 1000)"):
+        pass

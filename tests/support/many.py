@@ -1,7 +1,13 @@
 """A queue with many jobs in mixed states, made by a few statements of plain SQL."""
 
+from typing import Final
+
+from supervisor.core.control.selection import Selection
 from tests.support.database import Database
 
+OWN_SCANS: Final = (
+    "select sum(seq_scan) from pg_stat_xact_user_tables where relname in ('job', 'dead_letter') or relname ~ '^history'"
+)
 _DATA = "jsonb_build_object('n', n %% 5000, 'text', case when n %% 4001 = 7 then 'a Needle' else md5(n::text) end)"
 _QUEUE = "case when n %% 3989 = 3 then 'rare' else 'q' || to_char(n %% 20, 'FM00') end"
 _KIND = "case when n %% 3989 = 3 then 'rare' else 'mail.send' end"
@@ -51,3 +57,23 @@ def fill(db: Database, rows: int) -> dict[str, int]:
         "dead": rows // 2 // 10 * 10 + 1,
         "done": rows // 2 // 10 * 10 + 2,
     }
+
+
+def expected(db: Database, search: Selection) -> list[int]:
+    """The ids that match *search*, from a plain query of the public view."""
+    payload = search.conditions.get("payload_contains", {})
+    scheduled = {("scheduled",): True, ("due",): False}.get(search.statuses)
+    rows = db.rows(
+        "select id from supervisor.jobs where status = any(%(statuses)s)"
+        " and (%(queue)s::text is null or queue = %(queue)s)"
+        " and (%(holds)s::jsonb is null or payload @> %(holds)s::jsonb)"
+        " and (%(says)s::text is null or payload::text ilike '%%' || %(says)s || '%%')"
+        " and (%(scheduled)s::boolean = (run_at > now())) is not false order by id desc",
+        {
+            "statuses": list(search.statuses) if scheduled is None else ["queued"],
+            "queue": search.conditions.get("queue"),
+            "says": None if "json" in payload else payload.get("texts", [None])[0], "holds": payload.get("json"),
+            "scheduled": scheduled,
+        },
+    )  # fmt: skip
+    return [row[0] for row in rows]

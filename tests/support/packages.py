@@ -35,6 +35,7 @@ _DROP_DATABASE: Final = r"""supervisor database --psql <<'END'
 \connect template1
 drop database :"own" with (force);
 END"""
+EXTRAS: Final = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
 
 
 def run(*words: object, cwd: Path = ROOT) -> str:

@@ -326,3 +326,10 @@ def stored(db: Database, job_id: int) -> dict[str, Any]:
     assert len(rows) <= 1, f"job {job_id} is in {len(rows)} places"
     found: dict[str, Any] = rows[0][0] if rows else {}
     return found
+
+
+def lose(db: Database, holder: Holder) -> dict[int, tuple[str, str]]:
+    """As if the machine of *holder* were gone and its lease had passed; what the sweep did, by job."""
+    expire(db, holder.session)
+    assert reap(db.connect()) == {holder.session}
+    return {job: found for lane in DEFAULT for job, found in sweep(db.connect(), lane).items()}

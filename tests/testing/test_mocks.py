@@ -13,8 +13,8 @@ from asgiref.sync import sync_to_async
 from supervisor import AsyncJob, SyncJob, workflow
 from supervisor.testing import drain, run
 from tests.db.shared import shares_db
+from tests.support.page_programs import blocks, environment
 from tests.support.pages import examples
-from tests.workflows.test_docs import blocks, environment
 
 pytestmark = shares_db
 

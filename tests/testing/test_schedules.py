@@ -11,7 +11,7 @@ from supervisor.errors import InvalidJob
 from supervisor.schedules import add_schedule, next_ticks, pause_schedule, remove_schedule, set_schedule
 from supervisor.testing import drain
 from tests.db.shared import shares_db
-from tests.features.cron.test_sql import declare
+from tests.support.schedules import declare
 
 pytestmark = shares_db
 

@@ -14,7 +14,7 @@ from supervisor.core.db.queries.enqueue import single
 from supervisor.core.model.new_job import SimilarJobs, json_elements
 from supervisor.core.model.payload import EMPTY_JSON_OBJECT
 from supervisor.errors import InvalidJob, SettingsInvalid
-from tests.unit.test_payload import jsonb
+from tests.unit.jsonb import jsonb
 
 LIGHT = (
     "typer",

@@ -1,5 +1,7 @@
 """The slots of a worker, without a database: each job that is taken comes back, once."""
 
+# ruff: noqa: F811 - the fixture
+
 import asyncio
 import functools
 import gc
@@ -7,19 +9,16 @@ import itertools
 import json
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass
 from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
 
-from supervisor import Batch, Job, Snooze, handler, on_enqueue
+from supervisor import Batch, Job, handler, on_enqueue
 from supervisor.core.client.inheriting import with_inherited_headers
-from supervisor.core.features.needs.worker import KnownNeeds
-from supervisor.core.metrics import metrics
 from supervisor.core.model.claims import ClaimedJob
-from supervisor.core.model.handler import registry
 from supervisor.core.model.hooks import Hook, hooks
 from supervisor.core.model.new_job import NewJob
 from supervisor.errors import InvalidHandler, LeaseLost
@@ -28,95 +27,24 @@ from supervisor.service.wire.scoreboard import Phase, Scoreboard
 from supervisor.service.wire.worker_config import Role
 from supervisor.service.worker.claiming.crash_suspects import reserve, resume
 from supervisor.service.worker.claiming.session_recovery import SessionRecovery
-from supervisor.service.worker.common import WorkerCommon
 from supervisor.service.worker.results.run_metrics import RunMetrics
 from supervisor.service.worker.running.executor import Executor
-from supervisor.service.worker.services.shared_services import SharedServices
 from supervisor.service.worker.state.hand_overs import HandOvers
-from supervisor.service.worker.state.run import Run
-from supervisor.settings import PREFETCH, PREFETCH_SHORT, Settings
+from supervisor.settings import PREFETCH, PREFETCH_SHORT
+from tests.support.executors import (
+    Item,
+    Returned,
+    board,  # noqa: F401
+    calls,
+    claimed,
+    executor,
+    threads_ran,
+)
 from tests.support.waiting import wait_until_async
-
-
-@handler("x.wait")
-async def wait() -> None:
-    await asyncio.sleep(60)
-
-
-@handler("x.short")
-async def short() -> None:
-    await asyncio.sleep(0)
-
-
-class Returned:
-    """What came back, in order."""
-
-    def __init__(self) -> None:
-        self.runs: list[Run] = []
-        self.groups: list[list[int]] = []
-        self.made_room = 0
-
-    def returned(self, *runs: Run) -> None:
-        self.runs += runs
-        self.groups.append([run.job.id for run in runs])
-
-    def room_made(self) -> None:
-        self.made_room += 1
-
-    def pace_changed(self) -> None:
-        pass
-
-    def events(self) -> list[tuple[int, str]]:
-        return [(run.job.id, run.outcome.event if run.outcome else "") for run in self.runs]
-
-
-@pytest.fixture
-def board() -> Iterator[Scoreboard]:
-    made = Scoreboard.create(1024)
-    yield made
-    made.close()
-
-
-def common(board, slots, prefetch, kill_after_s=5.0):
-    """The parts of one worker among two, which does not pace, and whose lease never ends."""
-    given = {"concurrency": slots, "prefetch": prefetch, "kill_after_s": kill_after_s, "processes": 2, "pacing": False}
-    session = SimpleNamespace(lease_until=lambda: float("inf"))
-    return WorkerCommon(Settings(**given), registry(), board, RunMetrics(metrics(), board), None, session)
-
-
-def executor(board, sink, slots=4, prefetch=4, kill_after_s=5.0, **more):
-    return Executor(
-        common(board, slots, prefetch, kill_after_s),
-        SharedServices(cast(Any, None), lambda *_: None, cast(Any, None)),
-        sink,
-        needs=KnownNeeds(cast(Any, None), "supervisor"),
-        **more,
-    )
 
 
 def room(slots: Executor) -> int:
     return 0 if (found := slots.room()) is None else found.jobs
-
-
-def claimed(job_id: int, kind: str = "x.wait", **changed: Any) -> ClaimedJob:
-    now = time.time()
-    facts: dict[str, Any] = {
-        "id": job_id,
-        "token": 1,
-        "kind": kind,
-        "queue": "default",
-        "priority": 0,
-        "payload": "{}",
-        "headers": "{}",
-        "attempt": 1,
-        "max_attempts": 3,
-        "crashes": 0,
-        "suspect": False,
-        "timeout_s": None,
-        "created_at": now,
-        "run_at": now,
-    }
-    return ClaimedJob(**{**facts, **changed})
 
 
 async def test_a_timeout_before_the_first_step_calls_the_error_hooks(board: Scoreboard) -> None:
@@ -282,14 +210,6 @@ async def test_a_suspect_that_arrives_in_a_stop_is_given_back(board: Scoreboard)
     slots.stop_starting()
     slots.take_suspect(claimed(1, suspect=True))
     assert sink.events() == [(1, "released")]
-
-
-@handler("x.thread")
-def in_thread(job: Job) -> None:
-    threads_ran.append(job.id)
-
-
-threads_ran: list[int] = []
 
 
 async def test_a_job_for_which_there_is_no_thread_is_given_back_and_never_runs(
@@ -554,24 +474,6 @@ async def test_jobs_of_a_voided_claim_do_not_start(board: Scoreboard) -> None:
 
 
 # -- jobs of one call ----------------------------------------------------------------------
-
-
-@dataclass
-class Item:
-    what: str = ""
-
-
-calls: list[list[str]] = []
-
-
-@handler("x.together", batch=3, timeout=5)
-async def together(items: Batch[Item]) -> list[object]:
-    calls.append([item.what for item in items])
-    if "wait" in calls[-1]:
-        await asyncio.sleep(60)
-    if "raise" in calls[-1]:
-        raise KeyError("all")
-    return [ValueError("bad") if item.what == "bad" else Snooze(60) if item.what == "later" else None for item in items]
 
 
 @handler("x.together_plain", batch=3)

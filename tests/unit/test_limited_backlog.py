@@ -4,8 +4,8 @@ from contextlib import closing
 from types import SimpleNamespace
 
 from supervisor.service.wire.scoreboard import Scoreboard
+from tests.support.executors import Returned, claimed, executor, together
 from tests.support.waiting import wait_until_async
-from tests.unit.test_executor import Returned, claimed, executor, together
 
 
 class Recording(Returned):

@@ -20,7 +20,7 @@ from supervisor.core.model.outcome import _error_text
 from supervisor.core.runtime import log, secrets
 from supervisor.core.runtime.log_writer import LogWriter
 from tests.support.waiting import wait_until
-from tests.unit.test_settings import PASSWORDS, quoted
+from tests.unit.passwords import PASSWORDS, quoted
 
 
 class Pipe:

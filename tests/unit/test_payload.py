@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 
 from supervisor.core.model.payload import JsonText, check_json, check_key, check_name, encode, encode_headers, json_text
 from supervisor.errors import InvalidJob
+from tests.unit.jsonb import jsonb
 
 
 class Colour(StrEnum):
@@ -107,16 +108,6 @@ def test_the_limits_themselves_are_allowed() -> None:
     encode(nested(127))
     assert len(encode({"a": "x" * (10 * 1024 * 1024)})) == 10 * 1024 * 1024 + 8
     assert encode({}) == "{}"
-
-
-def jsonb(text: str) -> Any:
-    """What PostgreSQL's jsonb gives back: numbers are decimals without an exponent."""
-
-    def number(digits: str) -> Any:
-        plain = format(Decimal(digits), "f")
-        return float(plain) if "." in plain else int(plain)
-
-    return json.loads(text, parse_float=number)
 
 
 keys = st.text(st.characters(exclude_characters="\x00", exclude_categories=["Cs"]))

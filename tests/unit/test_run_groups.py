@@ -15,8 +15,8 @@ from supervisor import handler
 from supervisor.service.wire.scoreboard import Scoreboard
 from supervisor.service.worker.running.threads import Threads
 from supervisor.service.worker.state.claim_size import Capacity
+from tests.support.executors import Returned, board, claimed, executor
 from tests.support.waiting import wait_until_async
-from tests.unit.test_executor import Returned, board, claimed, executor
 
 __all__ = ["board"]
 

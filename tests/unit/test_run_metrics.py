@@ -27,7 +27,7 @@ from supervisor.service.wire.scoreboard import Phase, Scoreboard, ScoreboardEntr
 from supervisor.service.worker.results import run_metrics
 from supervisor.service.worker.results.run_metrics import RunMetrics
 from supervisor.service.worker.state.run import Run
-from tests.unit.test_executor import claimed
+from tests.support.executors import claimed
 
 BOUNDS = (0.1, 1.0, 5.0)
 register_labels("queue", ["mail", "default"])

@@ -16,10 +16,10 @@ import pytest
 from supervisor.core.model.transitions import JobEvent
 from supervisor.service.wire.scoreboard import Phase, Scoreboard, ScoreboardFull, WorkerState
 from supervisor.service.wire.scoreboard_layout import ENTRY_BYTES, EVENT_INDEX, EVENTS, HEADER_BYTES, TRACEBACK_BYTES
+from tests.support.executors import claimed
 from tests.support.forking import in_new_interpreter
 from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
-from tests.unit.test_executor import claimed
 
 
 @pytest.fixture

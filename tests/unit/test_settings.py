@@ -14,19 +14,7 @@ from supervisor.core.runtime import secrets
 from supervisor.errors import SettingsInvalid
 from supervisor.service.worker.starting import preload_names
 from supervisor.settings import QueueWeight, Settings, document, parse_queues, unknown_variables
-
-PASSWORDS = [
-    "p@ssw0rd!",
-    "a#b%c/d",
-    "q?r:s t",
-    "@#%/?: x",
-    "100%zz",
-    "%41bc%",
-    "it's \\ quoted",
-    "ends@",
-    "12/ab@cd",
-    "x&y=z",
-]
+from tests.unit.passwords import PASSWORDS, quoted
 
 
 @pytest.fixture(autouse=True)
@@ -44,11 +32,6 @@ def problems(**flags: Any) -> list[str]:
     assert caught.value.__cause__ is None
     assert caught.value.__suppress_context__
     return caught.value.problems
-
-
-def quoted(password: str) -> str:
-    escaped = password.replace("\\", "\\\\").replace("'", "\\'")
-    return f"'{escaped}'"
 
 
 def test_the_defaults_are_consistent() -> None:

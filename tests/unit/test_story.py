@@ -1,52 +1,12 @@
 """A job's story is built from its row. It is in order, and it marks what is unknown."""
 
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from typing import Any
 
 import pytest
 
-from supervisor.story import Story, steps_of, tell
-
-NOON = datetime(2026, 6, 1, 12, tzinfo=UTC)
-
-
-def at(seconds: float) -> datetime:
-    return NOON + timedelta(seconds=seconds)
-
-
-def row(**changed: Any) -> dict[str, Any]:
-    facts: dict[str, Any] = {
-        "id": 7,
-        "status": "queued",
-        "queue": "mail",
-        "kind": "email.welcome",
-        "priority": 0,
-        "attempts": 0,
-        "max_attempts": 3,
-        "crashes": 0,
-        "max_crashes": 3,
-        "suspect": False,
-        "claims": 0,
-        "locked_by": None,
-        "locked_until": None,
-        "created_at": NOON,
-        "run_at": NOON,
-        "started_at": None,
-        "finished_at": None,
-        "cancel_at": None,
-        "reason": None,
-        "errors": [],
-    }
-    assert not changed.keys() - facts.keys()
-    return {**facts, **changed}
-
-
-def entry(seconds: float, event: str, **more: Any) -> dict[str, Any]:
-    return {"at": at(seconds).isoformat(), "event": event, **more}
-
-
-def told(story: Story) -> list[tuple[float | None, str]]:
-    return [((step.at - NOON).total_seconds() if step.at else None, step.what) for step in story.steps]
+from supervisor.story import steps_of, tell
+from tests.unit.stories import NOON, at, entry, of_handler, row, told
 
 
 def test_a_job_that_waits() -> None:
@@ -149,16 +109,6 @@ def test_entries_that_something_else_has_written_break_nothing() -> None:
     assert len(story.steps) == 5
     assert story.document()["steps"]
     assert tell(row(errors=None), at(5)).steps
-
-
-def of_handler(name: str, state: str, **changed: Any) -> dict[str, Any]:
-    """A step as `job_steps` returns it."""
-    ended = at(3) if state in ("done", "failed") else None
-    return {
-        "name": name, "number": 1, "kind": "step", "state": state, "value": None, "cut": False, "failures": 0,
-        "last_error": None, "began_at": at(1), "ended_at": ended, "until": None, "signal": None, "jobs": None,
-        "jobs_all": None, "failed": None, "steps_all": 1, **changed,
-    }  # fmt: skip
 
 
 @pytest.mark.parametrize(

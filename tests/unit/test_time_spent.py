@@ -7,7 +7,7 @@ import pytest
 
 from supervisor.core.control.time_spent import ACTIVITIES, Period, divide_time, totals_by_activity
 from supervisor.story import tell
-from tests.unit.test_story import at, entry, of_handler, row, told
+from tests.unit.stories import at, entry, of_handler, row, told
 
 
 def test_each_moment_has_the_first_of_its_activities():

@@ -15,7 +15,7 @@ from supervisor.service.worker.hooks import tracing
 from supervisor.service.worker.hooks.tracing import NO_SPAN, Traces
 from supervisor.service.worker.state.run import Run
 from supervisor.settings import Settings
-from tests.unit.test_executor import Returned, claimed, executor
+from tests.support.executors import Returned, claimed, executor
 
 
 @pytest.fixture

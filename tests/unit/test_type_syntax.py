@@ -5,7 +5,7 @@ from typing import Any
 from supervisor import Batch, SyncJob, handler, workflow
 from supervisor.core.model.batch import _read_batch
 from supervisor.testing import run
-from tests.features.failure_handlers.test_dependent_work import own_registry  # noqa: F401
+from tests.support.registry import own_registry  # noqa: F401
 
 type OurJob = SyncJob
 type Row = dict[str, int]

@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from supervisor.core.db.schema.migrate import migrate
-from tests.e2e.test_cli import Cli
+from tests.support.cli import Cli
 from tests.support.jobs import enqueue, job
 from tests.support.logins import OWNER
 from tests.support.service import Service

@@ -10,7 +10,7 @@ from tests.support.database import EFFECTS
 from tests.support.logins import OWNER
 from tests.support.service import ROOT, Service
 from tests.upgrade import releases
-from tests.upgrade.test_rolling import KILLS, kill_in_a_call, prepare_rollback
+from tests.upgrade.rolling import KILLS, kill_in_a_call, prepare_rollback
 
 HANDLERS = "tests.upgrade.derived_handlers"
 SEEDED = "select count(distinct kind) from supervisor.jobs where headers ? 'supervisor-seed'"

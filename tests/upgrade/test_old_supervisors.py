@@ -11,7 +11,7 @@ from supervisor.errors import SettingsInvalid
 from tests.support.logins import OWNER
 from tests.support.service import ROOT, Service
 from tests.upgrade import releases
-from tests.upgrade.test_stored import FUNCTIONS
+from tests.upgrade.catalog import FUNCTIONS
 
 pytestmark = pytest.mark.pg("18")  # the server that wrote the dumps
 

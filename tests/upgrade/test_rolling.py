@@ -7,7 +7,7 @@ import random
 import signal
 import subprocess
 import sys
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 
 import pytest
 
@@ -15,44 +15,17 @@ from supervisor.core.runtime import exit_codes
 from tests.support import warm
 from tests.support.database import EFFECTS
 from tests.support.logins import OWNER
-from tests.support.pages import examples
 from tests.support.service import ROOT, Service
 from tests.support.sizes import FULL
-from tests.support.waiting import wait_until
 from tests.upgrade import releases
 from tests.upgrade.ledger import CARD, KILLED_IN, Call, Ledger, expected, is_rejected
+from tests.upgrade.rolling import KILLS, kill_in_a_call, prepare_rollback
 from tests.upgrade.rolling_handlers import CALLS
 from tests.upgrade.traffic import ANYTHING, Traffic
 
-KILLS = int(os.environ.get("TEST_ROUNDS") or (20 if FULL else 1))
 HANDLERS = "tests.upgrade.rolling_handlers"
 SHOP = "tests.upgrade.shop"
 EFFECTS_OF_CALLS = "select job_id, split_part(note, '=', 1), count(distinct note), count(*) from effects group by 1, 2"
-CALLING = "select max(pid) from effects where pid = any(%s) and at > clock_timestamp() - interval '100 ms'"
-
-
-def kill_in_a_call(db, service):
-    """Kill a worker while it waits for the provider's answer."""
-
-    def killed():
-        if pid := db.value(CALLING, [service.worker_pids(extra=True)]):
-            with suppress(ProcessLookupError):  # an extra worker exits after its run, so find another one
-                os.kill(pid, signal.SIGKILL)
-                return pid
-        return None
-
-    pid = wait_until(killed, 120, "a worker is killed while it calls the provider")
-    wait_until(lambda: set(service.worker_pids()) - {pid}, 120, "another worker has started")
-
-
-def prepare_rollback(db):
-    """Follow the manual: wait until no job with derived keys is unfinished."""
-    [query] = examples("upgrades.md", __file__)
-    wait_until(
-        lambda: {status for *_, status in db.rows(query.code)}.isdisjoint(("queued", "running")),
-        120,
-        "the jobs with derived keys have finished",
-    )
 
 
 @pytest.mark.slow

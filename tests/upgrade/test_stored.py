@@ -61,7 +61,6 @@ select c.oid::regclass::text, array_agg(quote_ident(a.attname))
  where c.relnamespace = 'supervisor'::regnamespace and c.relkind in ('r', 'p', 'v') and c.relname <> 'migration'
  group by 1
 """
-FUNCTIONS = "select pg_get_functiondef(oid) from pg_proc where pronamespace = 'supervisor'::regnamespace order by 1"
 FORMS = "select oid::regprocedure::text from pg_proc where pronamespace = 'supervisor'::regnamespace"
 HELD = """
 select o.name, a.privilege_type, a.is_grantable

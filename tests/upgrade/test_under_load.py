@@ -21,7 +21,7 @@ from tests.support.service import Service
 from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
 from tests.upgrade import releases
-from tests.upgrade.test_stored import FUNCTIONS
+from tests.upgrade.catalog import FUNCTIONS
 from tests.upgrade.traffic import ANYTHING, ENQUEUES, WITHOUT_UNIQUE_HOLD, Traffic
 
 pytestmark = pytest.mark.slow

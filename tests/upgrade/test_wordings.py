@@ -4,7 +4,7 @@ import pytest
 
 from supervisor import result_of, signal
 from supervisor.core.db.schema.migrate import migrate
-from tests.e2e.test_cli import Cli
+from tests.support.cli import Cli
 from tests.support.logins import OWNER
 from tests.support.service import Service
 from tests.upgrade import releases

@@ -14,8 +14,7 @@ from supervisor.pydantic_ai import internals, run_agent
 from supervisor.testing import drain
 from tests.db.shared import db, shared_dbs, shares_db
 from tests.workflows.agent_desk import Desk
-from tests.workflows.test_agents import conn
-from tests.workflows.test_run_agent import as_workflow, asking, events, plain
+from tests.workflows.agent_stage import as_workflow, asking, conn, events, plain
 
 __all__ = ["conn", "db", "shared_dbs"]
 pytestmark = shares_db

@@ -15,7 +15,8 @@ from uuid import uuid4
 import pytest
 
 from supervisor import Chunk, TakenBack, enqueue, result_of, signal, stream_of
-from tests.workflows.test_docs import ROOT, environment
+from tests.support.page_programs import environment
+from tests.support.service import ROOT
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 

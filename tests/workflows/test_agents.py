@@ -3,8 +3,9 @@
 Elsewhere: deploys and misuse (test_run_agent.py); one agent on a worker that dies (testing/test_pydantic_ai.py).
 """
 
+# ruff: noqa: F811 - the fixture
+
 import asyncio
-import itertools
 import re
 import threading
 import time
@@ -14,34 +15,36 @@ from uuid import uuid4
 
 import pytest
 from pydantic_ai import Agent, BinaryContent, ModelRetry, RunContext
-from pydantic_ai.capabilities import Hooks, ModelFallback, RetryOnModelErrors
+from pydantic_ai.capabilities import Hooks, RetryOnModelErrors
 from pydantic_ai.exceptions import ModelHTTPError, UnexpectedModelBehavior
-from pydantic_ai.messages import ModelResponse, TextPart, ToolCallPart, ToolReturnPart
-from pydantic_ai.models.fallback import FallbackModel
+from pydantic_ai.messages import ModelResponse, ToolCallPart, ToolReturnPart
 from pydantic_ai.models.function import FunctionModel
 
-from supervisor import AsyncJob, Job, result_of, retry_jobs, signal, workflow
+from supervisor import Job, result_of, retry_jobs, signal
 from supervisor.pydantic_ai import JobDurability, run_agent
 from supervisor.testing import drain, survives
 from supervisor.workflows.branches.rest import Rest
 from tests.db.shared import db, shared_dbs, shares_db
 from tests.workflows import agent_shop as shops
 from tests.workflows.agent_shop import Shop, answer_for, calls_for, parts
+from tests.workflows.agent_stage import (
+    APPROVED,
+    CUSTOMERS,
+    Models,
+    as_workflow,
+    conn,  # noqa: F401
+    runs,
+    says,
+    stubborn,
+    to_the_end,
+)
 
 __all__ = ["db", "shared_dbs"]
 pytestmark = shares_db
 
-APPROVED = {"approvals": {"call": True}}
-CUSTOMERS = ["ann!", "bob", "cy!", "dee"]
 WAYS = [
     shops.by_run, shops.by_deps, shops.with_own_id, shops.by_stream, shops.by_events, shops.by_iter, shops.with_handler,
 ]  # fmt: skip
-_kinds = itertools.count()
-
-
-@pytest.fixture
-def conn(db):
-    return db.connect()
 
 
 @pytest.fixture(autouse=True)
@@ -51,29 +54,6 @@ def no_branch_is_taken_for_busy(monkeypatch):
     monkeypatch.setattr(Rest, "_warn", lambda _, where: busy.append(where))
     yield
     assert busy == []
-
-
-def as_workflow(work, kind=None, **options):
-    @workflow(kind or f"agents.case{next(_kinds)}", result_for=600, **options)
-    async def flow(job: AsyncJob):
-        return await work(job)
-
-    return flow
-
-
-def runs(conn, ahead=timedelta(hours=2)):
-    return drain(conn, ahead=ahead)
-
-
-def to_the_end(conn):
-    ran = []
-    while more := runs(conn):
-        ran += more
-    return ran
-
-
-def says(text):
-    return ModelResponse(parts=[TextPart(text)])
 
 
 def serving(shop, together, way, agents=("clerk",), customers=CUSTOMERS):
@@ -315,30 +295,6 @@ def test_pydantic_ai_knows_that_tasks_do_not_outlive_a_wait(conn):
 # ---- wrong answers
 
 
-def stubborn(calls, wrong):
-    """An agent that pays, and whose model then answers wrongly so many times."""
-
-    def think(messages, info):
-        if not parts(messages, ToolReturnPart):
-            return ModelResponse(parts=[ToolCallPart("pay")])
-        calls["answered"] += 1
-        return says("wrong" if calls["answered"] <= wrong else "right")
-
-    agent = Agent(FunctionModel(think), name="stubborn", capabilities=[JobDurability()])
-
-    @agent.tool_plain
-    def pay() -> None:
-        calls["paid"] += 1
-
-    @agent.output_validator
-    def check(text: str) -> str:
-        if text == "wrong":
-            raise ModelRetry("no")
-        return text
-
-    return agent
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize("together", [shops.in_turn, shops.in_branches])
 def test_wrong_answers_end_the_job_at_once_and_the_command_that_it_names_cures_it(conn, together):
@@ -396,32 +352,6 @@ def test_an_answer_that_the_call_itself_refuses_is_asked_for_again(conn):
 
 
 # ---- errors that Pydantic AI catches
-
-
-class Models:
-    """Models that answer with their names, unless they are down."""
-
-    def __init__(self, *down):
-        self.down, self.calls = set(down), []
-
-    def __getitem__(self, name):
-        async def answer(messages, info):
-            self.calls.append(name)
-            if name in self.down:
-                raise ModelHTTPError(503, name, {"error": "overloaded"})
-            return says(name)
-
-        async def stream(messages, info):
-            yield (await answer(messages, info)).text
-
-        return FunctionModel(answer, stream_function=stream, model_name=name)
-
-    def agent(self, how):
-        retry = RetryOnModelErrors(retry_on=ModelHTTPError, initial_delay=0.001)
-        first, spare = self["first"], self["spare"]
-        more = {"retry": [retry], "fallback": [ModelFallback(spare)], "both": [retry, ModelFallback(spare)]}
-        model = FallbackModel(first, spare) if how == "model" else first
-        return Agent(model, name="asker", capabilities=[*more.get(how, []), JobDurability(models={"spare": spare})])
 
 
 def then_a_sleep(agent, way=shops.by_run, together=shops.in_turn):

@@ -5,8 +5,8 @@ from statistics import median
 import psutil
 
 from supervisor import Chunk, cancel_jobs, enqueue, send, stream_of
+from tests.support.service import ROOT
 from tests.support.sizes import FULL
-from tests.workflows.test_docs import ROOT
 
 TURNS = 102 if FULL else 3
 IDLE = """

@@ -9,8 +9,9 @@ import pytest
 
 from supervisor.core.runtime import exit_codes
 from supervisor.core.runtime.suggestions import retry_preview_command
-from tests.e2e.test_cli import Cli, bury
+from tests.support.cli import Cli
 from tests.support.database import Database
+from tests.support.failed_jobs import bury
 from tests.support.jobs import enqueue, job
 from tests.support.service import Service
 from tests.support.waiting import wait_until

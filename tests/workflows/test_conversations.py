@@ -7,7 +7,7 @@ from supervisor.core.db.fetch import rows_sync
 from supervisor.core.db.queries import messages
 from supervisor.errors import InvalidJob, MessageRefused, MessageTimeout
 from tests.db.shared import shares_db
-from tests.features.failure_handlers.test_when_dead import declared
+from tests.support.failure_handling import declared
 from tests.workflows.stage import DAY, db, key, shared_dbs, stage, turned  # noqa: F401
 
 pytestmark = shares_db

@@ -13,7 +13,7 @@ from supervisor.errors import LeaseLost
 from supervisor.service.inline.job_services import ConnectionStore
 from supervisor.workflows.journal.keys import Keys, Use
 from tests.db.shared import shares_db
-from tests.unit.test_executor import claimed
+from tests.support.executors import claimed
 from tests.workflows.stage import DAY, Stage, db, shared_dbs, stage  # noqa: F401
 
 # ruff: noqa: F811 - the fixtures

@@ -1,6 +1,5 @@
 """The examples in the guides on workflows and in docs/testing.md work as they are printed."""
 
-import os
 import re
 import shlex
 import subprocess
@@ -18,8 +17,10 @@ from supervisor import AsyncJob, Cancel, Reject, Retry, cancel_jobs, get_job, re
 from supervisor.testing import drain
 from tests.support import warm
 from tests.support.database import Database
+from tests.support.page_programs import blocks, environment
 from tests.support.pages import examples
 from tests.support.servers import Server
+from tests.support.service import ROOT
 from tests.support.waiting import wait_until
 from tests.workflows.stage import Stage, stage  # noqa: F401
 
@@ -27,7 +28,6 @@ pytestmark = pytest.mark.slow
 
 # ruff: noqa: F811 - the fixture
 
-ROOT = Path(__file__).parents[2]
 
 WAITING = "select count(*)::int from supervisor.step where state = 'waiting'"
 TWO_WEEKS_LATER = """
@@ -58,21 +58,6 @@ with psycopg.connect(sys.argv[1]) as conn:
     signal(conn, "signed:7")
     print(drain(conn)[-1].status)
 """
-
-
-def blocks(page: str, place: Path) -> dict[str, str]:
-    """The named blocks of *page*. Those that are files are written to *place*."""
-    found = {block.words[0]: block.code for block in examples(page, __file__) if block.language != "text"}
-    for name, text in found.items():
-        if name.endswith(".py"):
-            (place / name).write_text(text)
-    return found
-
-
-def environment(place: Path, **more: str) -> dict[str, str]:
-    env = {name: value for name, value in os.environ.items() if not name.startswith(("SUPERVISOR_", "PYTEST"))}
-    env["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"  # the reader has none of this project's plugins
-    return {**env, "PYTHONPATH": f"{place}:{ROOT}", **more}
 
 
 def words(line: str) -> list[str]:

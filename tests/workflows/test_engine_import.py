@@ -7,10 +7,10 @@ import sys
 
 import pytest
 
-from tests.process.test_thread_and_process_state import application
 from tests.support.jobs import enqueue, job
 from tests.support.service import ROOT
 from tests.support.waiting import wait_until
+from tests.support.written_handlers import application
 
 REPORT = """
 import json, os, sys

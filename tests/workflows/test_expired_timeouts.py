@@ -8,7 +8,7 @@ from supervisor import Job, job_stack, result_of, send, signal, stream_of
 from supervisor.errors import MessageTimeout, SignalTimeout
 from supervisor.testing import drain, run
 from tests.db.shared import shares_db
-from tests.features.failure_handlers.test_when_dead import declared
+from tests.support.failure_handling import declared
 from tests.workflows.stage import DAY, db, shared_dbs, stage  # noqa: F401
 
 pytestmark = shares_db

@@ -19,10 +19,10 @@ from supervisor.service.worker.services.shared_services import SharedServices
 from supervisor.service.worker.services.shared_threads import SharedThreads
 from supervisor.workflows.worker.step_store import StepStore
 from tests.support.database import Database
+from tests.support.executors import Returned, claimed, common
 from tests.support.jobs import enqueue
 from tests.support.queue import Holder
 from tests.support.waiting import wait_until_async
-from tests.unit.test_executor import Returned, claimed, common
 
 seen: list[Any] = []
 

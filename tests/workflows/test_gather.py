@@ -14,13 +14,12 @@ from tests.support.jobs import job
 from tests.support.queue import pruning
 from tests.support.upkeep import remove_dead_jobs
 from tests.workflows import gather_handlers
+from tests.workflows.gathering import DAY_1, DAY_2, error, gather, ids, spec, status
 
 __all__ = ["db", "gather_handlers", "shared_dbs"]
 pytestmark = shares_db
 
 HOUR = 3600
-DAY_1 = "datetime.date(2026, 1, 1)"
-DAY_2 = "datetime.date(2026, 1, 2)"
 
 
 @pytest.fixture
@@ -28,30 +27,8 @@ def conn(db):
     return db.connect()
 
 
-def spec(kind, payload=None, **options):
-    return [kind, payload or {}, options]
-
-
-def gather(conn, *specs, **options):
-    return enqueue(conn, "g.parent", {"specs": specs}, **options).id
-
-
 def result(conn, job_id):
     return result_of(conn, job_id, timeout=1)
-
-
-def ids(db, kind):
-    return [row[0] for row in db.rows("select id from supervisor.jobs where kind = %s order by id", [kind])]
-
-
-def status(db, *job_ids):
-    return [job(db, one)["status"] for one in job_ids]
-
-
-def error(db, job_id, reason):
-    found = job(db, job_id)
-    assert (found["status"], found["reason"]) == ("dead", reason), found["last_error"]
-    return found["last_error"]
 
 
 def years_pass(db):

@@ -5,7 +5,7 @@ import pytest
 from supervisor import cancel_jobs, enqueue, result_of, retry_jobs
 from tests.support.jobs import job
 from tests.support.waiting import wait_until
-from tests.workflows.test_gather import DAY_1, DAY_2, error, gather, ids, spec, status
+from tests.workflows.gathering import DAY_1, DAY_2, error, gather, ids, spec, status
 
 pytestmark = pytest.mark.slow
 

@@ -15,7 +15,7 @@ from supervisor.errors import InvalidJob
 from supervisor.testing import survives
 from supervisor.workflows.journal.keys import key_of_text
 from tests.db.shared import shares_db
-from tests.features.failure_handlers.test_when_dead import declared
+from tests.support.failure_handling import declared
 from tests.workflows.stage import DAY, db, key, shared_dbs, stage, turned  # noqa: F401
 
 pytestmark = [pytest.mark.slow, shares_db]

@@ -9,7 +9,7 @@ from pydantic import BaseModel, Field, PlainSerializer
 
 from supervisor import SyncJob, get_job, handler, result_of, workflow
 from supervisor.testing import drain
-from tests.features.failure_handlers.test_dependent_work import own_registry  # noqa: F401
+from tests.support.registry import own_registry  # noqa: F401
 
 ROWS = [1, 2, 3]
 

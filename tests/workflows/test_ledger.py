@@ -2,8 +2,8 @@
 
 import pytest
 
+from tests.support.random_runs import run
 from tests.support.sizes import FULL
-from tests.workflows.test_random_programs import run
 
 LEDGER = "tests.workflows.ledger"
 

@@ -13,8 +13,8 @@ from supervisor.core.model.handler import _registry
 from supervisor.core.model.hooks import StartHook
 from supervisor.errors import JobsFailed
 from supervisor.testing import drain, provide
-from tests.features.failure_handlers.test_dependent_work import own_registry  # noqa: F401
 from tests.support.jobs import enqueue, wait_done
+from tests.support.registry import own_registry  # noqa: F401
 from tests.workflows.ledger.moved import Fare
 
 

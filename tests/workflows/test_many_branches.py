@@ -8,7 +8,7 @@ import pytest
 from supervisor import AsyncJob, handler, workflow
 from supervisor.testing import drain, run
 from tests.db.budgets.meter import read_so_far
-from tests.features.failure_handlers.test_dependent_work import own_registry  # noqa: F401
+from tests.support.registry import own_registry  # noqa: F401
 
 
 async def render(item: int) -> int:

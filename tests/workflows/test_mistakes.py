@@ -14,7 +14,7 @@ from supervisor.errors import InvalidHandler
 from supervisor.service.inline.mistakes import mistakes_in
 from supervisor.testing import run
 from supervisor.tools.preflight.findings import Findings, Incompatibility
-from tests.e2e.test_cli import cli  # noqa: F401
+from tests.support.cli import cli  # noqa: F401
 from tests.support.service import ROOT
 from tests.workflows.stage import stage  # noqa: F401
 

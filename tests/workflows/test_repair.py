@@ -1,30 +1,11 @@
 """What `retry` and `answer` do to a job's journal."""
 
-import json
-
 import psycopg
 import pytest
 
 from supervisor import answer_step, retry_jobs
 from supervisor.errors import InvalidJob
-from tests.e2e.test_cli import bury
-
-ORIGIN = "digest-of-the-branch"
-
-
-def dead_with(db, *steps):
-    """A dead job with these steps, in this order. Each begins a second after the one before, and ends at once."""
-    [job_id] = bury(db, 1)
-    db.execute("insert into supervisor.gated (job_id, due_at) values (%s, now())", [job_id])
-    for place, step in enumerate(steps, 1):
-        at = f"2026-01-01 00:00:{place:02}+00"
-        row = {"job_id": job_id, "number": 1, "place": 10 * place, "kind": "step", "failures": 0, "origin": ORIGIN}
-        row |= {"began_at": at, "ended_at": at if step["state"] in ("done", "failed") else None} | step
-        db.execute(
-            "insert into supervisor.step select * from json_populate_record(null::supervisor.step, %s)",
-            [json.dumps(row)],
-        )
-    return job_id
+from tests.support.failed_jobs import ORIGIN, dead_with
 
 
 def journal(db, job_id, columns="state, again"):

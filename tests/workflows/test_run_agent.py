@@ -36,34 +36,29 @@ from supervisor import (
     workflow,
 )
 from supervisor.errors import InvalidHandler, WorkflowWarning
-from supervisor.pydantic_ai import JobDurability, run_agent
+from supervisor.pydantic_ai import run_agent
 from supervisor.testing import drain, run, survives
 from tests.db.shared import db, shared_dbs, shares_db
 from tests.support.sizes import FULL
 from tests.workflows import agent_shop as shops
 from tests.workflows.agent_desk import Desk
-from tests.workflows.test_agents import APPROVED, CUSTOMERS, Models, as_workflow, conn, stubborn, to_the_end
+from tests.workflows.agent_stage import (
+    APPROVED,
+    CUSTOMERS,
+    Models,
+    as_workflow,
+    asking,
+    conn,
+    events,
+    plain,
+    stubborn,
+    to_the_end,
+)
 
 __all__ = ["conn", "db", "shared_dbs"]
 pytestmark = shares_db
 
 _kinds = (f"run_agent.case{number}" for number in itertools.count())
-
-
-def asking(agent, kind=None, prompt="Help", stream=None, **options):
-    async def work(job):
-        return (await run_agent(job, agent.run(prompt, deps=job), stream=stream)).output
-
-    return as_workflow(work, kind, **options)
-
-
-def plain(model="test", more=(), **options):
-    return Agent(model, name="plain", capabilities=[*more, JobDurability()], **options)
-
-
-def events(runs):
-    print([ran.error for ran in runs])
-    return [ran.event for ran in runs]
 
 
 # ---- concurrency

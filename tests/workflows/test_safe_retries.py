@@ -9,7 +9,7 @@ from supervisor import Cancel, Ended, Job, handler, workflow
 from supervisor.core import adapters
 from supervisor.core.control.retry_preview import preview
 from tests.db.shared import shares_db
-from tests.features.failure_handlers.test_when_dead import declared, undoing
+from tests.support.failure_handling import declared, undoing
 from tests.workflows.stage import DAY, db, key, shared_dbs, stage, turned  # noqa: F401
 
 pytestmark = shares_db

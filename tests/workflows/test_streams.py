@@ -1,7 +1,6 @@
 """Readers of a stream end with the chunks of the stored steps, whatever tries there were."""
 
 import asyncio
-import json
 import re
 import threading
 from contextlib import suppress
@@ -31,47 +30,18 @@ from supervisor import (
     stream_of,
     workflow,
 )  # fmt: skip
-from supervisor.core import adapters
-from supervisor.core.db.queries.streams import StreamChange, write_streams
+from supervisor.core.db.queries.streams import StreamChange
 from supervisor.core.model.streams import MAX_CHUNK_BYTES
 from supervisor.core.runtime import encryption
 from supervisor.errors import CannotWait, InvalidJob, JobUnknown, StreamGone
 from supervisor.pydantic_ai import JobDurability, run_agent
 from supervisor.testing import survives
-from supervisor.workflows.queries.steps import StepNote, StoredStep, store_steps_sync
 from tests.support.pages import examples
-from tests.support.queue import Holder, pruning
+from tests.support.queue import pruning
+from tests.support.streams import Screen, Writer, chunks
 from tests.workflows.stage import DAY, db, key, shared_dbs, stage
 
 __all__ = ["db", "key", "shared_dbs", "stage"]
-
-
-class Screen:
-    """What a client shows. It reads what is there, and goes on from its offset the next time."""
-
-    def __init__(self, conn, job, name="main"):
-        self._source = conn, job, name
-        self.offset = 0
-        self.chunks = []
-        self.events = []
-
-    def take(self, event):
-        self.events.append(event)
-        self.offset = event.offset
-        if isinstance(event, Chunk):
-            self.chunks.append(event)
-        elif isinstance(event, TakenBack):
-            self.chunks = [one for one in self.chunks if one.part != event.part]
-
-    @property
-    def text(self):
-        return "".join(one.value for one in self.chunks)
-
-    def read(self):
-        with suppress(TimeoutError):
-            for event in stream_of(*self._source, after=self.offset, timeout=0):
-                self.take(event)
-        return self.text
 
 
 def text(stage, name="main"):
@@ -85,27 +55,6 @@ def say(job, words, name="main"):
     if words.endswith("!"):
         raise ValueError(words)
     return words
-
-
-class Writer:
-    """A run that the test drives by the statements of a worker."""
-
-    def __init__(self, db):
-        self.id = enqueue(db.connect(), "k").id
-        self.holder = Holder(db)
-        [self.job] = self.holder.claim().jobs
-
-    def write(self, *changes):
-        operation = write_streams("supervisor", self.holder.session, self.id, self.job.token, changes)
-        return adapters.of(self.holder.conn).run(operation)
-
-    def done(self, name):
-        note = StepNote(self.id, self.job.token, StoredStep(name, 1, 1, "step", "done", "null", 0), ran_s=0.0)
-        store_steps_sync(self.holder.conn, "supervisor", self.holder.session, [note])
-
-
-def chunks(nth, step, words, before=0):
-    return [StreamChange("chunks", nth, "main", step, 1, at, json.dumps(one)) for at, one in enumerate(words, before)]
 
 
 @pytest.mark.parametrize("end", ["crashed", "failed", "interrupted", "dead"])

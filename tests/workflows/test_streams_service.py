@@ -16,8 +16,8 @@ from psycopg_pool import AsyncConnectionPool, ConnectionPool
 
 from supervisor import Results, StreamEnd, TakenBack, cancel_jobs, enqueue, result_of, send, stream_of
 from tests.support.sizes import FULL, within
+from tests.support.streams import Screen
 from tests.support.waiting import wait_until
-from tests.workflows.test_streams import Screen
 
 pytestmark = pytest.mark.slow
 

@@ -8,9 +8,10 @@ import pytest
 from supervisor import signal
 from supervisor.needs import close_need, open_need
 from tests.db.shared import db, shared_dbs, shares_db  # noqa: F401
-from tests.e2e.test_cli import Cli
-from tests.features.needs.test_sql import look
+from tests.support.cli import Cli
+from tests.support.needs import look
 from tests.support.queue import Holder, enqueue, pruning, stored
+from tests.support.waits import ends, running, wait, waiting, waits
 
 # ruff: noqa: F811 - the fixtures
 
@@ -32,41 +33,6 @@ KEYS = pytest.mark.parametrize(
 @pytest.fixture
 def holder(db):
     return Holder(db)
-
-
-def running(db, holder, **options):
-    enqueue(holder.conn, **options)
-    look(db)
-    [held] = holder.claim().jobs
-    return held
-
-
-def wait(holder, held, name="go", kind="signal", for_s=None, jobs=None):
-    """Begin a wait or check it, as a worker does. Returns how it ends and its value."""
-    [outcome] = waits(holder, held, [(name, kind, for_s)])
-    if jobs is not None:
-        holder.conn.execute("select supervisor.begin_gather(%s, %s, 1, %s, '{}')", [held.id, name, jobs])
-    return outcome
-
-
-def waits(holder, held, steps):
-    asked = """
-    select ends, value from supervisor.await_steps(
-        %s, array[%s::bigint], array[%s::bigint], %s, %s, %s, %s, %s, '{}', %s, '{}', %s::float8[], '{}', '{}')
-     where nth > 0
-    """
-    names, kinds, fors_s = map(list, zip(*steps, strict=True))
-    signals = [name if kind == "signal" else None for name, kind, _ in steps]
-    each = [[held.id] * len(steps), names, [1] * len(steps), [*range(1, len(steps) + 1)], kinds, signals, fors_s]
-    return holder.conn.execute(asked, [holder.session, held.id, held.token, *each]).fetchall()
-
-
-def waiting(db, holder, kind="signal", for_s=None, **options):
-    held = running(db, holder, **options)
-    wait(holder, held, kind=kind, for_s=for_s)
-    holder.settle(held, "waiting")
-    look(db)
-    return held.id
 
 
 def due(db, job_id):
@@ -133,10 +99,6 @@ def pass_time(db, seconds):
 
 def prune(db, limit=100):
     return db.value(pruning(limit=limit))
-
-
-def ends(db, job_id):
-    return db.rows("select ends, value from supervisor.read_journals(%s)", [[job_id]])
 
 
 @pytest.mark.parametrize("then", ["kept", "pruned", "overwritten"])

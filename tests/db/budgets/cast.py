@@ -3,7 +3,7 @@
 from bench.tools.ageing import Size
 from supervisor import enqueue
 from supervisor.workflows.queries.steps import StepNote, StoredStep, Wait, store_steps_sync
-from tests.db.test_delete import check_gates
+from tests.support.gates import check_gates
 from tests.support.queue import Holder
 
 SIZE = Size(days=40, done=4_000, dead=1_000, waiting=8_000, keys=1_000, queues=2, schedules=1_000)

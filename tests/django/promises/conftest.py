@@ -11,7 +11,7 @@ from supervisor.core.model.hooks import hooks
 from supervisor.django.declaration import declare
 from supervisor.testing import drain
 from tests.django.promises.table import DIFFERENCES, WAYS
-from tests.django.test_projects import Project
+from tests.support.django_projects import Project
 
 MODULE = "promised"
 KIND = f"{MODULE}.mail"

@@ -8,9 +8,8 @@ from supervisor import retry_jobs
 from supervisor.core.model.result_ids import job_id_of
 from supervisor.errors import InvalidJob
 from tests.django.promises.conftest import KIND, in_processes
+from tests.django.promises.snippets import SLOW
 from tests.django.promises.table import covers
-
-SLOW = "await asyncio.sleep(0.05); assert not job.cancelled"
 
 
 @pytest.mark.parametrize(

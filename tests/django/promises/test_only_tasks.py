@@ -14,8 +14,8 @@ from supervisor.django import interface
 from supervisor.errors import InvalidJob
 from supervisor.workflows.journal.arguments import digest_of_data
 from tests.django.promises.conftest import KIND, only_tasks, ways
-from tests.django.promises.test_options import FAILURE_HANDLER
-from tests.django.test_tasks import KEY
+from tests.django.promises.snippets import FAILURE_HANDLER
+from tests.support.encryption_keys import KEY
 
 WITH_SHOP = """
 def with_shop(function):

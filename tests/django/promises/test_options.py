@@ -9,6 +9,7 @@ from supervisor.core.runtime.advice import redirected
 from supervisor.errors import InvalidHandler, UniqueConflict
 from supervisor.testing import run, run_job
 from tests.django.promises.conftest import KIND, in_processes
+from tests.django.promises.snippets import FAILURE_HANDLER
 from tests.django.promises.table import covers
 
 STORED = [
@@ -30,7 +31,6 @@ FOR_THE_SUPERVISOR = [
     {"isolated": "reuse", "max_processes": 3, "max_memory_mb": 100},
     {"isolated": "reuse", "min_processes": 1},
 ]
-FAILURE_HANDLER = "@handler('promised.undo')\ndef undo(ended: Ended): seen.append(ended.payload)"
 
 
 def each_of(cases):

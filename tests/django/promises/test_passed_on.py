@@ -10,7 +10,7 @@ from supervisor.core.model.inherited import MARKS
 from supervisor.testing import assert_enqueued
 from supervisor.workflows.journal.own_fields import digested_headers
 from tests.django.promises.conftest import KIND, only_tasks, ways
-from tests.django.promises.test_deploys import SLOW
+from tests.django.promises.snippets import SLOW
 
 MARKED = dict.fromkeys(MARKS, "true")
 DEFAULTS = """

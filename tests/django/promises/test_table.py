@@ -3,12 +3,12 @@
 import inspect
 import re
 
+import pytest
 from typer.main import get_command
 
 import supervisor
 from supervisor import schedules, testing
 from supervisor.tools.cli.app import app
-from tests.django.promises import test_commands, test_deploys, test_functions, test_options  # noqa: F401 - their rows
 from tests.django.promises.table import COVERED, DIFFERENCES
 from tests.support.service import ROOT
 
@@ -25,7 +25,9 @@ def commands_with_a_payload(command, *words):
         yield from commands_with_a_payload(member, *words, name)
 
 
-def test_each_option_function_and_command_has_a_row():
+def test_each_option_function_and_command_has_a_row(request):
+    for path in request.path.parent.glob("test_*.py"):  # a row is recorded when pytest collects its file
+        assert pytest.Module.from_parent(request.session, path=path).obj
     options = {f"{name}=" for name in inspect.signature(supervisor.handler).parameters} - {"kind="}
     public = {name: getattr(module, name) for module in (supervisor, schedules, testing) for name in module.__all__}
     functions = {f"{name}()" for name, value in public.items() if inspect.isfunction(value) and takes_a_job(value)}

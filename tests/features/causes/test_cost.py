@@ -9,7 +9,7 @@ from supervisor.core.client.enqueueing import COPY_ABOVE
 from supervisor.core.control.lineage import read_lineage
 from supervisor.testing import drain
 from tests.db.budgets.meter import read_so_far
-from tests.features.failure_handlers.test_dependent_work import own_registry  # noqa: F401
+from tests.support.registry import own_registry  # noqa: F401
 from tests.support.sizes import FULL
 
 HISTORY = Size(days=7, done=1_000_000 if FULL else 50_000, dead=1_000, waiting=800, keys=100, queues=2, schedules=10)

@@ -18,9 +18,9 @@ from supervisor import (
 from supervisor.core.control.lineage import MAX_RELATIVES, read_lineage
 from supervisor.testing import drain
 from tests.dashboard.conftest import dashboard  # noqa: F401
-from tests.e2e.test_cli import cli  # noqa: F401
-from tests.features.failure_handlers.test_dependent_work import own_registry  # noqa: F401
+from tests.support.cli import cli  # noqa: F401
 from tests.support.database import Database
+from tests.support.registry import own_registry  # noqa: F401
 
 # ruff: noqa: F811 - the fixtures
 

@@ -24,9 +24,9 @@ from supervisor import (
 from supervisor.errors import JobsFailed
 from supervisor.schedules import add_schedule, run_schedule
 from supervisor.testing import drain
-from tests.features.failure_handlers.test_dependent_work import own_registry  # noqa: F401
 from tests.support.database import Database
 from tests.support.pages import examples
+from tests.support.registry import own_registry  # noqa: F401
 
 TICK = datetime(2026, 2, 1, tzinfo=UTC)
 FIRE = (

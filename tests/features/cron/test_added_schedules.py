@@ -16,10 +16,10 @@ from supervisor.core.runtime import encryption
 from supervisor.errors import InvalidJob, InvalidSchedule
 from supervisor.schedules import add_schedule, remove_schedule, run_schedule, schedules, set_schedule
 from tests.db.shared import own_db, shares_db
-from tests.db.test_plans import buffers
-from tests.features.cron.test_sql import declare, due_now, entry, look
 from tests.support.database import Database
+from tests.support.plans import buffers
 from tests.support.queue import stored
+from tests.support.schedules import declare, due_now, entry, look
 
 pytestmark = shares_db
 

@@ -18,13 +18,13 @@ from supervisor.core.features.cron.backfill_notes import notes_on
 from supervisor.core.runtime import encryption, exit_codes
 from supervisor.errors import InvalidSchedule
 from supervisor.schedules import add_schedule, backfill_schedule, pause_schedule, run_schedule, set_schedule
-from tests.features.cron.test_cli import cli  # noqa: F401
-from tests.features.cron.test_sql import declare, entry
+from tests.support.backfills import TICKS, fire, ticks
+from tests.support.cli import cli  # noqa: F401
 from tests.support.pages import examples
+from tests.support.schedules import declare, entry
 
 # ruff: noqa: F811 - the fixture
 
-TICKS = "select headers ->> 'tick' from supervisor.job order by id"
 FINISH = """
 with moved as (delete from supervisor.job where id = %s returning *)
 insert into supervisor.history (id, finished_at, run_at, created_at, claims, attempts, max_attempts, crashes,
@@ -38,21 +38,6 @@ def conn(db):
     conn = db.connect()
     add_schedule(conn, "daily", "k", {"n": 1}, cron="30 2 * * *", tz="Europe/Paris")
     return conn
-
-
-def ticks(db):
-    return [tick for [tick] in db.rows(TICKS)]
-
-
-def fire(db, name, *times):
-    """Fire these ticks as a supervisor does."""
-    db.execute("update supervisor.schedule set next_at = %s where name = %s", [times[0], name])
-    [fired] = db.rows(
-        "select f.job, f.held from supervisor.schedule s,"
-        " supervisor.fire_ticks(s.name, s.revision, s.next_at, %s::timestamptz[], 0, null) f where s.name = %s",
-        [list(times), name],
-    )
-    return fired
 
 
 @pytest.mark.parametrize(

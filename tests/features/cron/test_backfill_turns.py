@@ -8,7 +8,7 @@ import pytest
 from supervisor import Cancel, Job, Snooze, cancel_jobs, delete_jobs, enqueue, handler, retry_jobs
 from supervisor.schedules import add_schedule, backfill_schedule
 from supervisor.testing import drain
-from tests.features.cron.test_backfill import fire
+from tests.support.backfills import fire
 from tests.testing.conftest import kinds  # noqa: F401
 
 OPTIONS = [

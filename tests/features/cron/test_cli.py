@@ -1,5 +1,7 @@
 """`supervisor schedules` as its users meet it, and the same orders from Python."""
 
+# ruff: noqa: F811 - the fixture
+
 import asyncio
 import json
 import re
@@ -19,14 +21,12 @@ from supervisor.schedules import (
     set_schedule,
     unset_schedule,
 )
-from tests.e2e.test_cli import Cli
-from tests.features.cron.test_sql import declare, entry
+from tests.support.cli import (
+    Cli,
+    cli,  # noqa: F401
+)
 from tests.support.database import Database
-
-
-@pytest.fixture
-def cli(db: Database, tmp_path: Path) -> Cli:
-    return Cli(tmp_path, SUPERVISOR_DATABASE_URL=db.conninfo)
+from tests.support.schedules import declare, entry
 
 
 def test_entries_are_listed_paused_run_and_set(cli: Cli, db: Database) -> None:

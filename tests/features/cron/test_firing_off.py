@@ -2,7 +2,7 @@
 
 from supervisor.tools.doctor import Level, Thresholds
 from tests.doctor.conftest import Patient
-from tests.e2e.test_cli import Cli
+from tests.support.cli import Cli
 from tests.support.jobs import wait_done
 from tests.support.service import ROOT
 from tests.support.waiting import wait_until

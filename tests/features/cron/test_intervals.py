@@ -15,8 +15,8 @@ from supervisor.core.runtime.advice import redirected
 from supervisor.errors import InvalidHandler, InvalidSchedule
 from supervisor.schedules import add_schedule, next_ticks, schedules, set_schedule, unset_schedule
 from tests.db.shared import shares_db
-from tests.features.cron.test_sql import declare, due_now, fire, look
 from tests.support.advice import advised
+from tests.support.schedules import declare, due_now, fire, look
 
 pytestmark = shares_db
 Refused = psycopg.errors.InvalidParameterValue

@@ -7,13 +7,13 @@ import pytest
 from supervisor.core.features.cron import skipping
 from supervisor.core.runtime import exit_codes
 from supervisor.schedules import add_schedule, pause_schedule, schedules, set_schedule
-from tests.features.cron.test_cli import cli  # noqa: F401
-from tests.features.cron.test_sql import declare, entry
+from tests.support.backfills import LOST, skip
+from tests.support.cli import cli  # noqa: F401
+from tests.support.schedules import declare, entry
 
 # ruff: noqa: F811 - the fixture
 
 BACKUP = datetime(2026, 3, 28, 9, tzinfo=UTC)
-LOST = "2026-03-28T12:00:00Z"
 ROWS = "select to_jsonb(s) from supervisor.schedule s order by name"
 
 
@@ -23,11 +23,6 @@ def overdue(db, *names, cron="0 * * * *", **options):
         add_schedule(conn, name, "t.effect", cron=cron, **options)
     db.execute("update supervisor.schedule set next_at = %s, plan_from = null", [BACKUP])
     return conn
-
-
-def skip(cli, *words, until=LOST, **env):
-    document = cli("schedules", "skip", "--until", until, "--json", *words, **env).document
-    return {one["name"]: one for one in document["schedules"]}
 
 
 def test_the_preview_lists_what_the_command_skips_and_a_repeat_does_nothing(db, cli):

@@ -2,8 +2,8 @@
 
 from supervisor import Cancel, Ended, SyncJob, cancel_jobs, compensate_jobs, handler, retry_jobs
 from supervisor.testing import drain
-from tests.features.failure_handlers.test_child_jobs import Trip
-from tests.features.failure_handlers.test_dependent_work import own_registry  # noqa: F401
+from tests.features.failure_handlers.trips import Trip
+from tests.support.registry import own_registry  # noqa: F401
 
 
 def test_a_new_child_of_a_workflow_that_was_compensated_and_retried_is_no_orphan(db):

@@ -9,7 +9,7 @@ import pytest
 from supervisor import AsyncJob, ChildJob, Reject, SyncJob, handler, on_worker_start, workflow
 from supervisor.core.model.hooks import hooks
 from supervisor.testing import drain
-from tests.features.failure_handlers.test_dependent_work import own_registry  # noqa: F401
+from tests.support.registry import own_registry  # noqa: F401
 
 
 @dataclass

@@ -2,7 +2,7 @@
 
 from supervisor import Cancel, ChildJob, SyncJob, handler, workflow
 from supervisor.testing import drain
-from tests.features.failure_handlers.test_dependent_work import own_registry  # noqa: F401
+from tests.support.registry import own_registry  # noqa: F401
 
 
 def test_the_payload_of_a_child_includes_its_defaults(db):

@@ -3,67 +3,19 @@
 import pytest
 from structlog.testing import capture_logs
 
-from supervisor import Cancel, Reject, SyncJob, cancel_jobs, delete_jobs, handler, retry_jobs, signal, workflow
+from supervisor import SyncJob, cancel_jobs, delete_jobs, handler, retry_jobs, signal, workflow
 from supervisor.core.control import paging
 from supervisor.core.control.job_commands import CancelJobs, RescheduleJobs, RetryJobs
-from supervisor.errors import JobsFailed
 from supervisor.testing import drain
 from tests.dashboard.conftest import dashboard  # noqa: F401
-from tests.e2e.test_cli import cli  # noqa: F401
+from tests.features.failure_handlers.previews import effects, press
 from tests.features.failure_handlers.sagas import status
-from tests.features.failure_handlers.test_consequences import effects, press
-from tests.features.failure_handlers.test_dependent_work import own_registry  # noqa: F401
+from tests.features.failure_handlers.trips import Trip, refunded
+from tests.support.cli import cli  # noqa: F401
 from tests.support.jobs import enqueue
+from tests.support.registry import own_registry  # noqa: F401
 
 # ruff: noqa: F811 - the fixtures
-
-
-class Trip:
-    """It charges, books its legs as child jobs, mails, and waits. A *full* leg is dead, and the trip rejected."""
-
-    def __init__(
-        self, db, legs=("hotel", "flight"), full=(), *, reverses=("charge", "legs", "mail"), size=0, **options
-    ):
-        self.db, self.conn, self.did, self.full = db, db.connect(), [], set(full)
-
-        def do(what: str) -> str:
-            if what in self.full:
-                raise Cancel("full")
-            self.did.append(what)
-            return what + " " * size * (what in legs)
-
-        def undo(what: str) -> None:
-            self.did.append(f"undo {what.strip()}")
-
-        self.leg = handler("leg", **options)(do)
-
-        @workflow("trip", compensate=dict.fromkeys(reverses, undo), finish_within=86_400)
-        def trip(job: SyncJob) -> None:
-            job.step("charge", do, "charge")
-            try:
-                job.gather("legs", [self.leg.new_job(leg) for leg in legs])
-            except JobsFailed as error:
-                self.results = error.results
-                raise Reject("full") from error
-            job.step("mail", do, "mail")
-            job.wait_for("over")
-
-        self.id = trip.enqueue(self.conn).id
-
-    def work(self, **options):
-        self.did.clear()
-        drain(self.conn, **options)
-        return self.did[:]
-
-    def dead_leg(self):
-        return self.db.value("select min(id) from supervisor.dead_letter where kind = 'leg'")
-
-
-def refunded(db, **options):
-    trip = Trip(db, full=["hotel"], reverses=["charge"], **options)
-    assert trip.work()[-1] == "undo charge"
-    trip.full.clear()
-    return trip
 
 
 @pytest.mark.parametrize("way", ["cancelled", "deleted", "lacks a child", "recorded by 0.7.0"])

@@ -5,7 +5,6 @@ import shlex
 from contextlib import suppress
 
 import pytest
-from cryptography.fernet import Fernet
 
 from supervisor import (
     AsyncJob,
@@ -28,14 +27,14 @@ from supervisor import (
 )
 from supervisor.core.control.job_commands import CancelJobs, CompensateJobs, RetryJobs
 from supervisor.core.model import child_sagas, hooks
-from supervisor.core.runtime import encryption
 from supervisor.errors import JobsFailed
 from supervisor.testing import drain, survives
 from tests.dashboard.conftest import dashboard  # noqa: F401
-from tests.e2e.test_check import shop  # noqa: F401
-from tests.e2e.test_cli import cli  # noqa: F401
-from tests.features.failure_handlers.test_consequences import effects
-from tests.features.failure_handlers.test_dependent_work import own_registry  # noqa: F401
+from tests.features.failure_handlers.previews import effects
+from tests.support.checked_application import shop  # noqa: F401
+from tests.support.cli import cli  # noqa: F401
+from tests.support.encryption_keys import encrypt
+from tests.support.registry import own_registry  # noqa: F401
 
 # ruff: noqa: F811 - the fixtures
 
@@ -99,11 +98,6 @@ class Agency:
 
 TRIP = ("card", ("legs", "async", ["flight", ("seats", "sync", ["seat"]), "meal"], ["hotel"]), "mail", "wait")
 REVERSED = ["mail", "meal", "seat", "flight", "hotel", "card"]
-
-
-def encrypt(monkeypatch):
-    monkeypatch.setattr(encryption, "_keyring", encryption.Keyring(Fernet.generate_key().decode()))
-    monkeypatch.setattr(encryption, "_is_read", True)
 
 
 @pytest.mark.parametrize("way", ["sync", "async", "deleted", "encrypted"])

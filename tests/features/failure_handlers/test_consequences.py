@@ -1,19 +1,18 @@
 """A command says beforehand which steps it reverses or repeats, in every front end. Pages ask, and scripts go on."""
 
 import html
-import re
 
 import pytest
 
 from supervisor import Ended, SyncJob, cancel_jobs, handler, workflow
-from supervisor.core.adapters.psycopg import PsycopgAdapter
-from supervisor.core.control import consequences, paging
+from supervisor.core.control import paging
 from supervisor.core.control.job_commands import CancelJobs, CompensateJobs, DeleteJobs, RescheduleJobs, RetryJobs
 from supervisor.core.runtime import exit_codes
 from supervisor.testing import drain
 from tests.dashboard.conftest import dashboard  # noqa: F401
-from tests.e2e.test_cli import cli  # noqa: F401
+from tests.features.failure_handlers.previews import effects, press
 from tests.features.failure_handlers.sagas import charge, refund, sagas, status  # noqa: F401
+from tests.support.cli import cli  # noqa: F401
 from tests.support.jobs import dead, enqueue
 from tests.support.waiting import wait_until
 
@@ -21,11 +20,6 @@ from tests.support.waiting import wait_until
 
 REVERSED = "step 'charge' is reversed by its compensation"
 REPEATED = "runs again with a new idempotency key"
-
-
-def effects(db, command, ids):
-    found = PsycopgAdapter(db.connect()).run(consequences.preview("supervisor", command, ids)).found
-    return {(one.step, one.effect): one.jobs for one in found}
 
 
 def test_the_preview_knows_each_state_of_a_compensation(db, sagas, monkeypatch):
@@ -126,19 +120,6 @@ def test_the_cli_shows_the_consequences_before_it_asks_and_needs_no_new_flag(db,
     assert REPEATED in cli("jobs", "correct", str(sagas["compensated"]), "{}", "--priority", "1", "--retry").err
     cli("jobs", "retry", "--kind", "order", "--status", "dead,cancelled", "--yes")
     assert {state for state, one in sagas.items() if status(db, one) != "queued"} == {"rejected"}
-
-
-def form_of(text, button):
-    """The address and the fields that the page sends for this button."""
-    [form] = [one for one in re.findall(r"(?s)<form method=.post.*?</form>", text) if f">{button}</button>" in one]
-    fields = re.findall(r'<input type="hidden" name="([^"]+)" value="([^"]*)"', form)
-    fields += re.findall(rf'<button[^>]* name="(order)" value="(\w+)"[^>]*>{button}<', form)
-    return html.unescape(re.search(r'action="([^"]+)"', form)[1]), {name: html.unescape(one) for name, one in fields}
-
-
-def press(page, text, button, **more):
-    action, fields = form_of(text, button)
-    return page.order(action, **fields | more)
 
 
 def state_of(db, job_id):

@@ -25,11 +25,11 @@ from supervisor.core.control.job_commands import RetryJobs
 from supervisor.core.runtime import encryption
 from supervisor.testing import drain
 from tests.dashboard.conftest import dashboard  # noqa: F401
-from tests.e2e.test_check import shop  # noqa: F401
-from tests.e2e.test_cli import cli  # noqa: F401
+from tests.features.failure_handlers.previews import effects
 from tests.features.failure_handlers.sagas import charge
-from tests.features.failure_handlers.test_consequences import effects
-from tests.features.failure_handlers.test_dependent_work import own_registry  # noqa: F401
+from tests.support.checked_application import shop  # noqa: F401
+from tests.support.cli import cli  # noqa: F401
+from tests.support.registry import own_registry  # noqa: F401
 
 # ruff: noqa: F811 - the fixtures
 

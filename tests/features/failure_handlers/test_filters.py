@@ -10,10 +10,10 @@ from supervisor.core.control.job_commands import CancelJobs, DeleteJobs, Resched
 from supervisor.settings import Settings
 from supervisor.tools.cli.matching_jobs import confirm_and_run
 from tests.dashboard.conftest import dashboard  # noqa: F401
-from tests.e2e.test_cli import cli  # noqa: F401
-from tests.features.failure_handlers.test_child_jobs import Trip, refunded
-from tests.features.failure_handlers.test_dependent_work import own_registry  # noqa: F401
+from tests.features.failure_handlers.trips import Trip, refunded
+from tests.support.cli import cli  # noqa: F401
 from tests.support.jobs import dead, enqueue
+from tests.support.registry import own_registry  # noqa: F401
 
 # ruff: noqa: F811 - the fixtures
 

@@ -8,10 +8,10 @@ import pytest
 from supervisor import SyncJob, cancel_jobs, compensate_jobs, retry_jobs, send, send_or_start, workflow
 from supervisor.core.control.job_commands import RetryJobs
 from supervisor.testing import drain
-from tests.e2e.test_cli import cli  # noqa: F401
+from tests.features.failure_handlers.previews import effects
 from tests.features.failure_handlers.sagas import status
-from tests.features.failure_handlers.test_consequences import effects
-from tests.features.failure_handlers.test_dependent_work import own_registry  # noqa: F401
+from tests.support.cli import cli  # noqa: F401
+from tests.support.registry import own_registry  # noqa: F401
 
 # ruff: noqa: F811 - the fixtures
 

@@ -6,8 +6,8 @@ import pytest
 
 from supervisor import Reject, SyncJob, correct_job, enqueue, workflow
 from supervisor.testing import drain
-from tests.features.failure_handlers.test_child_sagas import encrypt
-from tests.features.failure_handlers.test_dependent_work import own_registry  # noqa: F401
+from tests.support.encryption_keys import encrypt
+from tests.support.registry import own_registry  # noqa: F401
 
 AMOUNT = "1.000000000000000001"
 

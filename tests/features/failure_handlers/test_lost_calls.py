@@ -28,9 +28,9 @@ from supervisor.errors import InvalidHandler, JobsFailed
 from supervisor.service.inline.job_services import ConnectionStore
 from supervisor.testing import drain, survives
 from tests.dashboard.conftest import dashboard  # noqa: F401
-from tests.e2e.test_check import shop  # noqa: F401
-from tests.e2e.test_cli import cli  # noqa: F401
-from tests.features.failure_handlers.test_dependent_work import own_registry  # noqa: F401
+from tests.support.checked_application import shop  # noqa: F401
+from tests.support.cli import cli  # noqa: F401
+from tests.support.registry import own_registry  # noqa: F401
 
 # ruff: noqa: F811 - the fixtures
 

@@ -3,13 +3,12 @@
 import pytest
 
 from supervisor import NewJob, enqueue_many, signal
-from tests.e2e.test_cli import cli  # noqa: F401
+from tests.features.failure_handlers.trips import COUNT, HANDLERS
+from tests.support.cli import cli  # noqa: F401
 
 # ruff: noqa: F811 - the fixture
 
-HANDLERS = "tests.features.failure_handlers.trip_handlers"
 TRIPS = 200
-COUNT = "select count(*) from supervisor.jobs where kind = 'trip' and "
 
 
 @pytest.mark.timeout(300)

@@ -8,12 +8,12 @@ import pytest
 from supervisor import Ended, Retry, cancel_jobs, delete_jobs, enqueue, handler, retry_jobs, signal
 from supervisor.core.control.job_commands import CancelJobs, DeleteJobs
 from supervisor.schedules import add_schedule
-from tests.e2e.test_cli import cli  # noqa: F401
+from tests.features.failure_handlers.previews import effects
 from tests.features.failure_handlers.sagas import status
-from tests.features.failure_handlers.test_consequences import effects
-from tests.features.failure_handlers.test_dependent_work import own_registry  # noqa: F401
-from tests.features.failure_handlers.test_descendants import Tenant
-from tests.restores.test_ledger import commands_of_manual
+from tests.features.failure_handlers.tenants import Tenant
+from tests.restores.manual_commands import commands_of_manual
+from tests.support.cli import cli  # noqa: F401
+from tests.support.registry import own_registry  # noqa: F401
 from tests.support.servers import find_programs, server_account
 
 # ruff: noqa: F811 - the fixtures

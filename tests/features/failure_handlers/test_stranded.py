@@ -4,8 +4,8 @@ import json
 
 from supervisor import enqueue, send, signal
 from tests.dashboard.conftest import dashboard  # noqa: F401
-from tests.e2e.test_cli import cli  # noqa: F401
-from tests.features.failure_handlers.test_rollback import COUNT, HANDLERS
+from tests.features.failure_handlers.trips import COUNT, HANDLERS
+from tests.support.cli import cli  # noqa: F401
 from tests.support.waiting import wait_until
 
 # ruff: noqa: F811 - the fixtures

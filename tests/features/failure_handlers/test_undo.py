@@ -11,7 +11,7 @@ from supervisor import Cancel, Ended, Job, cancel_jobs, enqueue_many, get_job, l
 from supervisor.core.control.story import tell
 from supervisor.core.db.queries import operator
 from tests.db.shared import shares_db
-from tests.features.failure_handlers.test_when_dead import declared, undoing
+from tests.support.failure_handling import declared, undoing
 from tests.support.upkeep import remove_dead_jobs
 from tests.workflows.stage import DAY, db, key, shared_dbs, stage, turned  # noqa: F401
 

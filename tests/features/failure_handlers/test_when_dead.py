@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-from itertools import count
 from uuid import UUID, uuid5
 
 import pytest
@@ -18,23 +17,17 @@ from supervisor import (
     delete_jobs,
     enqueue,
     get_job,
-    handler,
     retry_jobs,
 )
 from supervisor.core.runtime import encryption
 from supervisor.errors import InvalidHandler, SupervisorError
 from supervisor.testing import run
 from tests.db.shared import shares_db
+from tests.support.failure_handling import declared, undoing
 from tests.workflows.stage import DAY, db, shared_dbs, stage  # noqa: F401
 
 pytestmark = shares_db
 # ruff: noqa: F811 - the fixtures
-
-_kinds = count()
-
-
-def declared(function, **options):
-    return handler(f"follows.{next(_kinds)}", **options)(function)
 
 
 @pytest.fixture
@@ -310,15 +303,6 @@ def test_a_forgotten_step_whose_key_is_unknown_gets_a_new_one_with_all_of_its_na
     stage.conn.execute("update supervisor.job set payload = payload #- '{ended,steps,1,origin}'")
     stage.signal("undo").retry()
     assert len(set(keys)) == 4
-
-
-def undoing(stage, name):
-    async def undo(job: Job, ended: Ended):
-        for step in ended.steps:
-            if step.name == name:
-                await job.undo(step, stage.do, "undo")
-
-    return declared(undo)
 
 
 @pytest.mark.parametrize("hotel_first", [True, False])

@@ -4,9 +4,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 from supervisor.core.features.job_logs.queries import job_logs
-from tests.e2e.test_cli import Cli
-from tests.e2e.test_encryption import KEY
+from tests.support.cli import Cli
 from tests.support.database import Database
+from tests.support.encryption_keys import KEY
 from tests.support.jobs import enqueue, wait_done
 from tests.support.roles import Roles
 from tests.support.service import Service

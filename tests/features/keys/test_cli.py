@@ -8,7 +8,7 @@ import pytest
 from supervisor import release_order
 from supervisor.core.runtime import exit_codes
 from supervisor.errors import InvalidJob, SchemaMissing
-from tests.e2e.test_cli import Cli
+from tests.support.cli import Cli
 from tests.support.database import Database
 from tests.support.jobs import enqueue
 from tests.support.service import Service

@@ -18,9 +18,9 @@ from supervisor import NewJob, enqueue_many
 from supervisor.core.db.queries.run_ends import store_rate_costs_sync
 from supervisor.core.model.claims import Lane
 from tests.db.shared import own_db, shares_db
-from tests.db.test_plans import buffers
 from tests.support.database import Database
 from tests.support.gates import let_in, look
+from tests.support.plans import buffers
 from tests.support.queue import Held, Holder, work
 from tests.support.sizes import FULL
 

@@ -14,9 +14,9 @@ import pytest
 from supervisor.core.db.queries import parent as parent_sql
 from supervisor.core.model.claims import Lane
 from tests.db.shared import own_db, shares_db
-from tests.db.test_plans import Explained, as_large_as, buffers, faults, nodes
 from tests.support.database import Database
 from tests.support.gates import MINUTE, at_gate, bring_notes, gated, let_in, look
+from tests.support.plans import Explained, as_large_as, buffers, faults, nodes
 from tests.support.queue import (
     Conn,
     Held,

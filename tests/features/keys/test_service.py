@@ -20,12 +20,12 @@ from typing import Any
 import pytest
 
 from supervisor import NewJob, enqueue_many
-from tests.features.queue_limits.test_service import kill
 from tests.support import warm
 from tests.support.database import Database
 from tests.support.gates import at_gate, gated
 from tests.support.jobs import enqueue
 from tests.support.key_producer import ASKED, KEYS
+from tests.support.overlaps import kill
 from tests.support.service import ROOT, Service
 from tests.support.sizes import FULL, within
 from tests.support.waiting import wait_until

@@ -3,7 +3,7 @@
 import json
 import re
 
-from tests.e2e.test_cli import Cli
+from tests.support.cli import Cli
 from tests.support.jobs import enqueue, wait_done
 from tests.support.waiting import wait_slowly
 

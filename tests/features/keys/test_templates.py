@@ -1,23 +1,27 @@
 """Braces in keys are filled from the job's arguments, by one rule, whichever way the job is added."""
 
 import json
-from collections.abc import Callable, Iterator
 from typing import Any
 
 import psycopg
 import pytest
 from cryptography.fernet import Fernet
 
-from supervisor import Cron, Handler, NewJob, enqueue, enqueue_batch, enqueue_many, handler
+from supervisor import Cron, Handler, NewJob, enqueue, enqueue_many, handler
 from supervisor.core.client.enqueueing import COPY_ABOVE
 from supervisor.core.model.keys import KEYS, arguments_of_call, fill_keys
 from supervisor.core.runtime import encryption
 from supervisor.errors import InvalidHandler, InvalidJob, InvalidSchedule
 from supervisor.schedules import add_schedule, run_schedule
 from tests.db.shared import shares_db
-from tests.db.test_kinds import USUAL, declare
 from tests.support.database import Database
-from tests.support.queue import Conn
+from tests.support.declarations import USUAL, declare
+from tests.support.key_templates import (
+    IN_PYTHON,
+    IN_SQL,
+    PAYLOADS,
+    stored_as,  # noqa: F401
+)
 
 pytestmark = shares_db
 
@@ -34,45 +38,12 @@ def sync(db: Database) -> Handler[...]:
     return sync
 
 
-@pytest.fixture(params=["plain", "encrypted"])
-def stored_as(request: pytest.FixtureRequest) -> Iterator[None]:
-    encryption.use(Fernet.generate_key().decode() if request.param == "encrypted" else None)
-    yield
-    encryption.use(None)
-
-
 def keys(db: Database) -> list[tuple[str, ...]]:
     return db.rows(f"select {', '.join(KEYS)} from supervisor.jobs order by id")
 
 
 def made_of(*values: str) -> list[tuple[str, ...]]:
     return [tuple(f"{name[0]}:{value}" for name in KEYS) for value in values]
-
-
-def scheduled(conn: Conn, kind: Any, payload: dict[str, Any]) -> None:
-    add_schedule(conn, "one", kind, payload, cron="@daily")
-    run_schedule(conn, "one")
-
-
-IN_PYTHON: dict[str, Callable[[Conn, Any, dict[str, Any]], object]] = {
-    "handler": lambda conn, sync, payload: sync.enqueue(conn, **payload),
-    "handler, many": lambda conn, sync, payload: sync.enqueue_many(conn, [payload]),
-    "new_job": lambda conn, sync, payload: enqueue_many(conn, [sync.new_job(**payload)]),
-    "name": lambda conn, sync, payload: enqueue(conn, sync.kind, payload),
-    "name, with all four": lambda conn, sync, payload: enqueue(conn, sync.kind, payload, **USUAL),
-    "name, many": lambda conn, sync, payload: enqueue_many(conn, [NewJob(sync.kind, payload, **USUAL)]),
-    "name, last of a batch": lambda conn, sync, payload: enqueue_batch(conn, [], NewJob(sync.kind, payload)),
-    "schedule": scheduled,
-    "schedule by name": lambda conn, sync, payload: scheduled(conn, sync.kind, payload),
-}
-IN_SQL = [
-    "enqueue('keys.sync', %s::jsonb)",
-    "enqueue('keys.sync', %s::jsonb, queue => 'q', priority => 1, max_attempts => 2, max_crashes => 3)",
-    f"enqueue_many(jsonb_build_array(jsonb_build_object('kind', 'keys.sync', 'payload', %s::jsonb)"
-    f" || '{json.dumps(USUAL)}'))",
-    "enqueue_batch('[]', jsonb_build_object('kind', 'keys.sync', 'payload', %s::jsonb))",
-]
-PAYLOADS: list[dict[str, Any]] = [{"account": 1}, {"account": "{region}", "region": "us"}, {"account": 1}]
 
 
 @pytest.mark.usefixtures("stored_as")

@@ -3,7 +3,7 @@
 import pytest
 
 from supervisor import enqueue
-from tests.e2e.test_cli import Cli
+from tests.support.cli import Cli
 
 
 @pytest.mark.parametrize("has_lines", [False, True])

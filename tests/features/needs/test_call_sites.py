@@ -6,8 +6,8 @@ import pytest
 
 from supervisor import Unavailable, signal
 from supervisor.core.features.needs.call_sites import BETWEEN_STEPS, StepCalls
-from tests.features.needs.test_sql import later, look, state
 from tests.support.jobs import enqueue_all
+from tests.support.needs import later, look, state
 from tests.support.queue import Holder, enqueue, pruning
 from tests.support.waiting import wait_until
 from tests.workflows.outage_handlers import REFUSED

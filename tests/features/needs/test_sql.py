@@ -11,34 +11,14 @@ from supervisor.errors import InvalidJob
 from supervisor.needs import close_need, needs, open_need
 from tests.db.shared import shares_db
 from tests.support.database import Database
+from tests.support.needs import later, look, state
 from tests.support.queue import Holder, enqueue, stored
 
 pytestmark = shares_db
 
 
-def look(db: Database) -> int:
-    """Check all gates as a supervisor does; how many jobs were admitted."""
-    return int(db.value("select let_in from supervisor.pass_gates('-infinity', 1000)"))
-
-
-def later(db: Database, seconds: float) -> None:
-    """Let time pass for all needs, and for the notes about them."""
-    for table, columns in {
-        "need": ("since", "closed_at", "held_until", "ok_at", "stage_at", "noted_at"),
-        "need_job": ("since", "first_at", "began_at", "not_before"),
-        "gate_note": ("at",),
-    }.items():
-        moved = ", ".join(f"{column} = {column} - make_interval(secs => {seconds})" for column in columns)
-        db.execute(f"update supervisor.{table} set {moved}")
-
-
 def works(db: Database, age_s: float = 0.0) -> None:
     db.rows("select supervisor.need_works('{mail}', array[%s::float8])", [age_s])
-
-
-def state(db: Database) -> str | None:
-    found = needs(db.connect())
-    return found[0].state if found else None
 
 
 def test_three_failures_in_a_row_close_a_dependency_and_one_job_probes(db: Database) -> None:

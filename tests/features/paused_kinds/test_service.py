@@ -4,7 +4,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from supervisor.kinds import pause_kind
-from tests.e2e.test_cli import Cli
+from tests.support.cli import Cli
 from tests.support.database import Database
 from tests.support.jobs import enqueue, enqueue_all, wait_done
 from tests.support.service import Service

@@ -9,7 +9,7 @@ import pytest
 from supervisor.core.runtime import exit_codes
 from supervisor.errors import InvalidQueue, SchemaMissing
 from supervisor.queues import pause_queue, queue_settings, resume_queue, set_queue, unset_queue
-from tests.e2e.test_cli import Cli
+from tests.support.cli import Cli
 from tests.support.database import Database
 from tests.support.jobs import enqueue
 from tests.support.service import Service

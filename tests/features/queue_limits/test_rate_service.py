@@ -14,9 +14,9 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.features.queue_limits.test_service import NOTIFIED, kill, most_at_once, starts
 from tests.support.database import Database
 from tests.support.jobs import enqueue
+from tests.support.overlaps import NOTIFIED, kill, most_at_once, starts
 from tests.support.pace import most_in_a_period, starts_of
 from tests.support.queues import limit
 from tests.support.service import Service

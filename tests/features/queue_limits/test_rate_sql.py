@@ -284,7 +284,7 @@ def test_a_claim_that_meets_another_in_the_queue_is_retried_soon(db: Database) -
 @own_db
 def test_an_old_snapshot_elsewhere_slows_no_claim_of_a_queue_with_a_rate(db: Database) -> None:
     """Each claim writes a row; the dead ones pile up behind the one that counts."""
-    from tests.db.test_plans import buffers
+    from tests.support.plans import buffers
 
     worker = Holder(db)
     db.execute("insert into supervisor.job (kind, queue) select 'k', 'q' from generate_series(1, 900)")

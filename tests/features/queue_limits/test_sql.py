@@ -16,8 +16,8 @@ from supervisor.core.db.statements import statement
 from supervisor.core.features.queue_limits import queries as queues_sql
 from supervisor.core.model.claims import SUSPECTS, Lane, Mark
 from tests.db.shared import own_db, shares_db
-from tests.db.test_plans import as_large_as, buffers
 from tests.support.database import Database
+from tests.support.plans import as_large_as, buffers
 from tests.support.queue import (
     Conn,
     Held,

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from supervisor import result_of
-from tests.e2e.test_cli import Cli
+from tests.support.cli import Cli
 from tests.support.database import Database
 from tests.support.jobs import enqueue
 from tests.support.service import Service
