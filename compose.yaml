@@ -70,7 +70,7 @@ services:
       - ${SECRETS_DIR:-secrets}:/secrets
 
   db:
-    image: postgres:18
+    image: postgres:18  # a newer major version cannot open the data in your volume without pg_upgrade
     # The queue's tables need frequent vacuums: docs/postgresql.md. The supervisor's role and schema share a name, so
     # the search path puts "$$user" second. Your own tables are then created in `public`, not in the queue's schema. If
     # you already have tables in that schema, `migrate` keeps it first in the search path: see CHANGELOG.md.
@@ -162,7 +162,7 @@ services:
       migrate: {condition: service_completed_successfully}
 
   nats:
-    image: nats:2.12
+    image: nats:2.14
     profiles: [broker]
     command: [--jetstream, --store_dir=/data]
     restart: unless-stopped
@@ -192,7 +192,7 @@ services:
       nats: {condition: service_started}
 
   prometheus:
-    image: prom/prometheus:v3.8.0
+    image: prom/prometheus:v3.14.0
     profiles: [monitoring]
     command:
       - --config.file=/etc/prometheus/prometheus.yml
@@ -210,7 +210,7 @@ services:
       - prometheus:/prometheus
 
   grafana:
-    image: grafana/grafana:12.3.0
+    image: grafana/grafana:13.2.0
     profiles: [monitoring]
     restart: unless-stopped
     cap_drop: [ALL]

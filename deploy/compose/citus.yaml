@@ -10,7 +10,7 @@
 name: pg-supervisor-citus
 
 x-server: &server
-  image: citusdata/citus:13.2.0
+  image: citusdata/citus:13.2.0  # the version that the tests ran on
   command: [postgres, -c, "shared_preload_libraries=citus,pg_stat_statements", -c, citus.enable_statistics_collection=off]
   healthcheck:
     test: [CMD, pg_isready, -h, 127.0.0.1, -U, postgres]
