@@ -98,7 +98,7 @@ def _revoke(task_ids: Sequence[str], signal_name: str) -> None:
     unclaimed_ids = _cancel_jobs(task_ids, "celery_revoke", kill=bool(signal_name), kill_after_s=kill_after_s)
     for task_id in unclaimed_ids if signal_name else ():  # they were not terminated
         store.put(f"revoked:{task_id}", "", _REVOKED_TTL_S)
-    if isinstance(backend := internals.applications()[0].backend, Backend):  # others learn of it from the follow-up
+    if isinstance(backend := internals.applications()[0].backend, Backend):  # `when_dead` tells the others
         for task_id in unclaimed_ids:
             if backend.get_state(task_id) in (states.PENDING, states.RETRY):
                 backend.mark_as_revoked(task_id, "revoked")

@@ -71,7 +71,7 @@ def _declare_tasks() -> None:
             timeout=hard_limit(task),
             kill_after=_CLEAN_UP_S,
             retry_on={Exception: None},
-            when_dead=_follow_up(queue),
+            when_dead=_when_dead_handler(queue),
             steps=False,
             main_thread=True,
             **rate_options(task),
@@ -127,8 +127,8 @@ def _queue_of(task: Any) -> str:
         return str(task.app.conf.task_default_queue)
 
 
-def _follow_up(queue: str) -> Handler[...]:
-    """Each queue has its own, so that the supervisors of a task run its follow-up too."""
+def _when_dead_handler(queue: str) -> Handler[...]:
+    """Each queue has its own, so that the supervisors of a task run its `when_dead` job too."""
     kind = f"celery.ended.{queue}"
     return registry().get(kind) or handler(kind, queue=queue, priority=-100, steps=False, main_thread=True)(
         announce_end

@@ -5,7 +5,7 @@
     retries                                    --> a failed attempt, and the job gets one more
     fails                                      --> dead
     is revoked, or has expired                 --> cancelled   --.
-    outlasts its time limit, or crashes        --> dead        --+--> a follow-up tells Celery
+    outlasts its time limit, or crashes        --> dead        --+--> a `when_dead` job tells Celery
 
 Always true: a task without `acks_late` starts again after a run that was cut short only if an operator retries it.
 The next step of its chain is sent once, however often it runs. So is a link, if it gets the same arguments.

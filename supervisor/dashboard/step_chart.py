@@ -49,12 +49,12 @@ class ChartRow:
 
 
 class StepChart:
-    """The rows for *steps*, with the compensations among *undo_steps*, which are the steps of the job *follow_up*."""
+    """The rows for *steps*, with the compensations among *undo_steps*, which are the steps of the job *when_dead*."""
 
     def __init__(
-        self, steps: Sequence[HandlerStep], follow_up: int | None, undo_steps: Sequence[HandlerStep], now: datetime
+        self, steps: Sequence[HandlerStep], when_dead: int | None, undo_steps: Sequence[HandlerStep], now: datetime
     ) -> None:
-        self.rows = list(_with_compensations(_step_rows(steps, now), follow_up, undo_steps, now))
+        self.rows = list(_with_compensations(_step_rows(steps, now), when_dead, undo_steps, now))
         self._positions, self.shortened = _axis([row.period for row in self.rows if row.period])
 
     def bar(self, row: ChartRow) -> Markup:
@@ -84,17 +84,17 @@ def _step_rows(steps: Sequence[HandlerStep], now: datetime) -> list[ChartRow]:
 
 
 def _with_compensations(
-    rows: list[ChartRow], follow_up: int | None, undo_steps: Sequence[HandlerStep], now: datetime
+    rows: list[ChartRow], when_dead: int | None, undo_steps: Sequence[HandlerStep], now: datetime
 ) -> Iterator[ChartRow]:
     unused = {undo.name: undo for undo in undo_steps}
     for row in rows:
         yield row
         step = row.step
         undo_step = unused.get(f"undo {row.step.name}")
-        began = None if undo_step is None or step.follow_up not in (None, follow_up) else undo_step.began_at
+        began = None if undo_step is None or step.follow_up not in (None, when_dead) else undo_step.began_at
         if undo_step is not None and began is not None and began >= (step.began_at or began):
             del unused[undo_step.name]
-            compensation = ChartRow(undo_step, None, follow_up, row.is_parallel)
+            compensation = ChartRow(undo_step, None, when_dead, row.is_parallel)
             period = step_period(undo_step, now) or Period("step", began, began)
             activity = "failed" if compensation.is_failing else "compensation"
             yield replace(compensation, period=replace(period, activity=activity))

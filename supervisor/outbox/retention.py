@@ -8,8 +8,8 @@ Elsewhere: retention of jobs (parent/maintenance/retention.py).
 import asyncio
 from typing import Final, Literal
 
-from supervisor.core.db.chores import Chore
 from supervisor.core.db.connections.link import DatabaseError, Link, first_line
+from supervisor.core.db.maintenance_task import MaintenanceTask
 from supervisor.core.runtime.log import LogThrottle, get_logger
 from supervisor.core.settings import Settings
 from supervisor.errors import DatabaseUnavailable
@@ -22,14 +22,14 @@ _SHORT_PAUSE_S: Final = 1.0
 
 
 async def run_retention(link: Link, settings: Settings, role: Literal["relay", "consumer"]) -> None:
-    """Delete rows that are older than their retention time, in pieces. This runs until it is cancelled."""
+    """Delete rows that are older than their retention time, in batches. This runs until it is cancelled."""
     log = get_logger(role)
     log_throttle = LogThrottle(every_s=_PAUSE_S)
-    chore = Chore("events", link, _MAX_BATCH_SIZE)
+    task = MaintenanceTask("events", link, _MAX_BATCH_SIZE)
     while True:
         pause = _PAUSE_S
         try:
-            deleted = await chore.run_piece(
+            deleted = await task.run_batch(
                 lambda conn, size: relay_sql.delete_expired_batch(
                     conn,
                     settings.schema_,
@@ -40,9 +40,9 @@ async def run_retention(link: Link, settings: Settings, role: Literal["relay", "
                     ddl=settings.runtime_ddl,
                 )
             )
-            chore.record_piece(deleted, more=deleted >= chore.size)
+            task.record_batch(deleted, more=deleted >= task.size)
         except (DatabaseUnavailable, DatabaseError) as error:
             log_throttle.emit(log.warning, f"{role}.not_tidied", reason=first_line(error), did="trying again")
             if isinstance(error, DatabaseUnavailable):
                 pause = _SHORT_PAUSE_S  # an idle consumer is not ready until a call on this link succeeds
-        await asyncio.sleep(chore.pause_s if chore.has_more else pause)
+        await asyncio.sleep(task.pause_s if task.has_more else pause)

@@ -20,7 +20,7 @@ from supervisor.core.db.queries.streams import StreamChange
 from supervisor.core.model.claims import ClaimedJob
 from supervisor.core.model.new_job import NewJob
 from supervisor.core.model.outcome import Outcome
-from supervisor.core.model.steps import FOLLOW_UP_SOURCE_JOB_HEADER, current_step
+from supervisor.core.model.steps import WHEN_DEAD_SOURCE_JOB_HEADER, current_step
 from supervisor.core.model.transitions import JobEvent
 from supervisor.service.inline.due_jobs import Runs
 from supervisor.service.inline.job_services import ConnectionStore, services_on_connection
@@ -105,7 +105,7 @@ class MortalRuns(Runs):
 
     def may_crash(self, job_id: int, headers: str) -> bool:
         """Whether this is the job or its failure handler. *headers* is JSON text."""
-        return self.job_id in (job_id, json.loads(headers).get(FOLLOW_UP_SOURCE_JOB_HEADER))
+        return self.job_id in (job_id, json.loads(headers).get(WHEN_DEAD_SOURCE_JOB_HEADER))
 
     def shared_services(self, job: ClaimedJob) -> SharedServices:
         """The surroundings of the next run of *job*."""

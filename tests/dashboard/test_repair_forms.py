@@ -8,7 +8,7 @@ import pytest
 
 import supervisor
 from supervisor.core.control import retry_preview
-from supervisor.core.model.steps import FOLLOW_UP_HEADER
+from supervisor.core.model.steps import WHEN_DEAD_JOB_HEADER
 from supervisor.core.runtime import encryption
 from tests.support.encryption_keys import KEY
 from tests.support.failed_jobs import dead_with
@@ -150,7 +150,7 @@ def test_every_offer_of_a_retry_says_that_a_compensated_step_gets_a_new_key(db, 
     assert "new idempotency key" not in page.get("/jobs?status=dead").text
     db.execute(
         "update supervisor.dead_letter set headers = jsonb_build_object(%s::text, '{\"id\": 99}'::jsonb)",
-        [FOLLOW_UP_HEADER],
+        [WHEN_DEAD_JOB_HEADER],
     )
     assert db.value("select supervisor.step_undone(%s, 99, 'charge', 1)", [one])
     assert "charge runs again, with a new idempotency key" in page.get(f"/jobs/{one}").text
@@ -188,7 +188,7 @@ def test_the_preview_mentions_a_failure_handler_only_while_one_is_pending(db, da
 
     assert not mentioned()
     [pending] = enqueue(db, "undo")
-    db.execute("update supervisor.dead_letter set headers = %s", [json.dumps({FOLLOW_UP_HEADER: {"id": pending}})])
+    db.execute("update supervisor.dead_letter set headers = %s", [json.dumps({WHEN_DEAD_JOB_HEADER: {"id": pending}})])
     assert mentioned()
     db.execute("select supervisor.cancel_job(%s::bigint[])", [[pending]])
     assert not mentioned()

@@ -5,7 +5,7 @@ import random
 import psycopg
 import pytest
 
-from supervisor.core.db.chores import Chore
+from supervisor.core.db.maintenance_task import MaintenanceTask
 from supervisor.core.db.queries import retention as retention_sql
 from supervisor.core.metrics import metrics
 from supervisor.errors import SettingsInvalid
@@ -143,18 +143,18 @@ async def test_a_task_is_late_until_it_has_caught_up_and_does_not_shrink_needles
         return next(one.value for one in found.samples if one.labels == {"chore": "odd"})
 
     async with linked(db) as link:
-        chore = Chore("odd", link, 100)
+        task = MaintenanceTask("odd", link, 100)
         for _ in range(2):
             with pytest.raises(psycopg.errors.UndefinedTable):
-                await chore.run_piece(lambda conn, _: conn.execute("table missing"))
-    assert (chore.size, chore.has_more) == (100, False)
+                await task.run_batch(lambda conn, _: conn.execute("table missing"))
+    assert (task.size, task.has_more) == (100, False)
     assert late_s() > 0
-    chore.record_piece(0, more=False)
+    task.record_batch(0, more=False)
     assert late_s() == 0
 
 
 async def test_one_round_removes_all_that_is_overdue_of_each_kind(db, monkeypatch):
-    monkeypatch.setattr("supervisor.service.parent.maintenance.retention._MAX_PIECE_ROWS", 40)
+    monkeypatch.setattr("supervisor.service.parent.maintenance.retention._MAX_BATCH_ROWS", 40)
     for statement in OVERDUE.values():
         db.execute(statement, {"rows": 400})
     await retain(db, **KEEP)

@@ -73,7 +73,7 @@ async def test_a_due_backlog_is_read_again_only_after_a_session_has_closed(db):
 
 @pytest.mark.parametrize("event", ["clock", "session's times", "reap", "reap by another", "restore", "hour"])
 async def test_a_lost_job_that_lies_in_the_future_is_recovered(db, event, monkeypatch):
-    monkeypatch.setattr(sweep_passes, "_MAX_PIECE_JOBS", 20)
+    monkeypatch.setattr(sweep_passes, "_MAX_BATCH_JOBS", 20)
     if event == "hour":
         monkeypatch.setattr(sweep_passes, "_COMPLETE_EVERY_S", 0.0)
     insert_at(db, "-1 day")

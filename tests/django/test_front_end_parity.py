@@ -16,7 +16,7 @@ from supervisor.core.control.job_commands import COMMANDS
 from supervisor.core.control.paging import BATCH
 from supervisor.core.control.selection import CONDITIONS, parse_filter_values
 from supervisor.core.db.queries import job_commands
-from supervisor.core.model.steps import FOLLOW_UP_HEADER
+from supervisor.core.model.steps import WHEN_DEAD_JOB_HEADER
 from supervisor.core.runtime import exit_codes
 from supervisor.dashboard.pages.jobs import FILTERS
 from supervisor.tools.cli.app import app, run
@@ -79,7 +79,7 @@ def cases(db: Database) -> list[tuple[str, str, int]]:
         "update supervisor.job set created_at = now() - interval '1 h' * case id when %s then 9 else 2 end", [old]
     )
     failure = db.value("select failure from supervisor.failed_job")
-    headers = json.dumps({FOLLOW_UP_HEADER: {"id": later, "held": True}})
+    headers = json.dumps({WHEN_DEAD_JOB_HEADER: {"id": later, "held": True}})
     db.execute("update supervisor.dead_letter set headers = %s", [headers])
     of_failed = {
         "compensation": "held",

@@ -1,4 +1,4 @@
-"""Jobs that end in each way that there is, and a follow-up that notes whom it follows."""
+"""Jobs that end in each way that there is, and a `when_dead` job that notes whom it follows."""
 
 import asyncio
 import os

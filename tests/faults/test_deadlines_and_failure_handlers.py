@@ -1,4 +1,4 @@
-"""Running services end jobs at their deadlines, and each bad end has one follow-up, whatever is killed meanwhile."""
+"""Running services end jobs at their deadlines, and each failure has one `when_dead` job, whatever is killed."""
 
 import os
 import random

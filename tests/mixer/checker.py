@@ -39,7 +39,7 @@ def _at_most(limit: int, claims: Sequence[Claim]) -> Cases:
 class Checker:
     """The rules. Times are those of one machine, so the producer's clock is the database's."""
 
-    RULES = ("ends", "keys", "order", "limits", "rates", "times", "parents", "unique", "replaced", "follow_ups")
+    RULES = ("ends", "keys", "order", "limits", "rates", "times", "parents", "unique", "replaced", "when_dead")
 
     def __init__(self, asked: Sequence[Asked], commands: Mapping[str, Mapping[int, float]], ledger: Ledger) -> None:
         self._asked, self._ledger = asked, ledger
@@ -185,13 +185,13 @@ class Checker:
             if not was_held and end.at > last.answered_at and job not in self._retried:
                 yield _unless(end.n is not None and self._asked[end.n].at >= last.at, end, "has dropped", last)
 
-    def follow_ups(self) -> Cases:
-        """A job whose handler declares one has one follow-up if it has ended badly, and else none."""
+    def when_dead(self) -> Cases:
+        """A job whose handler declares one has one `when_dead` job if it has ended badly, and else none."""
         followed = Counter(end.follows for end in self._ledger.ends)
         for job, one in self._simple.items():
             has_failed = self._ends[job].status != "done" and self._ends[job].reason != "replaced"
             wanted = has_failed and one.option("when_dead") is not None
-            yield _unless(followed[job] == wanted, self._ends[job], f"has {followed[job]} follow-ups:", one)
+            yield _unless(followed[job] == wanted, self._ends[job], f"has {followed[job]} `when_dead` jobs:", one)
 
     def _claimed(self) -> list[tuple[Claim, Asked]]:
         return [(claim, self._asked[claim.n]) for claim in self._ledger.claims if claim.n is not None]

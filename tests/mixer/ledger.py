@@ -76,7 +76,7 @@ class End(NamedTuple):
     error: str | None = None
     tags: list[str] | None = None
     follows: int | None = None
-    """The job whose follow-up it is."""
+    """The job whose `when_dead` job it is."""
 
 
 @dataclass

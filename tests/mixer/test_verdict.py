@@ -55,8 +55,8 @@ def test_wrong_keys_and_outcomes_are_found() -> None:
     assert broken({}, later, kind="mix.once") == {"unique"}
     assert broken({**ORDER, "on_dead": "hold"}, later, status="dead", reason="cancel") == {"order"}
     assert broken({"after": [1]}, later, status="dead", reason="cancel") == {"parents"}
-    assert broken({}, later, kind="mix.plain", status="dead", reason="cancel") == {"follow_ups"}
-    assert broken({}, later, follows=2) == {"follow_ups"}
+    assert broken({}, later, kind="mix.plain", status="dead", reason="cancel") == {"when_dead"}
+    assert broken({}, later, follows=2) == {"when_dead"}
     for end in ({"job": 3}, {"written": 1}, {"attempts": 2}, {"status": "cancelled", "reason": "operator"}):
         assert broken({}, later, **end) == {"ends"}
 

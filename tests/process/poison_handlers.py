@@ -17,7 +17,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from supervisor import Job, handler, outlive
-from supervisor.core.runtime.platform import marks
+from supervisor.core.runtime.platform import process_tags
 from tests.support.handlers import record
 
 MODULES: Final = "tests.support.handlers,tests.support.fault_handlers,tests.process.poison_handlers"
@@ -26,7 +26,7 @@ _kept: list[Any] = []
 
 
 def _fork_child(seconds: float) -> int:
-    """Fork as a library in C may do, unseen by Python. The child loses its mark, so the service does not end it.
+    """Fork as a library in C may do, unseen by Python. The child loses its process tag, so the service does not end it.
 
     The test must kill it: it may wait for ever for a thread that wanted the GIL at the fork.
     """
@@ -35,8 +35,8 @@ def _fork_child(seconds: float) -> int:
     if pid == 0:
         libc.usleep(int(seconds * 1e6))  # with every descriptor of the worker
         libc._exit(0)
-    if marks.way().inherited:
-        resource.prlimit(pid, marks.LIMIT, (resource.RLIM_INFINITY, resource.RLIM_INFINITY))
+    if process_tags.way().inherited:
+        resource.prlimit(pid, process_tags.LIMIT, (resource.RLIM_INFINITY, resource.RLIM_INFINITY))
     return pid
 
 

@@ -44,7 +44,7 @@ async def keeping_gates(db, timeout_s=60):
 
 
 def remove_dead_jobs(conn, kind):
-    """Let the time of the dead and cancelled jobs of *kind* be over, and do a piece of that chore."""
+    """Let the time of the dead and cancelled jobs of *kind* be over, and run one batch of that retention task."""
     conn.execute("update supervisor.dead_letter set finished_at = now() - interval '1 hour'")
     keep = {status: {"*": 86_400, f"kind:{kind}": 1} for status in ("dead", "cancelled")}
     conn.execute("select supervisor.prune_piece('dead', %s::jsonb, 100)", [json.dumps(keep)])

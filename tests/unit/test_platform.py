@@ -17,8 +17,8 @@ import pytest
 import supervisor
 from supervisor.core.runtime.platform import processes
 from supervisor.core.runtime.platform.machine import Suspensions
-from supervisor.core.runtime.platform.marks import NotedMarks
 from supervisor.core.runtime.platform.packets import StreamPackets
+from supervisor.core.runtime.platform.process_tags import NotedTags
 from tests.support import proc, tools
 from tests.support.waiting import wait_until
 from tests.support.without_linux.names import ONLY_LINUX
@@ -147,16 +147,16 @@ def test_a_process_is_identified_by_its_start_time_and_arguments(
     assert (processes.start_time_of(child.pid), processes.command_line(child.pid)) == (None, None)
 
 
-def test_a_note_marks_no_process_that_has_got_the_pid_later(tmp_path: Path) -> None:
-    marks = NotedMarks(tmp_path)
+def test_a_note_tags_no_process_that_has_got_the_pid_later(tmp_path: Path) -> None:
+    tags = NotedTags(tmp_path)
     line = "sleep 60 & echo $!; wait"
     with subprocess.Popen(["sh", "-c", line], start_new_session=True, stdout=subprocess.PIPE) as program:
         try:
             assert program.stdout is not None
-            marks.note(program.pid, 7)
-            marks.note(int(program.stdout.readline()), 8)  # it neither leads a session, nor is in ours
-            assert (marks.pids_with(range(7, 9)), marks.pids_with(range(8, 9))) == ([program.pid], [])
+            tags.note(program.pid, 7)
+            tags.note(int(program.stdout.readline()), 8)  # it neither leads a session, nor is in ours
+            assert (tags.pids_with(range(7, 9)), tags.pids_with(range(8, 9))) == ([program.pid], [])
         finally:
-            marks.send(program.pid, 9)
+            tags.send(program.pid, 9)
     wait_until(lambda: not proc.in_session(program.pid))
-    wait_until(lambda: marks.forget_ended() or not list(tmp_path.iterdir()))
+    wait_until(lambda: tags.forget_ended() or not list(tmp_path.iterdir()))

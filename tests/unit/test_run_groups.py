@@ -38,7 +38,7 @@ async def raises() -> None:
 @handler("g.cancels_all")
 async def cancels_all() -> None:
     for task in asyncio.all_tasks():
-        if task.get_coro().cr_code.co_name.startswith("job_with_mark_"):  # type: ignore[union-attr]
+        if task.get_coro().cr_code.co_name.startswith("handler_call_"):  # type: ignore[union-attr]
             task.cancel()
 
 

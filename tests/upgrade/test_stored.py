@@ -5,7 +5,7 @@ of key, results, events, an inbox, schedules, and settings of queues.
 
 That of 0.2.0 also has jobs that are encrypted with KEY. Four orders have finished two steps each: three wait for a
 signal, for other jobs and for a time, and one is in doubt about its third step. Three mails wait for a closed need.
-That of 0.3.0 has the same, and jobs with branches, caught errors, messages, streams, deadlines and follow-ups.
+That of 0.3.0 has the same, and jobs with branches, caught errors, messages, streams, deadlines and `when_dead` jobs.
 That of 0.4.0 adds strict workflows, edited jobs, unreceived messages, interval schedules and Celery tasks.
 That of 0.5.0 adds `@workflow` jobs, compensations in each state, and `on_failure` handlers.
 That of 0.6.0 adds held compensations, rejected jobs, a paused kind, debounced jobs and isolated kinds.

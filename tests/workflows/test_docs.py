@@ -266,7 +266,7 @@ def test_an_order_that_is_cancelled_is_undone(db: Database, terminals: Terminals
     terminals.command(enqueue)
     db.wait_for("select waits_for from supervisor.jobs", "signal", 20)
     terminals.command(cancel)
-    wait_until(lambda: db.statuses() == {"cancelled": 1, "done": 1}, 20, "the follow-up is done")
+    wait_until(lambda: db.statuses() == {"cancelled": 1, "done": 1}, 20, "the `when_dead` job is done")
     printed = [line for line in terminals.log.read_text().splitlines() if line.startswith(("order ", "re"))]
     assert printed == ["refunded payment-7 of order 7", "released box-7"]
 

@@ -44,9 +44,9 @@ def remote(job: SyncJob) -> None:
 
 @pytest.mark.parametrize("in_worker", [True, False])
 @pytest.mark.parametrize(
-    ("flow", "of_children", "of_follow_up"), [(passing, -50, -50), (cleaning, -50, 3), (usual, 0, 5)]
+    ("flow", "of_children", "of_when_dead"), [(passing, -50, -50), (cleaning, -50, 3), (usual, 0, 5)]
 )
-def test_children_and_failure_handlers(db, service, in_worker, flow, of_children, of_follow_up):
+def test_children_and_failure_handlers(db, service, in_worker, flow, of_children, of_when_dead):
     flow.at(priority=-50).enqueue(conn := db.connect())
     if in_worker:
         service(handlers=__name__, processes=1)
@@ -54,7 +54,7 @@ def test_children_and_failure_handlers(db, service, in_worker, flow, of_children
         drain(conn)
     wait_done(db, 7)
     found = db.value("select array_agg(priority order by id) from supervisor.jobs")
-    assert found == [-50, of_children, of_children, 0, 0, 0, 9, of_follow_up]
+    assert found == [-50, of_children, of_children, 0, 0, 0, 9, of_when_dead]
 
 
 def test_a_handler_of_another_application_keeps_its_priority(db, service):

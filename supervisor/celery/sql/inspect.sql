@@ -66,7 +66,7 @@ begin
     if exists (select from {schema}.follow_up f where f.kind = p_job.kind and starts_with(f.job #>> '{job,kind}', 'celery.ended.')) then
         return true;
     end if;
-    return {schema}.celery_label(p_job.unique_key, p_job.tags) is not null and (p_job.headers ? {follows_header}) is not true
+    return {schema}.celery_label(p_job.unique_key, p_job.tags) is not null and (p_job.headers ? {when_dead_of_header}) is not true
            and (p_job.payload ? 'celery' or p_job.payload ?& '{key_id,encrypted}');
 end
 $fn$;

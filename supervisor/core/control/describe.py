@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from supervisor.core.adapters.psycopg import PsycopgAdapter
 from supervisor.core.control.family_notices import MAX_LISTED, FamilyNotice
 from supervisor.core.control.lineage import JobLineage, read_lineage
-from supervisor.core.control.story import Story, follow_up_label, tell
+from supervisor.core.control.story import Story, tell, when_dead_label
 from supervisor.core.db.queries import messages as messages_sql
 from supervisor.core.db.queries import operator as operator_sql
 from supervisor.core.features.failure_handlers import queries as failure_handlers_sql
@@ -38,9 +38,9 @@ class JobDescription(NamedTuple):
         return {**self.row, "steps": self.steps, "gathers_in_doubt": in_doubt}
 
     @property
-    def follow_up_label(self) -> str:
+    def when_dead_label(self) -> str:
         """What to call the job that follows this job's failure, or this job if it is such a one."""
-        return follow_up_label({**self.row, "follow_up_kind": self.follow_up_kind})
+        return when_dead_label({**self.row, "follow_up_kind": self.follow_up_kind})
 
     @property
     def is_unfinished(self) -> bool:
@@ -78,10 +78,10 @@ def describe(
     if row is None:
         return None
     steps = operator_sql.job_steps(conn, schema, job_id, limit=max_steps, chars=max_chars)
-    follow_ups = (
+    when_dead_jobs = (
         {} if row["follow_up"] is None else operator_sql.job_kinds_and_statuses(conn, schema, [row["follow_up"]])
     )
-    kind = next((related["kind"] for related in follow_ups.values()), None)
+    kind = next((related["kind"] for related in when_dead_jobs.values()), None)
     notices: tuple[FamilyNotice, ...] = ()
     if row["waits_for"] in ("parents", "order") or row["parent"] is not None or steps or row["follow_up"]:
         notice_rows = PsycopgAdapter(conn).run(failure_handlers_sql.family_notices(schema, job_id, MAX_LISTED))

@@ -52,8 +52,8 @@ def is_compensating(conn: SyncConn, schema: str, job_id: int) -> bool:
     if row is None or row["follow_up"] is None:
         return False
     return any(
-        follow_up["finished_at"] is None
-        for follow_up in operator_sql.job_kinds_and_statuses(conn, schema, [row["follow_up"]]).values()
+        job["finished_at"] is None
+        for job in operator_sql.job_kinds_and_statuses(conn, schema, [row["follow_up"]]).values()
     )
 
 
@@ -73,17 +73,17 @@ def obstacles(conn: SyncConn, schema: str, job_id: int) -> Obstacles:
     row = operator_sql.show_job(conn, schema, job_id, max_bytes=0)
     if row is None or row["status"] not in ("dead", "cancelled"):
         return Obstacles()
-    follow_up_id = row["follow_up"]
-    follow_ups = {} if follow_up_id is None else operator_sql.job_kinds_and_statuses(conn, schema, [follow_up_id])
+    when_dead_id = row["follow_up"]
+    when_dead_jobs = {} if when_dead_id is None else operator_sql.job_kinds_and_statuses(conn, schema, [when_dead_id])
     steps = operator_sql.job_steps(conn, schema, job_id, chars=1)
     unanswered = steps_of(
         {**row, "steps": [step for step in steps if step["needs_answer"] and step["state"] == "begun"]}
     )
-    is_blocked = any(job["status"] in ("dead", "cancelled") for job in follow_ups.values()) and any(
+    is_blocked = any(job["status"] in ("dead", "cancelled") for job in when_dead_jobs.values()) and any(
         step["kind"] in ("step", "transaction", "jobs") for step in steps
     )
     return Obstacles(
-        row["reason"] == "handled", follow_up_id if is_blocked else None, unanswered[0].name if unanswered else None
+        row["reason"] == "handled", when_dead_id if is_blocked else None, unanswered[0].name if unanswered else None
     )
 
 

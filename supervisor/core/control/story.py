@@ -143,7 +143,7 @@ def display_status(status: str, waiting: bool) -> str:
     return "waiting" if waiting else status
 
 
-def follow_up_label(row: Mapping[str, Any]) -> str:
+def when_dead_label(row: Mapping[str, Any]) -> str:
     """What to call the job that follows the failure of the job in *row*, or this job if it is such a one."""
     kind = row.get("follow_up_kind") or row["kind"]
     return "compensation job" if kind.endswith(COMPENSATION_SUFFIX) else "failure handler"
@@ -177,7 +177,7 @@ def tell(row: Mapping[str, Any], now: datetime) -> Story:
             for message in row.get("messages", ())
         ),
         *_final_events(row),
-        *_follow_up_events(row, past_events),
+        *_when_dead_events(row, past_events),
     ]
     runs = [
         RecordedRun(
@@ -228,7 +228,7 @@ def _step_events(step: HandlerStep, until: datetime) -> Iterator[Step]:
         yield Step(step.undone_at, "undone", f"step {step.title} was compensated by job {step.follow_up}{caveat}")
 
 
-def _follow_up_events(row: Mapping[str, Any], past_events: list[Step]) -> Iterator[Step]:
+def _when_dead_events(row: Mapping[str, Any], past_events: list[Step]) -> Iterator[Step]:
     """The event for the failure handler, which was enqueued when the job last died or was cancelled."""
     if row.get("follow_up") is not None:
         failure_times = (
@@ -238,7 +238,7 @@ def _follow_up_events(row: Mapping[str, Any], past_events: list[Step]) -> Iterat
         yield Step(
             at,
             "follow_up",
-            f"its {follow_up_label(row)} was enqueued: job {row['follow_up']}",
+            f"its {when_dead_label(row)} was enqueued: job {row['follow_up']}",
             jobs=(row["follow_up"],),
         )
 

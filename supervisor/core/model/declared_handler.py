@@ -260,7 +260,7 @@ class Handler[**P](BoundHandler[P]):
         self.rehearse = rehearse
         self._set_when_dead(when_dead)
         self.on_failure = on_failure
-        self.alert = None if on_failure is None else _follow_up_of(kind, "on_failure", on_failure)
+        self.alert = None if on_failure is None else _stored_form(kind, "on_failure", on_failure)
         self.signature = signature_of(kind, fn, batch)
         if not isinstance(steps, bool | None):
             raise InvalidHandler(kind, f"steps must be True or False, not {steps!r}")
@@ -297,7 +297,7 @@ class Handler[**P](BoundHandler[P]):
 
     def _set_when_dead(self, when_dead: Handler[...] | None) -> None:
         self.when_dead = when_dead
-        self.follow_up = None if when_dead is None else _follow_up_of(self.kind, "when_dead", when_dead)
+        self.follow_up = None if when_dead is None else _stored_form(self.kind, "when_dead", when_dead)
 
     def _cron_entries(self, cron: Sequence[Cron], options: Mapping[str, Any]) -> tuple[CronEntry, ...]:
         """Convert *cron* to its stored form, validating names and payloads against this handler."""
@@ -444,7 +444,7 @@ def _returns(
     return ResultEncoder(kind, fn, retention_s=kept_s, max_bytes=limit, per_batch_item=each)
 
 
-def _follow_up_of(kind: str, option: str, failure_handler: Handler[...]) -> dict[str, Any]:
+def _stored_form(kind: str, option: str, failure_handler: Handler[...]) -> dict[str, Any]:
     """Validate *failure_handler* as the *option* of *kind*, and return what SQL needs to enqueue its job."""
     if not isinstance(failure_handler, Handler):
         raise InvalidHandler(kind, f"{option} must be a function with @handler, not {type(failure_handler).__name__}")

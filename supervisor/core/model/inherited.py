@@ -6,10 +6,10 @@ The header `supervisor-inherited` lists the inherited headers, in one of three f
     '["tenant", "request"]'    the list as JSON text, to pass through a broker
     "tenant, request"          comma-separated names
 
-A *mark* is a header that records a fact about one job, and so would be wrong on any other. Applications pass on
-`job.headers`, but a new job does not store the marks among them, so that workers of every release treat it as unmarked.
+A *marker* is a header that records a fact about one job, and so would be wrong on any other. Applications pass on
+`job.headers`, but a new job does not store the markers among them, so that no release finds them on it.
 
-Elsewhere: adding the headers to new jobs (client/inheriting.py); what each mark does (job_timeout.py,
+Elsewhere: adding the headers to new jobs (client/inheriting.py); what each marker does (job_timeout.py,
 task_signature.py, features/failure_handlers/sql/failed_children.sql).
 """
 
@@ -27,7 +27,7 @@ UNFIT_CALL_HEADER: Final = "supervisor-unfit-call"
 """Marks a call that the producer's own version of the task would refuse, so that no deploy can be expected to help."""
 RESULT_ID_HEADER: Final = "supervisor-result-id"
 """Has the random part of the id of a Django task's result. A job that is replaced keeps it."""
-MARKS: Final = frozenset(
+MARKERS: Final = frozenset(
     {
         *COPIED_TIMEOUT_HEADERS.values(),
         RESULT_ID_HEADER,
@@ -39,18 +39,18 @@ MARKS: Final = frozenset(
 )
 
 
-class OwnMark(str):
-    """The value of a mark that is meant for the new job. A value that was read from a job never has this class."""
+class OwnMarker(str):
+    """The value of a marker that is meant for the new job. A value that was read from a job never has this class."""
 
 
-OWN_MARK: Final = OwnMark("true")
+OWN_MARKER: Final = OwnMarker("true")
 
 
-def without_copied_marks(headers: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Return *headers* without the marks of another job."""
-    if MARKS.isdisjoint(headers):
+def without_copied_markers(headers: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return *headers* without the markers of another job."""
+    if MARKERS.isdisjoint(headers):
         return headers
-    return {name: value for name, value in headers.items() if name not in MARKS or type(value) is OwnMark}
+    return {name: value for name, value in headers.items() if name not in MARKERS or type(value) is OwnMarker}
 
 
 def inherited_names(headers: Mapping[str, Any]) -> list[str]:

@@ -44,9 +44,9 @@ ON_FAILURE_JOB_HEADER: Final = "supervisor-alert"
 """On a job that has been dead: the id of its latest `on_failure` job."""
 ON_FAILURE_SOURCE_JOB_HEADER: Final = "supervisor-alert-of"
 """On an `on_failure` job: the id of the dead job."""
-FOLLOW_UP_SOURCE_JOB_HEADER: Final = "supervisor-follows"
+WHEN_DEAD_SOURCE_JOB_HEADER: Final = "supervisor-follows"
 """On a `when_dead` job: the id of the dead or cancelled job."""
-FOLLOW_UP_HEADER: Final = "supervisor-follow-up"
+WHEN_DEAD_JOB_HEADER: Final = "supervisor-follow-up"
 """On a dead or cancelled job: the id of its latest `when_dead` job."""
 COMPENSATED_STEPS_HEADER: Final = "supervisor-undone"
 """On the same job: maps each compensated step's name to the `when_dead` job that last compensated it. The value applies
@@ -83,7 +83,7 @@ CALL_WAIT_PREFIX: Final = "compensate_after:"
 """Begins the stored error of a compensation's step that waits, or has waited, for a call without a result."""
 FROM_TEXT: Final = "_supervisor_text"
 """Release 0.2.0 stored only the text of a step's error. The class generated for it keeps the text in this attribute."""
-MAX_FOLLOW_UP_PAYLOAD_BYTES: Final = 32 * 1024 * 1024
+MAX_ENDED_BYTES: Final = 32 * 1024 * 1024
 """A job's steps are passed to its failure handler only if they and the payload fit in this many bytes."""
 MAX_CHILD_JOBS: Final = 10_000
 MAX_CHILD_RESULTS_BYTES: Final = 16 * 1024 * 1024

@@ -99,23 +99,23 @@ def _describe(conn: Conn, schema: str, job_id: int) -> JobDescription | None:
     return job._replace(steps=steps)
 
 
-def _compensation_steps(conn: Conn, schema: str, follow_up: int) -> tuple[list[HandlerStep], list[NoticeLine]]:
+def _compensation_steps(conn: Conn, schema: str, when_dead: int) -> tuple[list[HandlerStep], list[NoticeLine]]:
     """Read the steps of a compensation job, which has two for each compensation, and their notices."""
-    job = describe(conn, schema, follow_up, max_bytes=0, max_steps=2 * retry.MAX_STEPS, max_chars=_MAX_VALUE_CHARS)
+    job = describe(conn, schema, when_dead, max_bytes=0, max_steps=2 * retry.MAX_STEPS, max_chars=_MAX_VALUE_CHARS)
     if job is None:
         return [], []
     steps = [replace(step, text=step.line) for step in steps_of({**job.row, "steps": job.steps})]
-    return steps, list(lost_calls.workflow_lines(follow_up, job.row["status"], job.steps))
+    return steps, list(lost_calls.workflow_lines(when_dead, job.row["status"], job.steps))
 
 
-def _compensation_problem(chart: StepChart, follow_up: Mapping[str, Any] | None) -> str | None:
+def _compensation_problem(chart: StepChart, when_dead: Mapping[str, Any] | None) -> str | None:
     """What has gone wrong with the compensation of the job, if anything."""
-    if follow_up is None or follow_up["status"] == "done" or not chart.rows:
+    if when_dead is None or when_dead["status"] == "done" or not chart.rows:
         return None
     for above, row in pairwise(chart.rows):
         if row.is_failing:
             return f"Step {above.step.title} has not been compensated."
-    return "Finished steps may not have been compensated." if follow_up["finished_at"] else None
+    return "Finished steps may not have been compensated." if when_dead["finished_at"] else None
 
 
 def _skipped_steps_note(row: Mapping[str, Any], steps: list[dict[str, Any]]) -> str | None:
@@ -243,7 +243,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "is_family_cut": any(member.counts is None for member in descendants),
             "cancel_recorded": CANCEL_HEADER in headers,
             "caught_timeouts": caught_timeouts,
-            "follow_up_label": job.follow_up_label,
+            "when_dead_label": job.when_dead_label,
             "compensation_problem": _compensation_problem(chart, linked_jobs.get(row["follow_up"])),
             "skipped_note": _skipped_steps_note(row, step_rows),
             "own_headers": {

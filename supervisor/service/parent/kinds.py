@@ -58,7 +58,7 @@ class Kinds:
         self._pending_callbacks: list[Callable[[], object]] = []
         self._wakeup = asyncio.Event()
         self._has_new_kind = False  # whether any kind was new to all supervisors
-        self._follow_ups_missed_since: float | None = time.monotonic()  # jobs may have died before when_dead was stored
+        self._failures_missed_since: float | None = time.monotonic()  # jobs may have died before when_dead was stored
         self.stored = asyncio.Event()
         """Set once the kinds are stored in the database."""
         self.are_foreign_kinds_known = False
@@ -136,14 +136,14 @@ class Kinds:
         self.stored.set()
         self._has_new_kind = self._has_new_kind or is_new
         self._set_foreign(foreign_kinds)
-        if (since := self._follow_ups_missed_since) is not None:
+        if (since := self._failures_missed_since) is not None:
             if followed_kinds := [kind for kind, options in own_kinds.items() if '"when_dead"' in options]:
                 await self._link.call(
                     lambda conn: kinds_sql.catch_up_follow_ups(
                         conn, self._schema, followed_kinds, time.monotonic() - since
                     )
                 )
-            self._follow_ups_missed_since = None
+            self._failures_missed_since = None
 
     def _set_foreign(self, foreign: tuple[str, ...]) -> None:
         changed, is_first = foreign != self.foreign, not self.are_foreign_kinds_known

@@ -3,7 +3,7 @@
     regular worker -> parent   HandOver, Retiring, CallEnded
     parent -> regular worker   Offer, HandedOver, Lent, CallEnded, Retire
     parent -> extra worker     TakeOver, Retire, QueryAnswer
-    extra worker -> parent     TookOver, Takes, Retiring, CallEnded, RelayQuery
+    extra worker -> parent     TookOver, Takes, Retiring, CallEnded, ForwardQuery
 
 Elsewhere: all other messages, and the rules for every message (messages.py).
 """
@@ -16,7 +16,7 @@ from supervisor.service.wire.worker_config import Role
 
 type CallKey = tuple[int, int]
 """The id and the token of a call's first job."""
-RELAYED_QUERIES: Final = frozenset({"open_session", "take_over", "work", "close_session"})
+FORWARDED_QUERIES: Final = frozenset({"open_session", "take_over", "work", "close_session"})
 """The functions of db/queries that the parent calls for an isolated run."""
 
 
@@ -186,12 +186,12 @@ class Retiring:
 
 
 @dataclass(frozen=True, slots=True)
-class RelayQuery:
-    """Call one of the `RELAYED_QUERIES` with a connection and these *arguments*. The reply is QueryAnswer."""
+class ForwardQuery:
+    """Call one of the `FORWARDED_QUERIES` with a connection and these *arguments*. The reply is QueryAnswer."""
 
     query: str
     arguments: dict[str, Any]
-    t: Literal["relay_query"] = "relay_query"
+    t: Literal["forward_query"] = "forward_query"
 
     @property
     def key(self) -> Hashable:
@@ -222,6 +222,6 @@ HandOverMessage = (
     | Lent
     | CallEnded
     | Retiring
-    | RelayQuery
+    | ForwardQuery
     | QueryAnswer
 )

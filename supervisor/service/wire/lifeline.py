@@ -31,7 +31,7 @@ from pathlib import Path
 from typing import Final
 
 from supervisor.core.runtime.platform.machine import boot_id, file_system
-from supervisor.service.wire import program_marks
+from supervisor.service.wire import subprocess_tags
 
 _LOCAL_FILE_SYSTEMS: Final = frozenset(
     {"bcachefs", "btrfs", "ext2", "ext3", "ext4", "f2fs", "overlay", "tmpfs", "xfs", "zfs"}
@@ -98,7 +98,7 @@ class Lifeline:
         except OSError, ValueError, KeyError, TypeError:
             is_genuine = False
         if is_genuine:
-            program_marks.kill(program_marks.service_marks(parent))  # before their jobs run again
+            subprocess_tags.kill(subprocess_tags.service_tags(parent))  # before their jobs run again
             self._dead_supervisors[parent] = fd
         else:
             path.unlink(missing_ok=True)

@@ -51,5 +51,5 @@ class WorkerConfig:
 
     @property
     def identity(self) -> int:
-        """The number of its metrics files and of its subprocesses' marks. No two living workers share it."""
+        """The number of its metrics files and of its process tags. No two living workers share it."""
         return self.number if self.alias is None else self.alias

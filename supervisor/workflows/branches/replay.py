@@ -60,7 +60,7 @@ class CatchUp:
         if (acted := await self._explain(wanted)) is not None:
             return acted
         call = next(iter(conductor.pending.loose), None)
-        is_model_request = call is not None and call.is_agent_call and call.only_asks
+        is_model_request = call is not None and call.is_agent_call and call.fails_cleanly
         validator_hint = VALIDATOR_HINT if is_model_request != wanted.is_model_call else ""
         if call is not None and call.is_agent_call:
             raise Unsure(

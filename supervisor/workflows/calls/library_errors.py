@@ -31,12 +31,11 @@ def translate_library_error(error: BaseException, verdicts: ErrorTranslations, c
 
 
 def failed_in_a_row(conductor: Conductor, last_calls: list[Call]) -> list[Call]:
-    """Return each unbroken run of failed `only_asks` calls that ends in one of *last_calls*. A retry repeats them."""
-    # `only_asks` marks a function that has no side effect when it fails.
+    """Each unbroken run of failed `fails_cleanly` calls that ends in one of *last_calls*. A retry repeats them."""
     failed = {
         (call.lineage, call.number_in_lineage): call
         for call in conductor.failed
-        if call.only_asks and call.stored.origin
+        if call.fails_cleanly and call.stored.origin
     }
     streak = []
     for last in last_calls:

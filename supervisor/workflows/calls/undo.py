@@ -19,12 +19,12 @@ from supervisor.core.model import long_numbers
 from supervisor.core.model.child_job import ChildRecord
 from supervisor.core.model.ended import EndedStep, RecordedWork
 from supervisor.core.model.steps import (
-    FOLLOW_UP_SOURCE_JOB_HEADER,
     MAX_SERIES_STEP_BYTES,
     MAX_STEP_NAME_BYTES,
     ON_FAILURE_SOURCE_JOB_HEADER,
     ROUND_HEADER,
     SEED_HEADER,
+    WHEN_DEAD_SOURCE_JOB_HEADER,
     seed_of,
 )
 from supervisor.core.runtime.encryption import unseal
@@ -50,7 +50,7 @@ def undo(steps: WorkerSteps, finished: EndedStep, as_step: Callable[[str], Any])
     label = finished.label.encode()[: MAX_STEP_NAME_BYTES - len("undone ")].decode(errors="ignore").rstrip()
     steps.note_reversal(f"undo {label}", steps.recorded_work.of_step(finished))
     answer = as_step(f"undo {label}")
-    ended_id = headers.get(FOLLOW_UP_SOURCE_JOB_HEADER)
+    ended_id = headers.get(WHEN_DEAD_SOURCE_JOB_HEADER)
     if ended_id is None:  # a test or an operator enqueued this job directly
         return answer
     schema = steps.host.schema or DEFAULT_SCHEMA  # `supervisor check` has no schema, and runs no query

@@ -141,7 +141,7 @@ class Call:
     """In a workflow, the digest of the arguments that `functools.partial` has bound to its function."""
     is_agent_call = False
     """Whether `run_agent` makes the call, so that the user cannot give it options."""
-    only_asks = False
+    fails_cleanly = False
     """Whether the function has no side effect when it fails."""
     max_bytes = MAX_STEP_BYTES
     limit_at = math.inf

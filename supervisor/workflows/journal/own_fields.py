@@ -7,7 +7,7 @@ rollback would find different arguments. So these lists are closed: a new field 
 from typing import Any, Final
 
 from supervisor.core.model.ended import Ended, EndedJob, EndedStep
-from supervisor.core.model.inherited import MARKS
+from supervisor.core.model.inherited import MARKERS
 from supervisor.core.model.new_job import NewJob
 from supervisor.core.model.payload import encode_headers
 
@@ -41,5 +41,5 @@ class OwnFields:
 
 def digested_headers(job: NewJob) -> str:
     """The headers of *job* as they were given. Release 0.8.0 neither added marks to them nor removed any."""
-    is_marked = any(name in job.headers_json or name in (job.headers or ()) for name in MARKS)
+    is_marked = any(name in job.headers_json or name in (job.headers or ()) for name in MARKERS)
     return encode_headers(job.headers) if is_marked else job.headers_json

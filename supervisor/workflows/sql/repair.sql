@@ -209,7 +209,7 @@ begin
     ready := array(select unnest(ready) except select unnest(asked || v_replaced));
     delete from {schema}.job_after l
      where l.parent = any (ready) and l.failed = 'run'
-       and exists (select from {schema}.job j where j.id = l.child and j.headers ? {follows_header} offset 0);
+       and exists (select from {schema}.job j where j.id = l.child and j.headers ? {when_dead_of_header} offset 0);
     update {schema}.job_after l set withdrawn = null
      where l.parent = any (ready) and l.withdrawn
        and exists (select from {schema}.step s where s.job_id = l.child and {durable.is_open_gather(s)} and l.parent = any (s.jobs) offset 0);

@@ -225,21 +225,21 @@ CASES = [
     case("select restart_for_messages($dead), mark_replaced($gathering, '{$member}')"),
     case("select ended_gather($gathering, '{$member}', null)"),
     case("family_notices", "select loose_ends($gathering), is_overtaken($member, now(), '{}')", id="$dead"),
-    case("select ahead_of_follow_up($follow_up, $gathering), describe_children($follow_up, $dead)",
-         "select skip_delayed_cleanups($follow_up, null), can_proceed($follow_up, now())",
-         "select note_delayed_cleanups('{$follow_up}'), mark_resolved($follow_up, '{$dead}')",
+    case("select ahead_of_follow_up($when_dead, $gathering), describe_children($when_dead, $dead)",
+         "select skip_delayed_cleanups($when_dead, null), can_proceed($when_dead, now())",
+         "select note_delayed_cleanups('{$when_dead}'), mark_resolved($when_dead, '{$dead}')",
          "select failure_of_child(d), child_record(kind, now(), null, null) from dead_letter d where id = $dead"),
-    case("saga_notices", "select describe_sagas($follow_up), sagas_of_follow_up($follow_up)", id="$dead"),
-    case("select keep_sagas($session, '{$running}', '{1}'), reversed_jobs($gathering, $follow_up, 'g', '{$member}')"),
-    case("select compensated_members($follow_up), saga_effects(jsonb_build_object('id', $member), $follow_up)"),
+    case("saga_notices", "select describe_sagas($when_dead), sagas_of_follow_up($when_dead)", id="$dead"),
+    case("select keep_sagas($session, '{$running}', '{1}'), reversed_jobs($gathering, $when_dead, 'g', '{$member}')"),
+    case("select compensated_members($when_dead), saga_effects(jsonb_build_object('id', $member), $when_dead)"),
     case("select skipped_effects('{$gathering}')", "cancel_without_cleanup", ids="{$gathering}"),
     case("select family_effects('retry', '{$dead}'), family_effects('compensate', '{$dead}')"),
     case("select ahead_on_key($member, 'gathering')"),
-    case("select take_lent_key($queued, 'gathering'), lends_key($follow_up, $gathering)"),
-    case("select only_listens($gathering), keeps_turn($follow_up, $gathering), lenders_to($queued)"),
-    case("select wait_for_key($queued, '{$follow_up}')"),
+    case("select take_lent_key($queued, 'gathering'), lends_key($when_dead, $gathering)"),
+    case("select only_listens($gathering), keeps_turn($when_dead, $gathering), lenders_to($queued)"),
+    case("select wait_for_key($queued, '{$when_dead}')"),
     case("delete_without_cleanup", ids="{$plain}"),
-    case("needed_by_cleanups", ids="{$member,$dead,$follow_up}"),
+    case("needed_by_cleanups", ids="{$member,$dead,$when_dead}"),
     case("select names_of_steps($gathering), reverses_children($dead)"),
     case("hand_on_messages", ended="$dead", to="$queued"),
     case("begin_gather", "resume_gather", name="charge", claims=1, members="{$queued}", found="{$queued}"),
@@ -253,7 +253,7 @@ CASES = [
     case(_STREAM % "chunks", "start_afresh", claims=1),
     case(*(_STREAM % what for what in ("chunks", "set_aside", "restored", "withdrawn")), _ACK),
     case("write_streams", claims=1, whats="{chunks}", nths="{1}", streams="{s}", befores="{0}", counts="{1}"),
-    case("select step_undone($dead, $follow_up, 'charge', 1)"),
+    case("select step_undone($dead, $when_dead, 'charge', 1)"),
     case("catch_up_follow_ups", kinds="{saga}"),
 
     # Commands.
@@ -277,12 +277,12 @@ CASES = [
          new_keys=False, from_start=False, dependent=None, grows=UNTIL_ANALYZED),
     *(case("consequences", command=command, ids="{$dead,$gathering,$waiting}", grows=UNTIL_ANALYZED)
       for command in ("retry", "cancel", "delete", "compensate", "reschedule")),
-    case("select step_undone($dead, $follow_up, 'charge', 1)", "select ask_operator($dead)",
+    case("select step_undone($dead, $when_dead, 'charge', 1)", "select ask_operator($dead)",
          "orphans", "retry_workflows", "select ready_follow_up($dead)",
          "select are_peers(null, '', null, '', null), step_label('charge', 2)",
          ids="{$dead}", step=None, from_start=False, new_keys=False, dependent="repeat"),
     case("stranded_workflows", grows=UNTIL_ANALYZED),
-    case("select hold_compensation($dead, $follow_up)", "held_compensations", "compensate_job",
+    case("select hold_compensation($dead, $when_dead)", "held_compensations", "compensate_job",
          "select has_diverged($dead)", ids="{$dead}", grows=UNTIL_ANALYZED),
     case("retry_job_from", ids="{$dead}", step="charge", new_keys=False),
     case("update step set state = 'begun' where job_id = $dead", "answer_step", id="$dead", step="charge"),
@@ -305,7 +305,7 @@ CASES = [
     case("select ended_jobs($gathering), was_served()"),
     case("doctor_held", grows=ALL),  # for people: it reads the jobs that are due within a minute
     case("doctor_needs", older_s=0),
-    case("doctor_follow_ups", older_s=0, grows=UNTIL_ANALYZED),
+    case("doctor_when_dead_jobs", older_s=0, grows=UNTIL_ANALYZED),
     case("select add_alerts('{$dead}')"),
     case("select kind_of_ended($dead)"),
     case("select is_saga($dead)"),
@@ -364,8 +364,8 @@ CASES = [
     case("plan_schedules", "fire_schedules", plans='[{"name": "daily", "revision": 1, "next_at": "2020-01-01"}]',
          due='[{"name": "daily", "revision": 1, "at": "2020-01-01", "ticks": ["2020-01-01"], "skipped": 0}]'),
     case("store_schedule_keys", made='[{"name": "daily", "revision": 1, "filled": {}}]', grows=ROWS),  # planned for 100
-    *(case("prune", chores=f"{{{chore}}}", keep=_KEEP) for chore in PRUNED if chore != "dead"),
-    *each("prune set_dead_aside", chores="{dead}", keep=_KEEP, grows="buffers"),  # a descent for each queue and kind
+    *(case("prune", tasks=f"{{{task}}}", keep=_KEEP) for task in PRUNED if task != "dead"),
+    *each("prune set_dead_aside", tasks="{dead}", keep=_KEEP, grows="buffers"),  # a descent for each queue and kind
     case("signal", "set_note_aside", name="go", since=0),
     *each("figure_or_turn share_figure", every_s=1, good_s=1),
     case("make_partitions", days_ahead=1),
@@ -400,7 +400,7 @@ CASES = [
     *(case("last_gated_id", "change_key_limit", key=key, period_s=period_s, upto=2**62, dry_run=False)
       for key, period_s in (("c", None), ("r", 1))),
     case("sequences_behind", grows=ALL),  # for people, on a connection of its own
-    case("prune", chores="{expired_days}", keep=_KEEP, grows=DAYS),
+    case("prune", tasks="{expired_days}", keep=_KEEP, grows=DAYS),
 ]
 
 UNMEASURED = {

@@ -43,7 +43,7 @@ def cast(db):
     worker.ack(start("done"))
     ids["old"] = ids["done"]  # until there are older ones
     worker.settle(start("dead", "saga", max_attempts=1, ordering_key="held", on_dead="hold"), "failed", error="Error")
-    ids["follow_up"] = ids["dead"] + 1
+    ids["when_dead"] = ids["dead"] + 1
     worker.wait(start("waiting", "saga"), Wait("go", 1, 3, "signal", None, "go"))
     worker.wait(start("receiving"), Wait("topic", 1, 1, "message", None))
     gathering = start("gathering", "saga", unique_key="gathering")

@@ -18,7 +18,7 @@ def declared(function, **options):
     return handler(f"heir.{next(_kinds)}", **options)(function)
 
 
-def waiting_follow_up():
+def waiting_when_dead():
     def tell(job: Job, ended: Ended):
         job.wait_for("never")
 
@@ -31,13 +31,13 @@ def fail():
 
 @pytest.mark.parametrize("option", ["ordering_key", "unique_key"])
 def test_a_failure_handler_holds_the_key(stage, option):
-    stage.start(fail, when_dead=waiting_follow_up(), **{option: "k"})
+    stage.start(fail, when_dead=waiting_when_dead(), **{option: "k"})
     declared(lambda: stage.do("next"), **{option: "k"}).enqueue(stage.conn)
     assert stage.go().effects == []
 
 
 def test_a_failure_handler_takes_the_concurrency_key(stage):
-    stage.start(fail, when_dead=waiting_follow_up(), concurrency_key="k", concurrency_limit=1)
+    stage.start(fail, when_dead=waiting_when_dead(), concurrency_key="k", concurrency_limit=1)
     assert len(list(list_jobs(stage.conn, key="k", status="queued"))) == 1
 
 
@@ -54,7 +54,7 @@ def test_child_jobs_are_cancelled_for_a_failure_handler_and_all_have_the_tags(st
         raise ValueError("failed")
 
     parts, conn = declared(part), stage.conn
-    options = {"when_dead": waiting_follow_up(), "tags": ["customer:7"], "max_attempts": 1}
+    options = {"when_dead": waiting_when_dead(), "tags": ["customer:7"], "max_attempts": 1}
     stage.start(parent, declare=workflow, **options).signal("fail")
     assert [one.status for one in list_jobs(conn, kind=parts.kind)] == ["cancelled"]
     assert len(list(list_jobs(conn, tags="customer:7"))) == 3
@@ -62,6 +62,6 @@ def test_child_jobs_are_cancelled_for_a_failure_handler_and_all_have_the_tags(st
 
 
 def test_a_cancel_by_filter_skips_a_failure_handler(stage):
-    stage.start(fail, when_dead=waiting_follow_up())
+    stage.start(fail, when_dead=waiting_when_dead())
     cancel_jobs(stage.conn, queue="alerts")
     assert [one.status for one in list_jobs(stage.conn, queue="alerts")] == ["queued"]

@@ -1,4 +1,4 @@
-"""when_dead: what a follow-up learns, what it may be, and what its undoing means for a retry."""
+"""What a `when_dead` job learns, what it may be, and what its undoing means for a retry."""
 
 import asyncio
 import json
@@ -32,7 +32,7 @@ pytestmark = shares_db
 
 @pytest.fixture
 def told(stage):
-    """A follow-up that keeps what it is told, with its job."""
+    """A `when_dead` job that keeps what it is told, with its job."""
 
     def tell(job: Job, ended: Ended):
         follows.got.append(ended)
@@ -50,7 +50,7 @@ def keys():
 
 
 def shop(stage, *, plain=False, refund=None):
-    """An order that reserves, charges, tells and ships, and a follow-up that undoes the first two."""
+    """An order that reserves, charges, tells and ships, and a `when_dead` job that undoes the first two."""
     refund = refund or (lambda payment: stage.do("refund", payment))
     undoing = {"reserve": lambda _: stage.do("release"), "charge": refund}
     shop.keys = []
@@ -190,7 +190,7 @@ def test_a_step_that_has_timed_out_can_be_compensated_and_then_gets_a_new_key(st
 
 
 def three_charges(stage, undone, *, together=False):
-    """An order whose third charge is lost, and a follow-up that undoes the items *undone*. Returns their keys."""
+    """An order whose third charge is lost, and a `when_dead` job that undoes the items *undone*. Returns their keys."""
     keys = {item: [] for item in "abc"}
 
     async def undo(job: Job, ended: Ended):
@@ -226,7 +226,7 @@ def test_only_the_uses_of_a_name_that_were_compensated_get_new_keys(stage, undon
 @pytest.mark.parametrize("key_as_argument", [False, True])
 @pytest.mark.parametrize("items", ["abcde", "abcdc"])
 def test_a_forgotten_item_of_a_pool_keeps_its_key_whichever_worker_takes_it(stage, items, key_as_argument):
-    """The first worker has had a and c. The first follow-up undoes a, so c is forgotten. The second one undoes c."""
+    """The first worker has had a and c. The first `when_dead` job undoes a, so c is forgotten. The second undoes c."""
     keys = {1: [], 2: [], 3: []}
 
     async def undo(job: Job, ended: Ended):
@@ -286,7 +286,7 @@ def test_a_name_that_is_stored_as_compensated_keeps_its_keys_when_one_use_is_com
 
 
 def test_a_forgotten_step_whose_key_is_unknown_gets_a_new_one_with_all_of_its_name(stage):
-    """The payload of a follow-up may not say whose turn a step was."""
+    """The payload of a `when_dead` job may not say whose turn a step was."""
     keys = []
 
     async def undo(job: Job, ended: Ended):
@@ -406,7 +406,7 @@ def test_a_retry_that_comes_before_the_failure_handler_waits_for_it(stage):
     shop(stage)
     stage.conn.execute("select supervisor.pause_queue('default')")
     cancel_jobs(stage.conn, stage.id)
-    for _ in range(2):  # it has not run meanwhile, so it keeps its one follow-up
+    for _ in range(2):  # it has not run meanwhile, so it keeps its one `when_dead` job
         retry_jobs(stage.conn, stage.id)
         cancel_jobs(stage.conn, stage.id)
     retry_jobs(stage.conn, stage.id)
@@ -417,10 +417,10 @@ def test_a_retry_that_comes_before_the_failure_handler_waits_for_it(stage):
 def test_a_retry_waits_while_the_compensation_is_dead(stage):
     shop(stage, refund=stage.failing(1))
     cancel_jobs(stage.conn, stage.id)
-    follow_up = stage.go().ran[-1]
-    assert (follow_up.status, stage.signal("packed").retry().status) == ("dead", "queued")
+    when_dead = stage.go().ran[-1]
+    assert (when_dead.status, stage.signal("packed").retry().status) == ("dead", "queued")
     assert get_job(stage.conn, stage.id).waits_for == "parents"
-    retry_jobs(stage.conn, follow_up.id)
+    retry_jobs(stage.conn, when_dead.id)
     assert stage.go().done() == [*ORDERED, "charge 1 failed", "charge 1", "release", "reserve", "charge 2", "ship"]
 
 

@@ -701,7 +701,7 @@ def test_no_statement_of_gates_scans_or_sorts(db: Database, statistics: str) -> 
     assert wrong == []
 
 
-def test_a_gate_check_under_an_old_snapshot_starts_at_its_mark(db: Database, worker: Holder) -> None:
+def test_a_gate_check_under_an_old_snapshot_starts_at_its_baseline(db: Database, worker: Holder) -> None:
     """Deleted notes stay in the index. A gatekeeper that has read them does not read them again."""
     pin = db.connect(autocommit=False)
     pin.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ

@@ -18,7 +18,7 @@ PAGES = """
 select sum(pg_stat_get_xact_blocks_fetched(c.oid))::int from pg_class c left join pg_index i on i.indexrelid = c.oid
  where coalesce(i.indrelid, c.oid)::regclass::text ~ '^supervisor.(gated|rate|rate_owed|key_mark|key_bound)$'
 """
-MARKS = "select count(*)::int from supervisor.key_mark where gate > 0"
+BASELINES = "select count(*)::int from supervisor.key_mark where gate > 0"
 PRUNE = "select supervisor.prune_marks(100000)"
 ADD_DEAD_ROWS = """
 insert into supervisor.gated (job_id, gate, due_at, ordering_key, concurrency_key, concurrency_limit,
@@ -74,13 +74,13 @@ def finish(db, conn):
     return ids, after - before
 
 
-def mark(db, conn, key):
-    """Let some jobs of a key with many dead rows pass, which gives it a mark."""
+def make_baseline(db, conn, key):
+    """Let some jobs of a key with many dead rows pass, which gives it a baseline."""
     db.execute(ADD_DEAD_ROWS)
     for _ in range(3):
         add(conn, **key)
         finish(db, conn)
-    assert db.value(MARKS)
+    assert db.value(BASELINES)
 
 
 @pytest.mark.pg("15", "18")
@@ -118,7 +118,7 @@ def test_a_gate_check_costs_the_same_after_many_jobs_of_its_key(db, backup, opti
 
 
 def test_busy_keys_get_no_marks_without_an_old_snapshot(db):
-    """Reading marks costs more than the few dead rows of such keys. It halved their throughput."""
+    """Reading baselines costs more than the few dead rows of such keys. It halved their throughput."""
     conn = db.connect()
     jobs = [NewJob("k", concurrency_key=f"k{n % 20}", concurrency_limit=5, fair_key=f"f{n % 7}") for n in range(2000)]
     waiting = {job.id for job in enqueue_many(conn, jobs)}
@@ -131,13 +131,13 @@ def test_busy_keys_get_no_marks_without_an_old_snapshot(db):
 @pytest.mark.parametrize("level", ["read committed", "repeatable read"])
 def test_a_job_that_commits_below_the_mark_is_next(db, backup, key, level):
     conn = db.connect()
-    mark(db, conn, key)
+    make_baseline(db, conn, key)
     with db.connect(autocommit=False) as producer:
         producer.execute(f"set transaction isolation level {level}")
         late = add(producer, **key)
-        marks = db.value(MARKS)
-        mark(db, conn, key)
-        assert db.value(MARKS) > marks
+        baselines = db.value(BASELINES)
+        make_baseline(db, conn, key)
+        assert db.value(BASELINES) > baselines
         later = add(conn, **key)
     assert [finish(db, conn)[0] for _ in range(2)] == [late, later]
 
@@ -166,13 +166,13 @@ def test_a_job_that_ran_before_the_mark_keeps_its_permit(db, backup):
         look(worker.conn)
         assert let_in(db) == [running.id, job_id]
         db.execute("select supervisor.cancel_job(array[%s::bigint])", [job_id])
-    assert db.value(MARKS)
+    assert db.value(BASELINES)
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_retried_and_rescheduled_jobs_pass_in_order_under_marks(db, backup, seed):
+def test_retried_and_rescheduled_jobs_pass_in_order_under_baselines(db, backup, seed):
     conn, rng, ended, seconds = db.connect(), random.Random(seed), [], itertools.count(1)
-    mark(db, conn, ALONE)
+    make_baseline(db, conn, ALONE)
     for _ in range(40):
         ids = add(conn, 2, priority=rng.choice([-1, 0, 1]), **ALONE)
         if rng.random() < 0.3:
@@ -193,7 +193,7 @@ def test_a_turn_in_the_range_of_another_priority_is_found(db, backup, priority, 
     db.execute("update supervisor.gated set turn = %s * supervisor.turns_per_priority() + job_id", [level])
     db.execute(ADD_DEAD_ROWS)
     assert [finish(db, conn)[0] for _ in ids] == [[job_id] for job_id in ids]
-    assert db.value(MARKS)
+    assert db.value(BASELINES)
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -208,7 +208,7 @@ def test_no_bound_is_above_a_waiting_job_whatever_has_written_it(db, seed):
         if rng.random() < 0.5:
             conn.execute("select supervisor.mark_keys(3, '{k}', -1000, 0)")
             assert conn.execute(BELOW_BOUNDS).fetchall() == []
-    assert db.value(MARKS)
+    assert db.value(BASELINES)
 
 
 def test_keys_without_dead_rows_store_nothing(db):
@@ -221,7 +221,7 @@ def test_keys_without_dead_rows_store_nothing(db):
 
 def test_marks_and_bounds_are_deleted_once_no_snapshot_is_old(db, backup):
     conn = db.connect()
-    mark(db, conn, ORDERED)
+    make_baseline(db, conn, ORDERED)
     waiting = add(conn, **ORDERED)
     conn.execute("do $$ begin for i in 1..1001 loop perform pg_current_xact_id(); commit; end loop; end $$")
     assert db.value(PRUNE) == 0
@@ -233,7 +233,7 @@ def test_marks_and_bounds_are_deleted_once_no_snapshot_is_old(db, backup):
 
 def test_marks_and_bounds_are_deleted_after_an_hour_although_a_snapshot_is_old(db, backup):
     conn = db.connect()
-    mark(db, conn, ORDERED)
+    make_baseline(db, conn, ORDERED)
     for _ in range(30):
         add(conn, ordering_key="other")
     db.execute("select supervisor.cancel_job(array(select id from supervisor.job))")
@@ -247,7 +247,7 @@ def test_marks_and_bounds_are_deleted_after_an_hour_although_a_snapshot_is_old(d
         assert add(conn, **ORDERED) == finish(db, conn)[0]
     assert db.rows("select key from supervisor.key_bound where id = any (%s)", [stored]) == []
     assert db.rows("select key from supervisor.key_mark where made_at < now() - interval '1 hour'") == []
-    assert db.value(MARKS)
+    assert db.value(BASELINES)
 
 
 def test_pruning_does_not_read_the_rows_that_it_has_deleted(db, backup):
@@ -273,12 +273,12 @@ def test_pruning_does_not_read_the_rows_that_it_has_deleted(db, backup):
 
 def test_no_key_gets_a_mark_while_bounds_are_being_deleted(db, backup):
     conn = db.connect()
-    mark(db, conn, ORDERED)
+    make_baseline(db, conn, ORDERED)
     waiting = [job_id for _ in range(10) for job_id in add(conn, **ORDERED)]
     db.execute("update supervisor.key_mark set made_at = now() - interval '2 hours'")
-    while db.value(MARKS):
+    while db.value(BASELINES):
         db.execute("select supervisor.prune_marks(2)")
     conn.execute("select supervisor.mark_keys(2, '{k}', -1000, 0)")
-    assert db.value(MARKS) == 0
+    assert db.value(BASELINES) == 0
     assert db.value(PRUNE)
     assert [finish(db, conn)[0] for _ in waiting] == [[job_id] for job_id in waiting]

@@ -216,7 +216,7 @@ class _Trial:
         self._carry_out(runs.start())
         self._is_saga = new_job.kind.endswith("compensated")
         if new_job.kind.endswith("undone") or self._is_saga:
-            self._carry_out(_declare_follow_up(new_job.kind))
+            self._carry_out(_declare_when_dead(new_job.kind))
         self._plan_a_death()
         self._handler = registry()[new_job.kind]
         self._right_code = self._handler.fn
@@ -321,7 +321,7 @@ class _Trial:
         return False
 
 
-def _declare_follow_up(kind):
+def _declare_when_dead(kind):
     yield failure_handlers.declare(_SCHEMA, {kind: declaration(registry()[kind])})
 
 

@@ -1,7 +1,7 @@
 """The same program, written or run in other ways. Each is a word in `Program.ways`.
 
 items       each call names its item, and pools get their items in another order in each run
-undone      it gives up at its end, a follow-up undoes one step, and it is retried
+undone      it gives up at its end, a `when_dead` job undoes one step, and it is retried
 edited      comments change between its runs
 wrapped     a neighbour wraps its threads and tasks
 versioned   the version of its handler rises between its runs, and `job.version` chooses steps

@@ -142,8 +142,8 @@ class HeldKey(NamedTuple):
     behind: int
 
 
-class BlockingFollowUp(NamedTuple):
-    """A row of doctor_follow_ups in doctor.sql."""
+class BlockingWhenDeadJob(NamedTuple):
+    """A row of doctor_when_dead_jobs in doctor.sql."""
 
     id: int
     kind: str
@@ -372,10 +372,10 @@ class DoctorQueries:
         rows = await self._rows("doctor_needs", pin_plans=True, older_s=older_s, limit=limit)
         return [LackingJobs(*row) for row in rows]
 
-    async def blocking_follow_ups(self, *, older_s: float, limit: int) -> list[BlockingFollowUp]:
+    async def blocking_when_dead_jobs(self, *, older_s: float, limit: int) -> list[BlockingWhenDeadJob]:
         """Failure handlers' jobs that block other jobs. At most *limit* held keys and links between jobs are read."""
-        rows = await self._rows("doctor_follow_ups", pin_plans=True, older_s=older_s, limit=limit)
-        return [BlockingFollowUp(*row) for row in rows]
+        rows = await self._rows("doctor_when_dead_jobs", pin_plans=True, older_s=older_s, limit=limit)
+        return [BlockingWhenDeadJob(*row) for row in rows]
 
     async def stranded_workflows(self) -> list[StrandedWorkflows]:
         """The workflows that need a newer version than the deployed one, by kind."""

@@ -216,7 +216,7 @@ select c.relname::text, coalesce(c.reloptions, '{}')
 -- Index    job_after_pkey from its start; dead_letter_pkey and gated_pkey once per link.
 select l.parent, d.status, l.child
   from (select x.parent, x.child, x.failed from {schema}.job_after x order by x.parent, x.child limit %(limit)s) l
- cross join lateral (select p.status, p.headers -> {follow_up_header} -> 'id' as held
+ cross join lateral (select p.status, p.headers -> {when_dead_header} -> 'id' as held
                        from {schema}.dead_letter p where p.id = l.parent offset 0) d
  cross join lateral (select from {schema}.gated g where g.job_id = l.child and g.gate = {parents_gate} offset 0) w
  where l.failed = 'hold' and d.held is distinct from to_jsonb(l.child)  -- held compensations have their own check
@@ -239,9 +239,9 @@ select w.need, count(*), min(w.job_id), extract(epoch from clock_timestamp() - m
  order by min(w.first_at)
 
 
--- doctor_follow_ups: find queued or running follow-ups (when_dead) that other jobs wait for.
+-- doctor_when_dead_jobs: find queued or running when_dead jobs that other jobs wait for.
 --
--- Params   older_s: only follow-ups that were added longer ago. limit: the most held keys, and links, that are read.
+-- Params   older_s: only jobs that were added longer ago. limit: the most held keys, and links, that are read.
 -- Returns  id, kind, age in seconds, whether it has failed, the id of a job that waits for it. Failing ones come first.
 -- Locks    none.
 -- Index    key_hold_pkey and job_after_pkey from their start; gated_order_waiting or gated_pkey, and job_pkey, for each row.
@@ -261,7 +261,7 @@ select f.id, f.kind, extract(epoch from clock_timestamp() - f.created_at)::float
        select j.id, j.kind, j.created_at,
               j.last_error is not null or exists (select from {schema}.step s where s.job_id = j.id and s.state || '' = 'begun'
                                                      and s.failures > 0) as is_failing
-         from {schema}.job j where j.id = w.holder and j.headers ? {follows_header}
+         from {schema}.job j where j.id = w.holder and j.headers ? {when_dead_of_header}
           and not exists (select from {schema}.job_after l where l.child = j.id and l.failed = 'hold') offset 0) f
  where f.created_at <= clock_timestamp() - make_interval(secs => %(older_s)s::float8)
  order by f.is_failing desc, f.id

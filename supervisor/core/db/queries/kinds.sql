@@ -13,7 +13,7 @@ select d.others, d.is_new, v.digest
  cross join lateral {schema}.declare_kinds(v.kinds, %(ttl_s)s) d
 
 
--- catch_up_follow_ups: add the follow-ups of the jobs that have ended in the last seconds. See
+-- catch_up_follow_ups: add the when_dead jobs of the jobs that have ended in the last seconds. See
 -- features/failure_handlers/sql/when_dead.sql.
 select {schema}.catch_up_follow_ups(%(kinds)s::text[], now() - make_interval(secs => %(seconds)s::float8))
 

@@ -17,9 +17,9 @@ select id, status, queue, kind, priority, attempts, max_attempts, crashes, max_c
        case when %(most)s::integer is null or pg_column_size(payload) <= %(most)s::integer then payload end as payload,
        case when %(most)s::integer is null or pg_column_size(headers) <= %(most)s::integer then headers end as headers,
        case when headers ->> {parent_header} ~ '^[0-9]{1,18}$' then (headers ->> {parent_header})::bigint end as parent,
-       case when headers ->> {follows_header} ~ '^[0-9]{1,18}$' then (headers ->> {follows_header})::bigint end as follows,
-       case when headers -> {follow_up_header} ->> 'id' ~ '^[0-9]{1,18}$'
-            then (headers -> {follow_up_header} ->> 'id')::bigint end as follow_up,
+       case when headers ->> {when_dead_of_header} ~ '^[0-9]{1,18}$' then (headers ->> {when_dead_of_header})::bigint end as follows,
+       case when headers -> {when_dead_header} ->> 'id' ~ '^[0-9]{1,18}$'
+            then (headers -> {when_dead_header} ->> 'id')::bigint end as follow_up,
        pg_column_size(payload) as payload_bytes, pg_column_size(headers) as headers_bytes,
        waits_for, ordering_key, concurrency_key, rate_key {added_columns}, progress, progress_note, progress_at,
        case when %(most)s::integer is null or pg_column_size(r.value) <= %(most)s::integer then r.value end as result,

@@ -195,8 +195,8 @@ class SweepRange:
     front: str | None
 
 
-class LanePiece(NamedTuple):
-    """Where the claimed jobs in a piece of a range end, and where the next piece begins. None: there are none."""
+class LaneBatch(NamedTuple):
+    """Where the claimed jobs in a batch of a range end, and where the next batch begins. None: there are none."""
 
     lane: Lane
     claimed_below: Mark | None
@@ -205,10 +205,10 @@ class LanePiece(NamedTuple):
 
 async def lane_pieces(
     conn: AsyncConnection, schema: str, ranges: Sequence[SweepRange], *, limit: int
-) -> list[LanePiece]:
+) -> list[LaneBatch]:
     """Read the first *limit* jobs of each of *ranges*. A shorter range without claimed jobs is left out."""
     return [
-        LanePiece(ranges[row[0] - 1].lane, row[1] and Mark(row[1], row[2]), row[3] and Mark(row[3], row[4]))
+        LaneBatch(ranges[row[0] - 1].lane, row[1] and Mark(row[1], row[2]), row[3] and Mark(row[3], row[4]))
         for row in await rows(conn, schema, "lane_pieces", **_range_parameters(ranges), most=limit)
     ]
 

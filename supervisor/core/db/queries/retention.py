@@ -41,9 +41,9 @@ async def index_day(conn: AsyncConnection, schema: str) -> bool:
     return await value(conn, schema, "index_day") is not None
 
 
-async def prune(conn: AsyncConnection, schema: str, chores: Sequence[str], *, keep: Keep, limit: int) -> list[int]:
-    """Run one piece of each chore. Return the rows that each processed, or -1 if another supervisor is running it."""
-    result = await rows(conn, schema, "prune", chores=quoted(chores), keep=json.dumps(keep), limit=limit)
+async def prune(conn: AsyncConnection, schema: str, tasks: Sequence[str], *, keep: Keep, limit: int) -> list[int]:
+    """Run one batch of each task. Return the rows that each processed, or -1 if another supervisor is running it."""
+    result = await rows(conn, schema, "prune", tasks=quoted(tasks), keep=json.dumps(keep), limit=limit)
     return [row[0] for row in result]
 
 

@@ -2,10 +2,10 @@
 select {schema}.indexed_until() < now() - interval '25 hours'
 
 
--- prune: do one piece of each of these chores of retention. See functions/091_retention.sql.
+-- prune: run one batch of each of these retention tasks. See functions/091_retention.sql.
 --
--- Returns  for each chore in their order, how many rows were dealt with.
-select {schema}.prune_piece(c, %(keep)s::jsonb, %(limit)s) from unnest(%(chores)s::text[]) as c
+-- Returns  for each task in their order, how many rows were dealt with.
+select {schema}.prune_piece(c, %(keep)s::jsonb, %(limit)s) from unnest(%(tasks)s::text[]) as c
 
 
 -- set_dead_aside: set aside the dead job that is to be removed first. See functions/091_retention.sql.

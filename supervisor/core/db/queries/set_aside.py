@@ -2,7 +2,7 @@
 
 The log, `jobs show`, the doctor and the metrics all use these names.
 
-Elsewhere: when an item is set aside (db/chores.py), and for how long (schema/functions/044_set_aside.sql).
+Elsewhere: when an item is set aside (db/maintenance_task.py), and for how long (schema/functions/044_set_aside.sql).
 """
 
 from collections.abc import Iterable, Mapping
@@ -50,10 +50,10 @@ def timer_name(gate: int, key: str) -> str:
 def from_rows(item_rows: Iterable[FetchedRow]) -> list[SetAsideItem]:
     """Turn the rows of the statement items_set_aside into items."""
     items = []
-    for chore, item, pause_s, left_s in item_rows:
+    for task, item, pause_s, left_s in item_rows:
         gate, _, key = item.partition(" ")
-        name = timer_name(int(gate), key) if chore == "gates" else f"job {item}"
-        items.append(SetAsideItem(name, chore == "gates", pause_s, left_s))
+        name = timer_name(int(gate), key) if task == "gates" else f"job {item}"
+        items.append(SetAsideItem(name, task == "gates", pause_s, left_s))
     return items
 
 

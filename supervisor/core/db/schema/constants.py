@@ -34,11 +34,9 @@ from supervisor.core.model.steps import (
     DEPENDENT_WORK_HEADER,
     EXACT_RESULT_SEPARATOR,
     FAILURES_HEADER,
-    FOLLOW_UP_HEADER,
-    FOLLOW_UP_SOURCE_JOB_HEADER,
     HELD_PREFIX,
     INHERITED_HEADER,
-    MAX_FOLLOW_UP_PAYLOAD_BYTES,
+    MAX_ENDED_BYTES,
     MAX_MESSAGES,
     MAX_STEP_BYTES,
     ON_FAILURE_JOB_HEADER,
@@ -50,6 +48,8 @@ from supervisor.core.model.steps import (
     ROUND_HEADER,
     SEED_HEADER,
     STARTED_HEADER,
+    WHEN_DEAD_JOB_HEADER,
+    WHEN_DEAD_SOURCE_JOB_HEADER,
 )
 from supervisor.core.model.streams import STREAM_RETENTION_HOURS
 from supervisor.core.model.transitions import RUN_ENDS, JobEvent
@@ -86,7 +86,7 @@ PRUNED: Final = (
     "dead", "done", "history_default", "results", "logs", "failures", "unique_keys", "rates", "signals", "messages",
     "streams", "tally", "run_stats", "need_sites", "awaited", "sessions", "celery", "causes",
 )  # fmt: skip
-"""The chores of retention (functions/091_retention.sql)."""
+"""The retention tasks (functions/091_retention.sql)."""
 
 NEED_HEADER: Final = "supervisor-need:"
 """Prefixes a dependency's name to form a header: when the job was admitted although the dependency was unavailable."""
@@ -173,8 +173,8 @@ PLACEHOLDERS: Final = {
     "row_is_waiting": "exists (select from {schema}.job x"
     " where x.id = jobs.id and x.lease is null and {is_waiting} offset 0)",
     # Whether d, a row of dead_letter, is a workflow whose compensation waits for a decision.
-    "is_held": """(d.headers -> {follow_up_header} @> '{"held": true}' and exists (select from {schema}.job h"""
-    " where h.id = substring(d.headers -> {follow_up_header} ->> 'id' from '^[0-9]{1,18}$')::bigint offset 0))",
+    "is_held": """(d.headers -> {when_dead_header} @> '{"held": true}' and exists (select from {schema}.job h"""
+    " where h.id = substring(d.headers -> {when_dead_header} ->> 'id' from '^[0-9]{1,18}$')::bigint offset 0))",
     # The version under which the workflow j, a row of job, has started (workflows/journal/versions.py).
     "begun_version": "(select min({step_version}) from {schema}.step s"
     " where s.job_id = j.id and s.origin is distinct from {forgotten_origin})",
@@ -247,10 +247,10 @@ PLACEHOLDERS: Final = {
     "failures_header": f"'{FAILURES_HEADER}'",
     "round_header": f"'{ROUND_HEADER}'",
     "inherited_header": f"'{INHERITED_HEADER}'",
-    "alert_header": f"'{ON_FAILURE_JOB_HEADER}'",
-    "alert_of_header": f"'{ON_FAILURE_SOURCE_JOB_HEADER}'",
-    "follows_header": f"'{FOLLOW_UP_SOURCE_JOB_HEADER}'",
-    "follow_up_header": f"'{FOLLOW_UP_HEADER}'",
+    "on_failure_header": f"'{ON_FAILURE_JOB_HEADER}'",
+    "on_failure_of_header": f"'{ON_FAILURE_SOURCE_JOB_HEADER}'",
+    "when_dead_of_header": f"'{WHEN_DEAD_SOURCE_JOB_HEADER}'",
+    "when_dead_header": f"'{WHEN_DEAD_JOB_HEADER}'",
     "undone_header": f"'{COMPENSATED_STEPS_HEADER}'",
     "replaced_header": f"'{REPLACED_HEADER}'",
     "started_header": f"'{STARTED_HEADER}'",
@@ -271,7 +271,7 @@ PLACEHOLDERS: Final = {
     "origin, seen, identity, item",
     "short_error": _shorten_error_sql("x.error"),
     "short_last_error": _shorten_error_sql("last_error"),
-    "max_ended_bytes": str(MAX_FOLLOW_UP_PAYLOAD_BYTES),
+    "max_ended_bytes": str(MAX_ENDED_BYTES),
     "progress_header": f"'{PROGRESS_HEADER}'",
     "wanted_header": f"'{GATHERED_BY_KEY_HEADER}'",
     "branch_end_step": f"'{BRANCH_END_STEP}'",

@@ -10,7 +10,6 @@ if TYPE_CHECKING:
 
 def declaration(handler: Handler[...]) -> dict[str, Any] | None:
     """The row of the table `follow_up` for *handler*, or None if it needs none."""
-    # `follow_up` describes the job for `when_dead`, and `alert` the job for `on_failure`.
     row = dict(handler.follow_up or {}) | ({} if handler.alert is None else {"on_failure": handler.alert})
     if handler._is_saga:
         row["compensates"] = sorted(handler.compensations)
@@ -23,7 +22,7 @@ def declaration(handler: Handler[...]) -> dict[str, Any] | None:
         if with_child or with_union:
             row |= {"wants_child": sorted(with_child), "wants_kind": sorted(with_child | with_union)}
     if handler.is_workflow and handler.when_dead is not None:
-        row["asks"] = True
+        row["asks"] = True  # a retry asks the operator about work that may depend on a compensated step
     if handler.pass_on_priority and handler.when_dead and (handler._is_saga or not handler.when_dead._has_priority):
         row["pass_on_priority"] = True
     return row or None

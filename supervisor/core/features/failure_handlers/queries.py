@@ -16,16 +16,16 @@ select array(select unnest(%s::text::text[])
              except select kind from {schema}.follow_up where job -> 'job' is not null)::text"""
 
 
-def step_undone(schema: str, job_id: int, follow_up: int, name: str, number: int) -> tuple[str, list[object]]:
-    """The statement and parameters that record that the job *follow_up* has compensated a step of *job_id*."""
+def step_undone(schema: str, job_id: int, when_dead: int, name: str, number: int) -> tuple[str, list[object]]:
+    """The statement and parameters that record that the job *when_dead* has compensated a step of *job_id*."""
     text = "select {schema}.step_undone(%s::bigint, %s::bigint, %s::text, %s::integer)"
-    return render(text, schema), [job_id, follow_up, name, number]
+    return render(text, schema), [job_id, when_dead, name, number]
 
 
 def declare(schema: str, kinds: Mapping[str, Mapping[str, Any] | None]) -> Operation[None]:
     """For tests: declare the failure handler of each of *kinds*, or None, as a running supervisor would have.
 
-    Jobs that the test cancelled before its first drain get their follow-ups now.
+    Jobs that the test cancelled before its first drain get their `when_dead` jobs now.
     """
     [(undeclared_kinds,)] = yield from send(schema, _UNDECLARED_KINDS_SQL, array(kind for kind in kinds if kinds[kind]))
     yield from send(schema, "select {schema}.declare_follow_ups(%s::text::jsonb)", json.dumps(kinds))

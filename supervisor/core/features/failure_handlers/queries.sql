@@ -6,7 +6,7 @@
 -- Index    dead_letter_held, and job_pkey for each row.
 select h.kind, count(*), min(h.id)
   from (select d.id, d.kind from {schema}.dead_letter d
-         where d.headers -> {follow_up_header} ? 'held' and {is_held}
+         where d.headers -> {when_dead_header} ? 'held' and {is_held}
          order by d.id + 0 limit %(limit)s) h
  group by h.kind
  order by 2 desc, 1

@@ -1,7 +1,7 @@
 """Collects the stacks of a run: its handler's, and those of the tasks and threads that work for it.
 
     a task     works for the run if it has the run's context variables
-    a thread   if it has the run's mark, is a branch, was given the run's context, or is awaited by one of these
+    a thread   if it has the run's call number, is a branch, was given the run's context, or is awaited by one of these
 
 Always true: this code only reads, and any thread may call it, whether the event loop is running or blocked.
 
@@ -27,7 +27,7 @@ class InspectedRun(Protocol):
 
     job: Any
     # Identifies the handler's call in stack traces.
-    mark: int
+    call_number: int
     started: float
     task: Any
     # The task that a synchronous handler's thread is waiting for.
@@ -61,17 +61,17 @@ def stacks_of(run: InspectedRun, loop: asyncio.AbstractEventLoop | None, *, sinc
         for task in sorted(tasks, key=lambda task: task not in (run.task, run.awaited_task))
     ]
     awaited = {awaited for task in tasks for awaited in future_ids_awaited_by(task)}
-    unmarked = []
+    unnumbered = []
     for thread in census.threads:
-        if thread.mark != run.mark:
-            unmarked += [thread] if thread.mark is None else []
+        if thread.call_number != run.call_number:
+            unnumbered += [thread] if thread.call_number is None else []
         elif run.task is None and run.awaited_task is None:
             raw_stacks.insert(0, ("handler", thread.positions))
             awaited |= thread.awaited_ids
-    while run_threads := [thread for thread in unmarked if _thread_works_for(thread, run, awaited)]:
+    while run_threads := [thread for thread in unnumbered if _thread_works_for(thread, run, awaited)]:
         raw_stacks += [("thread", thread.positions) for thread in run_threads]
         awaited.update(*(thread.awaited_ids for thread in run_threads))
-        unmarked = [thread for thread in unmarked if thread not in run_threads]
+        unnumbered = [thread for thread in unnumbered if thread not in run_threads]
     return build_stacks(raw_stacks)
 
 

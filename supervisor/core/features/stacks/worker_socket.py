@@ -3,12 +3,12 @@
     a request ---> the worker's thread answers with the job's stacks
         |
         '-- no Python code has run for a while, so C code holds the GIL
-                --> a signal --> faulthandler dumps all threads --> the job's mark identifies its thread
+                --> a signal --> faulthandler dumps all threads --> the job's call number identifies its thread
 
 Always true: the signal is a last resort, because faulthandler reads frames without a lock. It is sent to the answering
 thread, so it does not interrupt a job's system calls. Every wait has a timeout.
 
-Elsewhere: the worker's side and the protocol (worker.py); the marks (patches/stacks.py).
+Elsewhere: the worker's side and the protocol (worker.py); call numbers (patches/stacks.py).
 """
 
 import asyncio
@@ -22,7 +22,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from supervisor.core.features.stacks.model import Position, Stack, build_stacks, from_data
-from supervisor.core.patches.stacks import DUMP_SIGNAL, mark_of
+from supervisor.core.patches.stacks import DUMP_SIGNAL, call_number_of
 from supervisor.core.runtime.log import get_logger
 from supervisor.service.wire.scoreboard import Scoreboard, ScoreboardEntry
 
@@ -142,32 +142,32 @@ class StackReader:
             self._dump_complete = match[3] == _LAST_FRAME
 
     def _from_dump(self, entry: ScoreboardEntry) -> StackSample | None:
-        """Select the thread with the job's mark, and all unmarked threads, which may be working for any job."""
+        """Select the thread with the job's call number, and all unnumbered threads, which may work for any job."""
         started = self._board.started()
         if not self._dump or all((run.job_id, run.token) != (entry.job_id, entry.token) for run in started):
             return None
-        marks = [_first_mark(frames) for frames in self._dump]
-        job_mark = self._board.mark(entry)
+        numbers = [_first_call_number(frames) for frames in self._dump]
+        own = self._board.call_number(entry)
         handler_stacks = [
-            ("handler", frames) for frames, mark in zip(self._dump, marks, strict=True) if mark == job_mark
+            ("handler", frames) for frames, number in zip(self._dump, numbers, strict=True) if number == own
         ]
-        unmarked = [("unknown", frames) for frames, mark in zip(self._dump, marks, strict=True) if mark is None]
+        unnumbered = [("unknown", frames) for frames, number in zip(self._dump, numbers, strict=True) if number is None]
         blocking_job_ids = (
-            run.job_id for run in started if self._dump_complete and self._board.mark(run) == marks[-1] != job_mark
+            run.job_id for run in started if self._dump_complete and self._board.call_number(run) == numbers[-1] != own
         )
-        stacks = build_stacks(handler_stacks + unmarked)
+        stacks = build_stacks(handler_stacks + unnumbered)
         in_pool = any(
-            file.endswith(_THREAD_POOL_FILE) and name == "run" for _, frames in unmarked for file, _, name in frames
+            file.endswith(_THREAD_POOL_FILE) and name == "run" for _, frames in unnumbered for file, _, name in frames
         )
-        is_alone = set(marks) - {None} == {job_mark} and len(stacks) == 1 and not in_pool
+        is_alone = set(numbers) - {None} == {own} and len(stacks) == 1 and not in_pool
         return StackSample(stacks, True, next(blocking_job_ids, None), self._dump_complete and is_alone)
 
 
-def _first_mark(frames: list[Position]) -> int | None:
-    """The mark that identifies the run which a thread executes, if any of its *frames* has one."""
+def _first_call_number(frames: list[Position]) -> int | None:
+    """The call number that identifies the run which a thread executes, if any of its *frames* has one."""
     for *_, name in frames:
-        if (mark := mark_of(name)) is not None:
-            return mark
+        if (number := call_number_of(name)) is not None:
+            return number
     return None
 
 

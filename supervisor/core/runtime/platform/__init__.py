@@ -10,7 +10,7 @@
     packets          SOCK_SEQPACKET                    a stream with length prefixes
     shared_memory    memfd                             an unnamed temporary file
     system_calls     pidfd and memfd through ctypes    none; OSError
-    marks            RLIMIT_LOCKS, prlimit             sessions, and a directory of marker files
+    process_tags     RLIMIT_LOCKS, prlimit             sessions, and a directory of marker files
     sandbox          seccomp, Landlock                 none; the caller is told
 
 With the fallbacks, the parent's metrics lack its virtual memory and start time, and setting the wall clock forward

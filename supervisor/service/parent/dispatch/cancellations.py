@@ -188,7 +188,7 @@ def _started_entries(worker: WorkerProcess, runs: Container[tuple[int, int]]) ->
 def _runs_batched_with_others(worker: WorkerProcess, runs: Container[tuple[int, int]]) -> list[tuple[int, int]]:
     """Return the runs in *worker* that share a handler call (a batch) with a run that is not in *runs*."""
     started = worker.board.started() if worker.alive else []
-    calls = {(entry.job_id, entry.token): worker.board.mark(entry) for entry in started}
+    calls = {(entry.job_id, entry.token): worker.board.call_number(entry) for entry in started}
     continuing_calls = {mark for run, mark in calls.items() if run not in runs}
     return [run for run, mark in calls.items() if mark in continuing_calls]
 

@@ -1,13 +1,13 @@
 """Deletes expired rows, and creates and drops the partitions of the history.
 
-    each minute --> one statement deletes a few rows for every chore
-                      '-- chores with more to do (all, if it fails) --> take turns, one batch each, until done
-    each hour   --> partitions; without SUPERVISOR_RUNTIME_DDL, one more chore empties the expired ones instead
+    each minute --> one statement deletes a few rows for every task
+                      '-- tasks with more to do (all, if it fails) --> take turns, one batch each, until done
+    each hour   --> partitions; without SUPERVISOR_RUNTIME_DDL, one more task empties the expired ones instead
 
-Always true: a failing or long chore delays no other chore. Only one supervisor at a time runs a chore, and the others
+Always true: a failing or long task delays no other task. Only one supervisor at a time runs a task, and the others
 try again a minute later.
 
-Elsewhere: batch size and pacing (db/chores.py); what each chore deletes (db/schema/functions/091_retention.sql).
+Elsewhere: batch sizes (db/maintenance_task.py); what each task deletes (db/schema/functions/091_retention.sql).
 """
 
 import asyncio
@@ -17,9 +17,9 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
-from supervisor.core.db.chores import Chore
 from supervisor.core.db.connections.link import DatabaseError
 from supervisor.core.db.connections.shared_links import AnyLink
+from supervisor.core.db.maintenance_task import MaintenanceTask
 from supervisor.core.db.queries import retention as retention_sql
 from supervisor.core.db.queries.worker import Connection
 from supervisor.core.db.schema.constants import PRUNED
@@ -31,7 +31,7 @@ _EVERY_S: Final = 60.0
 _PARTITIONS_EVERY_S: Final = 3600.0
 _PARTITIONS_AHEAD: Final = 3
 _PROBE_ROWS: Final = 20
-_MAX_PIECE_ROWS: Final = 5000
+_MAX_BATCH_ROWS: Final = 5000
 
 log = get_logger("tender")
 
@@ -44,9 +44,9 @@ class Retention:
         self._schema = settings.schema_
         self._retention_s = settings.kept_s
         self._periodic = periodic
-        self._chore_names = PRUNED if settings.runtime_ddl else (*PRUNED, "expired_days")
-        self._chores = [Chore(name, link, _MAX_PIECE_ROWS) for name in self._chore_names]
-        self._partitions = Chore("partitions", link, 1)
+        self._task_names = PRUNED if settings.runtime_ddl else (*PRUNED, "expired_days")
+        self._tasks = [MaintenanceTask(name, link, _MAX_BATCH_ROWS) for name in self._task_names]
+        self._partitions = MaintenanceTask("partitions", link, 1)
         self._partitions_due_at = 0.0 if settings.runtime_ddl else math.inf
 
     async def run(self) -> None:
@@ -57,37 +57,37 @@ class Retention:
             await asyncio.sleep(deadline - time.monotonic())
 
     async def round(self, deadline: float) -> None:
-        """Do all that is due, but begin no new turn of the chores after *deadline* (monotonic)."""
+        """Do all that is due, but begin no new turn of the tasks after *deadline* (monotonic)."""
         if time.monotonic() >= self._partitions_due_at:
             await self._periodic.run(self._maintain_partitions, "retention")
-        probe_succeeded = await self._periodic.run(self._probe_chores, "retention")
-        due = [chore for chore in self._chores if chore.has_more or not probe_succeeded]
+        probe_succeeded = await self._periodic.run(self._probe_tasks, "retention")
+        due = [task for task in self._tasks if task.has_more or not probe_succeeded]
         while due:
-            for chore in due:
-                await self._periodic.run(partial(self._run_piece, chore), "retention")
-                await asyncio.sleep(chore.pause_s)
-            due = [chore for chore in due if chore.has_more and time.monotonic() < deadline]
+            for task in due:
+                await self._periodic.run(partial(self._run_batch, task), "retention")
+                await asyncio.sleep(task.pause_s)
+            due = [task for task in due if task.has_more and time.monotonic() < deadline]
 
-    async def _probe_chores(self) -> None:
+    async def _probe_tasks(self) -> None:
         counts = await self._link.call(
             lambda conn: retention_sql.prune(
-                conn, self._schema, self._chore_names, keep=self._retention_s, limit=_PROBE_ROWS
+                conn, self._schema, self._task_names, keep=self._retention_s, limit=_PROBE_ROWS
             )
         )
-        for chore, count in zip(self._chores, counts, strict=True):
-            chore.record_piece(0, more=count > 0)
+        for task, count in zip(self._tasks, counts, strict=True):
+            task.record_batch(0, more=count > 0)
 
-    async def _run_piece(self, chore: Chore) -> None:
+    async def _run_batch(self, task: MaintenanceTask) -> None:
         schema, keep = self._schema, self._retention_s
-        [count] = await chore.run_piece(
-            lambda conn, size: retention_sql.prune(conn, schema, [chore.name], keep=keep, limit=size),
-            partial(retention_sql.set_dead_aside, schema=schema, keep=keep) if chore.name == "dead" else None,
+        [count] = await task.run_batch(
+            lambda conn, size: retention_sql.prune(conn, schema, [task.name], keep=keep, limit=size),
+            partial(retention_sql.set_dead_aside, schema=schema, keep=keep) if task.name == "dead" else None,
         )
-        chore.record_piece(count, more=2 * count >= chore.size)  # a batch can be short because rows were locked
+        task.record_batch(count, more=2 * count >= task.size)  # a batch can be short because rows were locked
 
     async def _maintain_partitions(self) -> None:
         schema, keep_s = self._schema, max(self._retention_s["done"].values())
-        await self._partitions.run_piece(
+        await self._partitions.run_batch(
             lambda conn, _: retention_sql.make_partitions(conn, schema, days_ahead=_PARTITIONS_AHEAD)
         )
         try:
@@ -104,14 +104,14 @@ class Retention:
                 "history.busy", did="keeping old partitions for now, because another session is reading the history"
             )
         else:
-            self._partitions.record_piece(0, more=False)
+            self._partitions.record_batch(0, more=False)
             self._partitions_due_at = time.monotonic() + _PARTITIONS_EVERY_S
 
     async def _for_each_partition(self, event: str, work: Callable[[Connection, int], Awaitable[list[str]]]) -> None:
         """Repeat *work* while it finds a partition, and log their names."""
         names: list[str] = []
         try:
-            while partitions := await self._partitions.run_piece(work):
+            while partitions := await self._partitions.run_batch(work):
                 names += partitions
                 await asyncio.sleep(self._partitions.pause_s)
         finally:

@@ -1,6 +1,6 @@
 """Decides what a full sweep reads above the lanes' marks, where it looks only for jobs that closed sessions hold.
 
-A *pass* reads the lanes one piece per tick. Only a due job of a queue that is not paused can be claimed, so a regular
+A *pass* reads the lanes one batch per tick. Only a due job of a queue that is not paused can be claimed, so a regular
 pass reads no other job, except up to where the previous pass could not rule out a claimed one. While no session
 is closed, a pass can find nothing, so a backlog is then read only once a minute.
 
@@ -32,18 +32,18 @@ _COMPLETE_EVERY_S: Final = 3600.0
 _QUIET_EVERY_S: Final = 60.0
 _LATE_COMMIT_S: Final = 10.0  # of a claim or of the end of a session
 _CLOCK_TOLERANCE_S: Final = 1.0
-_MAX_PIECE_JOBS: Final = 50_000
+_MAX_BATCH_JOBS: Final = 50_000
 """The maximum number of jobs that a tick reads, over all lanes."""
 
 
 class SweepPasses:
-    """The passes of one supervisor. A tick calls `read_piece`, sweeps those ranges, and then calls `finish_piece`."""
+    """The passes of one supervisor. A tick calls `read_batch`, sweeps those ranges, and then calls `finish_batch`."""
 
     def __init__(self, schema: str) -> None:
         self._schema = schema
         self._unread: dict[Lane, parent_sql.SweepRange] = {}
-        self._unread_after_piece: dict[Lane, parent_sql.SweepRange] = {}
-        self._piece_jobs = self._piece_jobs_after_piece = _MAX_PIECE_JOBS
+        self._unread_after_batch: dict[Lane, parent_sql.SweepRange] = {}
+        self._batch_jobs = self._batch_jobs_after_batch = _MAX_BATCH_JOBS
         self._claimed_below: dict[Lane, Mark] = {}  # the pass has found no claimed job from here on
         self._next_complete = 0.0  # monotonic
         # As of the start of the pass:
@@ -87,26 +87,26 @@ class SweepPasses:
         self._pauses, self._fingerprint, self._began_at = pauses, fingerprint, database_now
         self._min_clock_offset_s = database_now - time.monotonic()
 
-    async def read_piece(self, conn: Connection) -> list[parent_sql.SweepRange]:
-        """Read the next piece of each lane, and return the ranges that have claimed jobs."""
-        jobs, self._piece_jobs = self._piece_jobs, self._piece_jobs // 4  # stays smaller if a statement times out
-        self._piece_jobs_after_piece = min(_MAX_PIECE_JOBS, 2 * jobs + 1)
-        self._unread_after_piece = {}
+    async def read_batch(self, conn: Connection) -> list[parent_sql.SweepRange]:
+        """Read the next batch of each lane, and return the ranges that have claimed jobs."""
+        jobs, self._batch_jobs = self._batch_jobs, self._batch_jobs // 4  # stays smaller if a statement times out
+        self._batch_jobs_after_batch = min(_MAX_BATCH_JOBS, 2 * jobs + 1)
+        self._unread_after_batch = {}
         limit = max(1, jobs // len(self._unread))
         ranges = []
-        for piece in await parent_sql.lane_pieces(conn, self._schema, list(self._unread.values()), limit=limit):
-            unread = self._unread[piece.lane]
-            if piece.claimed_below is not None:
-                self._claimed_below[piece.lane] = piece.claimed_below
-                ranges.append(parent_sql.SweepRange(piece.lane, unread.lo, piece.claimed_below, None))
-            if piece.resume_at is not None:
-                self._unread_after_piece[piece.lane] = parent_sql.SweepRange(
-                    piece.lane, piece.resume_at, unread.hi, None
+        for batch in await parent_sql.lane_pieces(conn, self._schema, list(self._unread.values()), limit=limit):
+            unread = self._unread[batch.lane]
+            if batch.claimed_below is not None:
+                self._claimed_below[batch.lane] = batch.claimed_below
+                ranges.append(parent_sql.SweepRange(batch.lane, unread.lo, batch.claimed_below, None))
+            if batch.resume_at is not None:
+                self._unread_after_batch[batch.lane] = parent_sql.SweepRange(
+                    batch.lane, batch.resume_at, unread.hi, None
                 )
         return ranges
 
-    def finish_piece(self, *, is_swept: bool) -> None:
-        """Record that no statement has timed out. Unless all of the piece *is_swept*, it is read again."""
-        self._piece_jobs = self._piece_jobs_after_piece
+    def finish_batch(self, *, is_swept: bool) -> None:
+        """Record that no statement has timed out. Unless all of the batch *is_swept*, it is read again."""
+        self._batch_jobs = self._batch_jobs_after_batch
         if is_swept:
-            self._unread = self._unread_after_piece
+            self._unread = self._unread_after_batch

@@ -217,8 +217,8 @@ class Sweeper:
             if not self._passes.is_under_way:
                 self._full_sweep_s = 0.0
                 await self._passes.begin(conn, {low_water.lane: low_water.mark for low_water in low_waters})
-        has_piece = self._passes.is_under_way
-        ranges_above = await self._passes.read_piece(conn) if has_piece else []
+        has_batch = self._passes.is_under_way
+        ranges_above = await self._passes.read_batch(conn) if has_batch else []
         ranges = [
             *(
                 lane_range
@@ -267,12 +267,12 @@ class Sweeper:
                 ranges = [replace(lane_range, front=None) for lane_range in ranges]
             if ranges and time.monotonic() > started_at + _MAX_SWEEP_S:
                 break
-        if has_piece:
-            self._passes.finish_piece(is_swept=not ranges)
+        if has_batch:
+            self._passes.finish_batch(is_swept=not ranges)
         if ranges:
             # Too much for one transaction: commit this part, and continue in the next tick.
             self._next_full = 0.0
-        elif is_full_sweep or has_piece:
+        elif is_full_sweep or has_batch:
             self._full_sweep_s += time.monotonic() - started_at
             if not self._passes.is_under_way:
                 self._next_full = time.monotonic() + min(

@@ -12,7 +12,7 @@ If a signal arrives during a check or just after it, more are likely to follow, 
 Their workflows then resume together and share their round trips. A notification about any other timer ends that pause.
 
 Always true: a failed or interrupted check loses nothing, because one statement deletes a timer and applies its effect.
-Checks are the batches of a chore (db/chores.py), so neither a burst nor a failing timer stalls the others.
+Checks run in batches (db/maintenance_task.py), so neither a burst nor a failing timer stalls the others.
 
 The table is read from the beginning, unless dead rows kept by an old snapshot make that slow. Then a check starts
 shortly before the end of the previous one, and full reads take a bounded share of the time. So a timer can be missed
@@ -29,9 +29,9 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from supervisor.core.db.chores import Chore
 from supervisor.core.db.connections.link import DatabaseError
 from supervisor.core.db.connections.shared_links import AnyLink
+from supervisor.core.db.maintenance_task import MaintenanceTask
 from supervisor.core.db.queries import parent as parent_sql
 from supervisor.core.metrics import bounded_label, metrics
 from supervisor.core.runtime.callbacks import Callbacks
@@ -62,7 +62,7 @@ class TimerRunner:
     def __init__(
         self, link: AnyLink, settings: Settings, *, periodic: Periodic, clock: DbClock, idle: IdleBackoff
     ) -> None:
-        self._chore = Chore("gates", link, _MAX_TIMERS_PER_CHECK)
+        self._maintenance = MaintenanceTask("gates", link, _MAX_TIMERS_PER_CHECK)
         self._schema = settings.schema_
         self._periodic = periodic
         self._clock = clock
@@ -98,9 +98,9 @@ class TimerRunner:
             self._wakeup.clear()
             self._urgent_wakeup.clear()
             await self._periodic.run(self._prepare_and_check, "gates")
-            pause_s = self._chore.pause_s
+            pause_s = self._maintenance.pause_s
             await asyncio.sleep(pause_s)
-            if self._chore.has_more:
+            if self._maintenance.has_more:
                 continue
             if self._wakeup.is_set():
                 await wait_at_most(self._urgent_wakeup, _SIGNAL_BATCH_S)
@@ -121,14 +121,14 @@ class TimerRunner:
         since, self._scan_from = self._scan_from, max(self._scan_from, database_now - _LOOKBACK_S)
         start = 0.0 if is_full_scan else since
         try:
-            result = await self._chore.run_piece(
+            result = await self._maintenance.run_batch(
                 lambda conn, size: parent_sql.process_timers(conn, self._schema, since=start, limit=size),
                 lambda conn: parent_sql.set_timer_aside(conn, self._schema, since=start),
             )
         except BaseException:
             self._scan_from = min(self._scan_from, since)
             raise
-        self._chore.record_piece(result.processed_count, more=result.processed_count >= self._chore.size)
+        self._maintenance.record_batch(result.processed_count, more=result.processed_count >= self._maintenance.size)
         self.on_checked(result)
         if result.admitted_count:
             self.on_admitted()
@@ -148,7 +148,7 @@ class TimerRunner:
             self._scan_from = min(self._scan_from, since)
             self._wait_s = _BUSY_INTERVAL_S
             return
-        if self._chore.has_more:
+        if self._maintenance.has_more:
             self._scan_from = min(self._scan_from, since)
             self._idle.record_activity()
             return

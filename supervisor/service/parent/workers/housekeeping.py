@@ -18,7 +18,7 @@ from typing import Final
 
 from supervisor.core.metrics import metrics
 from supervisor.core.runtime.log import dropped_lines
-from supervisor.core.runtime.platform import marks
+from supervisor.core.runtime.platform import process_tags
 from supervisor.core.runtime.platform.processes import reap_orphans
 from supervisor.core.settings import Settings
 from supervisor.service.parent.health import Degraded, HealthState
@@ -82,7 +82,7 @@ class Housekeeping:
         )
         other_pids = (self._fleet.spawner_pid, self._companion.pid, *(process.pid for process in self._side_processes))
         reap_orphans({worker.pid for worker in self._fleet.live_workers()} | {pid for pid in other_pids if pid})
-        marks.way().forget_ended()
+        process_tags.way().forget_ended()
         newly_dropped = dropped_lines() - self._dropped_lines
         if newly_dropped:
             self._dropped_lines += newly_dropped

@@ -109,7 +109,7 @@ from supervisor.service.worker.state.session import Session, keep_alive
 from supervisor.service.worker.state.worker_jobs import WorkerJobs
 
 if TYPE_CHECKING:
-    from supervisor.service.worker.isolation.relayed_link import RelayedLink
+    from supervisor.service.worker.isolation.forwarding_link import ForwardingLink
 
 _TICK_S: Final = 0.25
 _LINK_NAME: Final = "pg-supervisor worker"
@@ -139,7 +139,7 @@ class Worker:
         self._handlers = handlers
         self._is_extra = config.role is not Role.REGULAR
         self._links: list[Link] = []
-        self._relayed_link: RelayedLink | None = None
+        self._forwarding_link: ForwardingLink | None = None
         self._has_retired = False
         self._leftovers: RunLeftovers | None = None
         self._fitness: ProcessReuseCheck | None = None
@@ -482,11 +482,11 @@ class Worker:
                     self._leftovers.begin_run()
                 if self._fitness is not None:
                     self._fitness.begin_run()
-                if self._relayed_link is not None:
-                    self._relayed_link.note_call(message.call)
+                if self._forwarding_link is not None:
+                    self._forwarding_link.note_call(message.call)
                 self._claim_loop.take_over(message)
-            case QueryAnswer() if self._relayed_link is not None:
-                self._relayed_link.answered(message)
+            case QueryAnswer() if self._forwarding_link is not None:
+                self._forwarding_link.answered(message)
             case HandedOver():
                 self._lending.handed_over(message.call, message.jobs)
             case Lent():
@@ -531,8 +531,8 @@ class Worker:
 
     def _parent_gone(self) -> None:
         """Drain, because the parent has died. This worker renews its own lease meanwhile."""
-        if self._relayed_link is not None:
-            self._relayed_link.parent_gone()
+        if self._forwarding_link is not None:
+            self._forwarding_link.parent_gone()
         self._orphan_task = asyncio.get_running_loop().create_task(
             keep_alive(self._new_link("pg-supervisor orphan"), self._session, self._settings)
         )
@@ -592,11 +592,11 @@ class Worker:
     def _main_link(self, own_handler: Handler[...] | None) -> Link:
         if self._config.role is not Role.ISOLATED or (own_handler is not None and own_handler.isolated == "reuse"):
             return self._new_link(_LINK_NAME)
-        from supervisor.service.worker.isolation.relayed_link import RelayedLink  # preloaded if a handler is isolated
+        from supervisor.service.worker.isolation.forwarding_link import ForwardingLink  # preloaded for isolated runs
 
-        link = RelayedLink(self._config.database_url, self._settings, name=_LINK_NAME, send=self._send)
+        link = ForwardingLink(self._config.database_url, self._settings, name=_LINK_NAME, send=self._send)
         self._links.append(link)
-        self._relayed_link = link
+        self._forwarding_link = link
         return link
 
     def _new_link(self, name: str) -> Link:

@@ -18,7 +18,7 @@ from typing import Any
 
 from supervisor.core.model.handler import Handler
 from supervisor.core.model.progress_timeout import PROGRESS_HEADER, progress_timeout_of
-from supervisor.core.patches.stacks import MarkedCopies
+from supervisor.core.patches.stacks import NumberedCopies
 from supervisor.core.runtime.clock import to_ns
 from supervisor.core.runtime.log import enabled, get_logger
 from supervisor.service.wire.scoreboard import Scoreboard
@@ -85,10 +85,10 @@ class HandlerCalls:
         self.threads = Threads(self._loop, release_connections, IDLE_S)
         self._main_thread = main_thread or self.threads
         self.threads.after_ends = self._main_thread.after_ends = finish
-        # A mark is a number that identifies a handler's call in stack traces (patches/stacks.py).
-        self._free_marks = list(reversed(range(board.entries)))
-        self._marked_async = MarkedCopies(HandlerCalls._run_async)
-        self._marked_sync = MarkedCopies(_run_plain)
+        # A call number identifies a handler's call in stack traces (patches/stacks.py).
+        self._free_call_numbers = list(reversed(range(board.entries)))
+        self._async_copy = NumberedCopies(HandlerCalls._run_async)
+        self._sync_copy = NumberedCopies(_run_plain)
         self.adopt_context()
 
     def adopt_context(self) -> None:
@@ -108,13 +108,13 @@ class HandlerCalls:
             run.context = self.invoker.create_job(run, None if timeout is None else run.started + timeout)
         self._jobs.running[run.key] = run
         self._jobs.calls += run is first
-        run.mark = self._free_marks.pop()
+        run.call_number = self._free_call_numbers.pop()
         kill_after = self._kill_after_s if handler.own_kill_after is None else handler.own_kill_after
         if (handler.task_rules is not None or not handler.max_crashes) and run.protected:  # the first test saves a call
             self._board.protect(run.entry, at_most_once=run.at_most_once, unrepeatable=run.unrepeatable)
         if handler.max_memory_mb is not None and run.job.max_attempts == 1:
             self._board.note_single_attempt(run.entry)
-        if not self._board.start(run.entry, to_ns(run.deadline + kill_after) if has_deadline else 0, first.mark):
+        if not self._board.start(run.entry, to_ns(run.deadline + kill_after) if has_deadline else 0, first.call_number):
             raise JobWithdrawn
         if self._logs_starts:
             log.debug("job.started", **run.log_fields())
@@ -138,7 +138,7 @@ class HandlerCalls:
     def call(self, run: Run, handler: Handler[...]) -> None:
         """Schedule the handler. Nothing may fail after that, or the job would be recorded as finished while it runs."""
         if handler.is_async:
-            coroutine = self._marked_async[run.mark](self, run, handler)
+            coroutine = self._async_copy[run.call_number](self, run, handler)
             run.task = self._loop.create_task(coroutine, context=self._context_of_job())
             self.ends.new_tasks.append(run)
         else:
@@ -146,7 +146,7 @@ class HandlerCalls:
             call = self.invoker.call if run.batch_runs is None else self._call_batch_sync
             threads = self._main_thread if run.key == self._jobs.in_main_thread else self.threads
             threads.submit(
-                partial(self.ends.call_ended, run), run_in_context, self._marked_sync[run.mark], call, run, handler
+                partial(self.ends.call_ended, run), run_in_context, self._sync_copy[run.call_number], call, run, handler
             )
 
     async def _run_async(self, run: Run, handler: Handler[...]) -> None:
@@ -186,7 +186,7 @@ class HandlerCalls:
             if run.progress_extension is not None:
                 self.timeouts.end_progress_extension(run)
         if self._jobs.running.pop(run.key, None) is not None:
-            self._free_marks.append(run.mark)
+            self._free_call_numbers.append(run.call_number)
             self._jobs.calls -= run.batch_runs is None or run.batch_runs[0] is run
             if run.key == self._jobs.in_main_thread:
                 self._jobs.in_main_thread = None

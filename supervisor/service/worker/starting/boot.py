@@ -27,7 +27,7 @@ from supervisor.core.patches import exit_functions, uncaught_errors
 from supervisor.core.runtime import exit_codes, log, this_worker
 from supervisor.core.runtime.log import get_logger
 from supervisor.core.runtime.platform.this_process import has_children, has_signal_handler, resident_bytes
-from supervisor.service.wire import program_marks
+from supervisor.service.wire import subprocess_tags
 from supervisor.service.wire.channel import send_blocking
 from supervisor.service.wire.lifeline import hold_lock
 from supervisor.service.wire.messages import (
@@ -67,11 +67,9 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, sta
         board.set_header(pid=os.getpid(), rss=resident_bytes(), state=WorkerState.STARTING)
         forks.hide_fds_from_forks([sock.fileno(), stack_socket.fileno(), *hold_lock(settings.run_dir, config.parent)])
         forks.prepare(board)
-        program_marks.set_directory(config.metrics_dir)
-        if marks := program_marks.worker_marks(
-            config.parent, config.identity
-        ):  # only the first 1024 workers have marks
-            subprocesses.use_marks(marks)
+        subprocess_tags.set_directory(config.metrics_dir)
+        if tags := subprocess_tags.worker_tags(config.parent, config.identity):  # only the first 1024 workers have tags
+            subprocesses.use_tags(tags)
         preload = sys.modules.get("supervisor.service.worker.starting.preload")
         if preload is None:
             raise RuntimeError("the fork server did not preload the worker's code")

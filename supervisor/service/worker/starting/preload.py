@@ -235,7 +235,7 @@ if not _imports_after_fork:
     if "django.db" in sys.modules:  # so that no fork has to import it
         importlib.import_module("supervisor.service.worker.frameworks.django_runs")
     if any(handler.isolated for handler in registry().values()):
-        importlib.import_module("supervisor.service.worker.isolation.relayed_link")
+        importlib.import_module("supervisor.service.worker.isolation.forwarding_link")
 elif _metrics_dir is not None and Path(_metrics_dir, NEEDS_ENGINE_MARKER).exists():
     workflow_engine.load()
 _path_after_import = sys.path.copy()

@@ -86,6 +86,7 @@ class Run:
         "awaited_task",
         "awaits_journal",
         "batch_runs",
+        "call_number",
         "conn",
         "context",
         "deadline",
@@ -111,7 +112,6 @@ class Run:
         "job",
         "key",
         "lost",
-        "mark",
         "must_store_result",
         "outcome",
         "programs",
@@ -139,7 +139,7 @@ class Run:
         self.key: RunKey = job.id, job.token
         self.entry = entry
         """The index of its entry on the scoreboard."""
-        self.mark = -1
+        self.call_number = -1
         """Identifies the handler's call in stack traces (patches/stacks.py)."""
         self.handler: Handler[...] | None = None
         self.context: Job | None = None

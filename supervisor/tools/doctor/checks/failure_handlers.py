@@ -41,21 +41,21 @@ async def blocking(context: Context) -> Iterable[Verdict]:
 
     One that fails is a warning. Any other may be a compensation that takes long.
     """
-    follow_ups = await context.db.blocking_follow_ups(older_s=context.limits.late_s, limit=context.limits.max_gate_rows)
+    jobs = await context.db.blocking_when_dead_jobs(older_s=context.limits.late_s, limit=context.limits.max_gate_rows)
     verdicts = [
-        (warning if follow_up.is_failing else note)(
-            f"job {follow_up.id} ({follow_up.kind}), a failure handler or compensation "
-            f"that was enqueued {format_duration(follow_up.age_s)} ago, "
-            f"{'keeps failing' if follow_up.is_failing else 'has not finished'} and blocks job {follow_up.blocked}",
-            f"`supervisor jobs show {follow_up.id}` says why. Let a compensation finish. "
+        (warning if job.is_failing else note)(
+            f"job {job.id} ({job.kind}), a failure handler or compensation "
+            f"that was enqueued {format_duration(job.age_s)} ago, "
+            f"{'keeps failing' if job.is_failing else 'has not finished'} and blocks job {job.blocked}",
+            f"`supervisor jobs show {job.id}` says why. Let a compensation finish. "
             "If it is a when_dead handler that "
             "only sends a notification, cancel it, and declare it with on_failure= instead, so that it blocks nothing",
         )
-        for follow_up in follow_ups[:_MAX_LISTED]
+        for job in jobs[:_MAX_LISTED]
     ]
-    if len(follow_ups) > _MAX_LISTED:
+    if len(jobs) > _MAX_LISTED:
         verdicts.append(
-            note(f"{count(len(follow_ups) - _MAX_LISTED)} more failure handlers or compensations block other jobs")
+            note(f"{count(len(jobs) - _MAX_LISTED)} more failure handlers or compensations block other jobs")
         )
     limit = format_duration(context.limits.late_s)
     return verdicts or [ok(f"no failure handler (when_dead) that is older than {limit} is blocking another job")]

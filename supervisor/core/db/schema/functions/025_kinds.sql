@@ -18,9 +18,9 @@
 create or replace function {schema}.declare_kinds(p_kinds jsonb, p_ttl_s float8, out others text[], out is_new boolean)
 language plpgsql as $fn$
 declare
-    v_now          timestamptz := clock_timestamp();
-    c_forget_after constant interval := '15 minutes';
-    v_follow_ups   jsonb;
+    v_now              timestamptz := clock_timestamp();
+    c_forget_after     constant interval := '15 minutes';
+    v_failure_handlers jsonb;
 begin
     is_new := not exists (select from {schema}.handler_version v where v.digest = md5(p_kinds::text) and v.expires_at > v_now);
     if is_new then
@@ -59,8 +59,8 @@ begin
              where c.options <> '{}'  -- a conflict would lock the row, and so write WAL, even without a change
                and not exists (select from {schema}.handler o where o.kind = c.kind and o.options = c.options)
                 on conflict (kind) do update set options = excluded.options where h.options <> excluded.options)
-        select coalesce(jsonb_object_agg(c.kind, c.when_dead), '{}') into v_follow_ups from newest c;
-        {seam.kinds_declared(v_follow_ups)}
+        select coalesce(jsonb_object_agg(c.kind, c.when_dead), '{}') into v_failure_handlers from newest c;
+        {seam.kinds_declared(v_failure_handlers)}
     end if;
     others := array(select k from unnest({schema}.running_kinds()) k where not p_kinds ? k);
 end

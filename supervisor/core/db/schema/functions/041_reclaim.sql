@@ -17,8 +17,8 @@ create or replace function {schema}.reclaim(p_session bigint, p_ids bigint[], p_
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 declare
     r           record;
-    v_follow_up bigint;
-    v_alert     bigint;
+    v_when_dead  bigint;
+    v_on_failure bigint;
 begin
     if not exists (select from {schema}.session s where s.id = p_session and s.closed_at is null) then
         raise exception 'session % is closed', p_session using errcode = 'QS001';
@@ -36,8 +36,8 @@ begin
                priority = {schema}.own_priority(j.priority), suspect = false
          where j.id = r.id and j.claims = r.claims and j.errors -> -1 ->> 'event' in ('crashed', 'suspect');
         if not found then
-            select {schema}.pending_follow_up(d.headers), substring(d.headers -> {alert_header} ->> 'id' from '^[0-9]{1,18}$')::bigint
-              into v_follow_up, v_alert from {schema}.dead_letter d
+            select {schema}.pending_follow_up(d.headers), substring(d.headers -> {on_failure_header} ->> 'id' from '^[0-9]{1,18}$')::bigint
+              into v_when_dead, v_on_failure from {schema}.dead_letter d
              where d.id = r.id and d.claims = r.claims and d.reason = 'crashes' for update;
             continue when not found;
             insert into {schema}.job (lease, had_slot, run_at, started_at, attempts, gated, errors, {retried_columns})
@@ -48,10 +48,10 @@ begin
             continue when not found;
             delete from {schema}.dead_letter d where d.id = r.id;
             -- Cancel the failure handlers, which would report a failure that did not happen.
-            perform {schema}.cancel_job(array[v_follow_up, v_alert], null);
+            perform {schema}.cancel_job(array[v_when_dead, v_on_failure], null);
         end if;
         update {schema}.job j
-           set headers = j.headers - {follow_up_header} - {alert_header}, errors = j.errors - -1, last_error = j.errors -> -2 ->> 'error'
+           set headers = j.headers - {when_dead_header} - {on_failure_header}, errors = j.errors - -1, last_error = j.errors -> -2 ->> 'error'
          where j.id = r.id;
         update {schema}.gated g set gate = null where g.job_id = r.id;
         delete from {schema}.failed_job f where f.job_id = r.id;

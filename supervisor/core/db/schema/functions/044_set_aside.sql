@@ -1,4 +1,4 @@
--- Skipping items on which a maintenance task (a chore, db/chores.py) has failed, so that they do not block the other
+-- Skipping items on which a maintenance task (the column `chore`) has failed, so that they do not block the other
 -- items. Nothing is lost: the item stays where it is, and the task ignores it for a while.
 
 -- put_aside: make a task skip an item for 5 seconds, times four after each further failure, up to 15 minutes. Internal.

@@ -6,7 +6,7 @@
 --          another job now holds one of the unique keys, it raises 23505 and requeues nothing.
 -- Choice   A workflow with work that may depend on a compensated step is returned, but stays dead with a question as its
 --          error. A second call keeps that work, and retry_job_from repeats it.
--- Gates    The job passes its gates again, with its old id, and waits for a pending follow-up
+-- Gates    The job passes its gates again, with its old id, and waits for a pending when_dead job
 --          (features/failure_handlers/sql/when_dead.sql). If the holder of its unique_key is waiting for this job, through an
 --          ordering_key or `after`, neither could ever run, so this job is requeued without the key.
 -- Rights   those of its owner. An operator needs only EXECUTE, and no write privileges on tables.

@@ -1,4 +1,4 @@
--- Retention: deleting old rows. Each kind of row has its own maintenance task (PRUNED in constants.py, db/chores.py).
+-- Retention: deleting old rows. Each kind of row has its own task (PRUNED in constants.py, db/maintenance_task.py).
 -- The features add their tasks in the seam `prune`.
 --
 -- p_keep has the rules of kept_for (090_history.sql) for each of "done", "dead" and "cancelled".

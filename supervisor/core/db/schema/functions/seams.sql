@@ -314,32 +314,32 @@ case when $job.run_at = {parked_at} then {schema}.lacks_since($job.id) end
 -- Order    Child jobs are cancelled before failure handlers are enqueued, because those wait for them to stop. The
 --          failure handlers reserve the keys before these are released.
 declare
-    v_has_follow_up boolean;  -- one of the kinds has a when_dead handler
+    v_has_when_dead boolean;  -- one of the kinds has a when_dead handler
 begin
     if v_parked is not null then
         {needs.forget_jobs(v_parked)}
     end if;
-    v_has_follow_up := exists (select from {schema}.follow_up f where f.kind = any (v_buried_kinds) and f.job ? 'job');
+    v_has_when_dead := exists (select from {schema}.follow_up f where f.kind = any (v_buried_kinds) and f.job ? 'job');
     if v_gated is not null then
         perform {schema}.keep_unique_keys(v_gated);
         perform {schema}.cancel_gathered(b.id) from unnest(v_gated, v_gated_statuses) as b (id, status)
           where b.status = 'cancelled'
-             or p_reasons[array_position(p_ids, b.id)] = 'deadline' and not (v_has_follow_up and {schema}.must_hold(b.id))
-             or v_has_follow_up and exists (select from {schema}.follow_up f where f.kind = v_buried_kinds[array_position(v_buried, b.id)]
+             or p_reasons[array_position(p_ids, b.id)] = 'deadline' and not (v_has_when_dead and {schema}.must_hold(b.id))
+             or v_has_when_dead and exists (select from {schema}.follow_up f where f.kind = v_buried_kinds[array_position(v_buried, b.id)]
                                           and f.job ? 'job')
                            and not {schema}.must_hold(b.id)
-                           and not exists (select from {schema}.dead_letter d where d.id = b.id and {failure_handlers.is_asking(d)});
+                           and not exists (select from {schema}.dead_letter d where d.id = b.id and {failure_handlers.awaits_choice(d)});
         if v_dead is not null then
             perform {schema}.note_diverged_children(v_dead);
         end if;
     end if;
-    if v_has_follow_up then
+    if v_has_when_dead then
         perform {schema}.follow_up_jobs(v_buried);
     end if;
     if v_dead is not null and exists (select from {schema}.follow_up f where f.kind = any (v_dead_kinds) and f.job ? 'on_failure') then
         perform {schema}.add_alerts(v_dead);
     end if;
-    if v_gated is not null or v_has_follow_up then
+    if v_gated is not null or v_has_when_dead then
         perform {schema}.reserve_keys(v_buried);
         perform {schema}.reserve_for_cleanups(v_buried);
     end if;
@@ -472,7 +472,7 @@ and (not $1 ? 'is_gathered' or exists (
 and (not $1 ? 'holds_order' or exists (
          select from {schema}.gated g
           where g.job_id = x.id and g.gate = {dead_gate} and coalesce(g.ordering_hold, false) and g.ordering_key is not null offset 0))
-and (not $1 ? 'compensation' or x.status = 'dead' and x.headers -> {follow_up_header} ? 'held'
+and (not $1 ? 'compensation' or x.status = 'dead' and x.headers -> {when_dead_header} ? 'held'
                                 and {schema}.held_compensation(x.id) is not null)
 and (not $1 ? 'no_rejected' or x.status <> 'cancelled' or not exists (
          select from {schema}.dead_letter d where d.id = x.id and d.reason = 'rejected' offset 0))
@@ -480,7 +480,7 @@ and (not $1 ? 'no_committed' or x.status <> 'dead' or not exists (
          select from {schema}.dead_letter d where d.id = x.id and d.reason = 'committed' offset 0))
 and (not $1 ? 'no_replaced' or not {seam.is_replaced(x)})
 and (not $1 ? 'with_held' or x.status <> 'dead' or not x.headers ? {cancel_header} and {schema}.waits_for_code(x.id))
-and (not $1 ? 'no_follow_ups' or not x.headers ?| array[{follows_header}, {parent_header}] or not {schema}.follows_up(x.headers))
+and (not $1 ? 'no_follow_ups' or not x.headers ?| array[{when_dead_of_header}, {parent_header}] or not {schema}.follows_up(x.headers))
 
 
 -- find_waiting(filter, most, ids): if the filter says what jobs wait for, set `ids` to up to most + 1 such jobs.

@@ -35,7 +35,7 @@ begin
        or not exists (select from {schema}.gated g where g.job_id = p_child and g.gate = {parents_gate}) then
         return '{}';
     end if;
-    if exists (select from {schema}.job j where j.id = p_child and j.claims = 0 and j.headers ? {follows_header}) then
+    if exists (select from {schema}.job j where j.id = p_child and j.claims = 0 and j.headers ? {when_dead_of_header}) then
         perform {schema}.skip_delayed_cleanups(p_child, p_parents);
     end if;
     -- A job that has run waits for a key again if it is replaced. The failed workflow itself never borrows its key.

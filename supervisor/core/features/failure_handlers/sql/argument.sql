@@ -3,7 +3,7 @@
 -- In the rows of job_after for a gather, `parent` is the child job, `child` is the waiting workflow, and `failed` only
 -- marks the row as that of a gather.
 
--- as_stored: wrap a JSON text for a follow-up's payload. Internal.
+-- as_stored: wrap a JSON text for a when_dead job's payload. Internal.
 --
 -- It stays a string, because jsonb would reorder keys and cannot hold a NUL. An encrypted value becomes an object, so
 -- that key rotation finds it.
@@ -19,7 +19,7 @@ language sql immutable as $fn$
     select p_name || case when p_number > 1 then '#' || p_number else '' end
 $fn$;
 
--- ended_jobs: a failed workflow's child jobs and their outcomes, for its follow-up. Internal.
+-- ended_jobs: a failed workflow's child jobs and their outcomes, for its when_dead job. Internal.
 --
 -- Results  are omitted beyond a total of 8 MiB. The job of `compensate=` gets their exact forms.
 create or replace function {schema}.ended_jobs(p_id bigint) returns jsonb
@@ -83,7 +83,7 @@ begin
 end
 $fn$;
 
--- ended_steps: a failed workflow's steps, for its follow-up (`Ended` in model/ended.py). Internal.
+-- ended_steps: a failed workflow's steps, for its when_dead job (`Ended` in model/ended.py). Internal.
 --
 -- Origins  are included for step_undone. A done step with the forgotten origin was repeated by a step that has its key.
 -- Ends     stopped_s is for `compensate_after`. A step that has recorded no end was over when its workflow ended.

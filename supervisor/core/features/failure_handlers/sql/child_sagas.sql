@@ -149,7 +149,7 @@ begin
 end
 $fn$;
 
--- describe_sagas: write `sagas` into the payload of the follow-up p_id, which has not run yet. Internal.
+-- describe_sagas: write `sagas` into the payload of the when_dead job p_id, which has not run yet. Internal.
 --
 -- Header   It has the labels of their gathers, for callers that cannot afford to read the payload.
 create or replace function {schema}.describe_sagas(p_id bigint) returns void

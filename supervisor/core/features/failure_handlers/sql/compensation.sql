@@ -117,7 +117,7 @@ $fn$;
 --
 -- Keys     Reversed child jobs give up their unique keys (unique_for), or a retry would join them and get their results.
 -- Order    Later steps that remain get a '+' after their code digest, which lets a replay reach them out of order.
--- Returns  false if the job is gone, or has another follow-up by now.
+-- Returns  false if the job is gone, or has another when_dead job by now.
 -- Rights   those of its owner.
 create or replace function {schema}.step_undone(p_id bigint, p_follow_up bigint, p_name text, p_number integer) returns boolean
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
@@ -134,13 +134,13 @@ begin
         select j.headers into v_headers from {schema}.job j where j.id = p_id and j.lease is null for update;
         exit when found;
     end loop;
-    if v_headers -> {follow_up_header} -> 'id' is distinct from to_jsonb(p_follow_up) then
+    if v_headers -> {when_dead_header} -> 'id' is distinct from to_jsonb(p_follow_up) then
         return false;
     end if;
     select s.place, s.origin, s.item, s.jobs, {durable.seen_at(s)} as seen into v_step
       from (select {step_columns}, 'infinity' as left_at from {schema}.step union all select {step_columns}, left_at from {schema}.past_step) s
      where (s.job_id, s.name, s.number) = (p_id, p_name, p_number) order by s.left_at desc limit 1;
-    -- Under release 0.3.0 an earlier compensation may have deleted the step. The follow-up's payload has its origin.
+    -- Under release 0.3.0 an earlier compensation may have deleted the step. This job's payload has its origin.
     v_origin := case when found then coalesce(to_jsonb(v_step.origin), 'null') else (
         select jsonb_path_query_first(jsonb_build_array(e.value -> 'steps', e.value -> 'unfinished'),
                                       '$[*][*] ? (@.name == $name && @.number == $number).origin',

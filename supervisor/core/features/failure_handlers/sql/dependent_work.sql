@@ -6,7 +6,7 @@
 -- Order            `place` and `seen` are sequence numbers: when a step was called, and when its outcome was received.
 -- What must hold   Asking runs no step, and cancels or compensates nothing.
 -- Header           The job's header of dependent work has: `step` and `cause`, the first such step and the compensated
---                  one; `chosen`, whether the work is kept; `upto`, the latest follow-up that the choice covers; `from`
+--                  one; `chosen`, whether the work is kept; `upto`, the last when_dead job the choice covers; `from`
 --                  and `new_keys`, the options of the retry that asked.
 -- Late questions   What an unfinished when_dead handler will compensate is unknown. The header is then set when the
 --                  retried job stops waiting for it, and the next run asks (workflows/branches/kept_work.py).

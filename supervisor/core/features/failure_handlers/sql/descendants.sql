@@ -1,10 +1,10 @@
--- Nothing overtakes the cleanup of a descendant. A "cleanup" is the pending follow-up (when_dead.sql) of a workflow's
+-- Nothing overtakes the cleanup of a descendant. A "cleanup" is the pending when_dead job of a workflow's
 -- child job, or of a job further down.
 --
 --   who waits                      for a cleanup that
 --   a retry of the workflow        is queued or running, also in its backoff
 --   the next job with its keys     the same, except while it waits for a signal or a message (lent_keys.sql)
---   the workflow's own follow-up   runs or can start, so that one provider's outage delays no other refund
+--   the workflow's when_dead job   runs or can start, so that one provider's outage delays no other refund
 --
 -- In job_after, `child` waits for `parent`. So in a link of a gather, `child` is the workflow.
 --
@@ -31,7 +31,7 @@ begin
 end
 $fn$;
 
--- cleanups_of: the pending follow-ups of these jobs. Internal.
+-- cleanups_of: the pending when_dead jobs of these jobs. Internal.
 --
 -- Returns  ended: the job that it follows. state: `active` if it is queued or running, `held`, or else `dead`.
 create or replace function {schema}.cleanups_of(p_ids bigint[]) returns table (id bigint, ended bigint, state text)
@@ -39,11 +39,11 @@ language plpgsql stable rows 1 {pinned_joins} as $fn$
 begin
     return query
     select f.id, x.id, case when not exists (select from {schema}.job j where j.id = f.id offset 0) then 'dead'
-                            when x.headers -> {follow_up_header} ? 'held' then 'held' else 'active' end
+                            when x.headers -> {when_dead_header} ? 'held' then 'held' else 'active' end
       from (select j.id, j.headers from {schema}.job j where j.id = any (p_ids)
              union all select d.id, d.headers from {schema}.dead_letter d where d.id = any (p_ids)) x
      cross join lateral {schema}.pending_follow_up(x.headers) as f (id)
-     where x.headers ? {follow_up_header} and f.id is not null;
+     where x.headers ? {when_dead_header} and f.id is not null;
 end
 $fn$;
 
@@ -73,14 +73,14 @@ begin
                                 and case g.gate when {rate_gate} then true when {concurrency_gate} then g.concurrency_limit <= (
                                     select count(*) from {schema}.gated h
                                      where h.concurrency_key = g.concurrency_key and (h.gate is null or h.gate = {rate_gate})
-                                       and not exists (select from {schema}.job x where x.id = h.job_id and x.headers ? {follows_header} offset 0)) end
+                                       and not exists (select from {schema}.job x where x.id = h.job_id and x.headers ? {when_dead_of_header} offset 0)) end
                              offset 0)
                          and (select bool_or(coalesce(p.detail -> 'queues' ?| array['*', j.queue], true) and (p.detail -> 'excluded_queues' ? j.queue) is not true)
                                 from {schema}.parent p where p.expires_at > clock_timestamp()) is not false end);
 end
 $fn$;
 
--- ahead_of_follow_up: the cleanups that the follow-up p_id of the workflow p_ended waits for. Internal.
+-- ahead_of_follow_up: the cleanups that the when_dead job p_id of the workflow p_ended waits for. Internal.
 --
 -- Its payload still names the compensated child jobs if the workflow has been deleted.
 create or replace function {schema}.ahead_of_follow_up(p_id bigint, p_ended bigint) returns bigint[]
@@ -116,7 +116,7 @@ begin
 end
 $fn$;
 
--- ahead_on_key: the follow-ups that hold the unique key of the new job p_id, unless one of them may need that job. Internal.
+-- ahead_on_key: the when_dead jobs that hold the unique key of the new job p_id, unless one may need it. Internal.
 create or replace function {schema}.ahead_on_key(p_id bigint, p_key text) returns bigint[]
 language plpgsql stable {pinned_joins} as $fn$
 begin
@@ -126,7 +126,7 @@ begin
     return array(select j.id from {schema}.job j
                   where j.id = any ((select case when {schema}.due_at_gate(p_id) > clock_timestamp() then {schema}.key_holders(p_key, false)
                                                  else {schema}.blocking_holders(p_key, false) end)::bigint[])
-                    and j.headers ? {follows_header});
+                    and j.headers ? {when_dead_of_header});
 end
 $fn$;
 
@@ -144,14 +144,14 @@ begin
 end
 $fn$;
 
--- note_delayed_cleanups: add timers for the follow-ups that wait for cleanups whose runs have not succeeded, and for the
+-- note_delayed_cleanups: add timers for when_dead jobs that wait for cleanups whose runs did not succeed, and for the
 -- keys that those cleanups now lend. Internal; called by move_jobs.
 create or replace function {schema}.note_delayed_cleanups(p_ids bigint[]) returns void
 language plpgsql {pinned_joins} as $fn$
 begin
     {core.add_timer({parents_gate}, l.child || ':' || l.parent)} from {schema}.job_after l
      where l.parent = any (p_ids) and l.failed = 'run'
-       and exists (select from {schema}.job j where j.id = l.child and j.headers ? {follows_header} offset 0);
+       and exists (select from {schema}.job j where j.id = l.child and j.headers ? {when_dead_of_header} offset 0);
     if found then
         perform {schema}.announce_timer(clock_timestamp());
     end if;
@@ -168,7 +168,7 @@ begin
 end
 $fn$;
 
--- skip_delayed_cleanups: stop the follow-up p_id from waiting for cleanups that cannot proceed. Internal; called by
+-- skip_delayed_cleanups: stop the when_dead job p_id from waiting for cleanups that cannot proceed. Internal; called by
 -- pass_child, which has locked the job.
 --
 -- Params   p_cleanups: the ones to check; null: all, and again in a few seconds, because a pause adds no timer.
@@ -180,7 +180,7 @@ declare
     v_awaited constant bigint[] := array(
         select j.id from {schema}.job j
          where j.id = any (coalesce(p_cleanups, array(select l.parent from {schema}.job_after l where l.child = p_id and l.failed = 'run')))
-           and j.headers ? {follows_header});
+           and j.headers ? {when_dead_of_header});
     v_delayed constant bigint[] := array(select a.id from unnest(v_awaited) as a (id) where not {schema}.can_proceed(a.id, v_since));
 begin
     delete from {schema}.job_after l where l.parent = any (v_delayed) and l.child + 0 = p_id and l.failed = 'run';
@@ -202,7 +202,7 @@ declare
         select i.id from unnest(p_ids) as i (id)
          where case when {failure_handlers.has_gathered(i.id)} then exists (select from {schema}.keys_to_reserve(i.id)) end);
     v_children  constant bigint[] := array(
-        select d.id from {schema}.dead_letter d where d.id = any (p_ids) and d.headers ?& array[{parent_header}, {follow_up_header}]);
+        select d.id from {schema}.dead_letter d where d.id = any (p_ids) and d.headers ?& array[{parent_header}, {when_dead_header}]);
 begin
     if v_workflows || v_children = '{}' then
         return;

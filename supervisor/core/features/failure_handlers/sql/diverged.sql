@@ -48,7 +48,7 @@ begin
 end
 $fn$;
 
--- must_hold: whether the follow-up of a job that has just moved to dead_letter waits for a person. Internal.
+-- must_hold: whether the when_dead job of a job that has just moved to dead_letter waits for a person. Internal.
 create or replace function {schema}.must_hold(p_id bigint) returns boolean
 language plpgsql stable {pinned_joins} as $fn$
 begin
@@ -73,7 +73,7 @@ begin
     return exists (
         select from {schema}.dead_letter d
          where d.id = p_id
-           and case when d.headers ? {follow_up_header} then {is_held}
+           and case when d.headers ? {when_dead_header} then {is_held}
                     else exists (select from {schema}.step s where s.job_id = p_id) and {schema}.has_diverged(p_id) end);
 end
 $fn$;

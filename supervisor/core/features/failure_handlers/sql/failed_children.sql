@@ -15,7 +15,7 @@ create or replace function {schema}.failure_of_child(p_job {schema}.dead_letter)
 language plpgsql stable {pinned_scans} as $fn$
 begin
     return case
-        when p_job.headers ? {follow_up_header} or p_job.headers -> {resolved_header} = to_jsonb(p_job.claims) then null
+        when p_job.headers ? {when_dead_header} or p_job.headers -> {resolved_header} = to_jsonb(p_job.claims) then null
         when not (p_job.headers ? {started_header} or p_job.reason = 'committed'
                   or exists (select from {schema}.step s where s.job_id = p_job.id)
                   or exists (select from jsonb_array_elements(p_job.errors) as e (entry)
@@ -46,7 +46,7 @@ $fn$;
 --
 -- It has a ChildRecord (model/child_job.py) by id, for each child that has failed or whose compensation needs one. An
 -- earlier call may have seen links that were then deleted with the workflow.
--- Size     Beyond the limit of a follow-up's payload, arguments are left out, those of successful children first.
+-- Size     Beyond the limit of a when_dead job's payload, arguments are left out, those of successful children first.
 create or replace function {schema}.child_records(p_ended jsonb) returns jsonb
 language plpgsql stable {pinned_joins} as $fn$
 declare

@@ -25,7 +25,7 @@ begin
     loop
         workflow := {failure_handlers.parent_of(v_child)};
         exit when (workflow < v_child.id) is not true;
-        select w.id, w.headers, w.has_ended, w.headers -> {follow_up_header} as follow_up,
+        select w.id, w.headers, w.has_ended, w.headers -> {when_dead_header} as follow_up,
                (select f.job -> 'compensates' from {schema}.follow_up f where f.kind = w.kind) as compensates
           into v_parent
           from (select j.id, j.kind, j.headers, false as has_ended from {schema}.job j where j.id = workflow

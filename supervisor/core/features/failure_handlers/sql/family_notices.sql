@@ -53,7 +53,7 @@ begin
          where e.what = 'in_doubt' or e.id <> all (p_ids)
          union all
         select d.id, null, 0, 'cleanup_late' from {schema}.dead_letter d
-         where d.id = any (p_ids) and case when d.headers ? {follows_header} then {schema}.is_overtaken({failure_handlers.ended_of(d)}, d.created_at, '{}') end;
+         where d.id = any (p_ids) and case when d.headers ? {when_dead_of_header} then {schema}.is_overtaken({failure_handlers.ended_of(d)}, d.created_at, '{}') end;
     elsif p_command = 'compensate' then
         p_ids := {schema}.held_families(p_ids);
         return query
@@ -81,12 +81,12 @@ declare
                                                           except select unnest({schema}.lenders_to(p_id))) end
           from {schema}.gated g where g.job_id = p_id);
 begin
-    select j.headers, j.status in ('dead', 'cancelled') as has_failed, j.errors @> '[{"event": "retried"}]' or j.headers ? {follow_up_header} as had_failed
+    select j.headers, j.status in ('dead', 'cancelled') as has_failed, j.errors @> '[{"event": "retried"}]' or j.headers ? {when_dead_header} as had_failed
       into v_job from {schema}.jobs_of(array[p_id]) j;
     return query
     with notices (what, id, related, step, undone_at) as (
         select 'waits', j.id, {failure_handlers.ended_of(j)}, null::text, null::timestamptz from {schema}.job j
-         where j.id = any (v_awaited) and j.headers ? {follows_header}
+         where j.id = any (v_awaited) and j.headers ? {when_dead_of_header}
          union all
         select * from {schema}.loose_ends(p_id) where v_job.has_failed or v_job.had_failed
          union all
@@ -112,17 +112,17 @@ language plpgsql stable security definer set search_path = pg_catalog, pg_temp {
 #variable_conflict use_column
 begin
     return query
-    with follow_ups as materialized (
-        select w.id = p_id as is_own, substring(w.headers -> {follow_up_header} ->> 'id' from '^[0-9]{1,18}$')::bigint as id
+    with when_dead_jobs as materialized (
+        select w.id = p_id as is_own, substring(w.headers -> {when_dead_header} ->> 'id' from '^[0-9]{1,18}$')::bigint as id
           from {schema}.jobs_of(p_id || case when {schema}.kind_of_ended(p_id) is null then {schema}.ancestors_of(p_id) end) w
-         where w.headers ? {follow_up_header} and not w.headers -> {follow_up_header} ? 'held'),
+         where w.headers ? {when_dead_header} and not w.headers -> {when_dead_header} ? 'held'),
     notices (what, id, related, is_own) as (
         select 'saga_' || coalesce(s.outcome, case when {failure_handlers.is_in_doubt(s.entry)} then 'in_doubt' else 'pending' end),
                (s.entry ->> 'id')::bigint, f.id, f.is_own
-          from follow_ups f cross join lateral {schema}.sagas_of_follow_up(f.id) s
+          from when_dead_jobs f cross join lateral {schema}.sagas_of_follow_up(f.id) s
          union all
         select 'saga_' || m.parts[2], m.parts[1]::bigint, f.id, f.is_own
-          from follow_ups f cross join lateral {schema}.done_jobs(array[f.id]) h
+          from when_dead_jobs f cross join lateral {schema}.done_jobs(array[f.id]) h
          cross join lateral json_to_recordset(h.steps) as s (name text)
          cross join lateral regexp_match(s.name, format('^' || {child_saga_step} || '$', '([0-9]{1,18})', '(reversed|kept)')) as m (parts)
          where m.parts is not null)

@@ -15,7 +15,7 @@ language plpgsql {pinned_scans} as $fn$
 begin
     -- In job_after, child waits for parent, and failed says what happens if the parent is dead or cancelled.
     insert into {schema}.job_after (parent, child, failed) values (p_id, p_follow_up, 'hold');
-    update {schema}.dead_letter d set headers = jsonb_set(d.headers, array[{follow_up_header}, 'held'], 'true')
+    update {schema}.dead_letter d set headers = jsonb_set(d.headers, array[{when_dead_header}, 'held'], 'true')
      where d.id = p_id;
     return {schema}.wait_behind(p_follow_up, array[p_id]);
 end
@@ -37,7 +37,7 @@ declare
 begin
     select array_agg(d.id), array_agg({schema}.pending_follow_up(d.headers)) into v_workflows, v_compensations
       from (select x.id, x.headers from {schema}.dead_letter x
-             where x.id = any (p_ids) and x.headers -> {follow_up_header} @> '{"held": true}'
+             where x.id = any (p_ids) and x.headers -> {when_dead_header} @> '{"held": true}'
              order by x.id for update) d;
     if v_workflows is null then
         return;
@@ -50,7 +50,7 @@ begin
     select v_workflows[array_position(v_compensations, b.parent)], b.child, b.failed from old_links b where b.child <> all (v_workflows)
         on conflict do nothing;
     update {schema}.dead_letter d
-       set headers = d.headers - {follow_up_header},
+       set headers = d.headers - {when_dead_header},
            unique_key = case when not exists (
                select from {schema}.job_after l
                 cross join lateral (select j.unique_key from {schema}.job j where j.id = l.child offset 0) j
@@ -101,7 +101,7 @@ language plpgsql {pinned_joins} as $fn$
 declare
     v_compensations constant bigint[] := array(
         select {schema}.pending_follow_up(d.headers) from {schema}.dead_letter d
-         where d.id = any (p_ids) and d.headers -> {follow_up_header} @> '{"held": true}'
+         where d.id = any (p_ids) and d.headers -> {when_dead_header} @> '{"held": true}'
         except select unnest(p_ids || null::bigint));
 begin
     if v_compensations <> '{}' then
@@ -152,7 +152,7 @@ begin
         v_compensation := {schema}.held_compensation(v_id);
         perform from {schema}.job j where j.id = v_compensation for update;
         continue when not found;
-        update {schema}.dead_letter d set headers = (d.headers - {cancel_header}) #- array[{follow_up_header}, 'held'] where d.id = v_id;
+        update {schema}.dead_letter d set headers = (d.headers - {cancel_header}) #- array[{when_dead_header}, 'held'] where d.id = v_id;
         delete from {schema}.job_after l where l.parent = v_id and l.child = v_compensation;
         perform {schema}.announce_timer({schema}.add_gate_timers(array[v_compensation]));
         perform {schema}.reserve_for_cleanups(array[v_id]);

@@ -13,21 +13,21 @@ exists (select from {schema}.job_after l
 ($declared -> 'compensates' ? $name and ($may_have_effect or ($declared -> 'needs_result' ? $name) is not true))
 
 
--- is_followed_up(job): whether the job has not run since its follow-up was enqueued, which is still pending.
-(($job.headers -> {follow_up_header} -> 'claims' = to_jsonb($job.claims) and {schema}.pending_follow_up($job.headers) is not null) is true)
+-- has_pending_when_dead(job): whether the job has not run since its when_dead job was enqueued, which is still pending.
+(($job.headers -> {when_dead_header} -> 'claims' = to_jsonb($job.claims) and {schema}.pending_follow_up($job.headers) is not null) is true)
 
 
--- is_asking(job): whether this row of dead_letter only waits for a choice about its dependent work (dependent_work.sql).
+-- awaits_choice(job): whether this dead job only waits for a choice about its dependent work (dependent_work.sql).
 --
 -- Either a retry has asked and left its options, or a run has, under the condition of workflows/branches/kept_work.py.
 (($job.reason = 'step' and $job.headers -> {dependent_header} ? 'step' and not $job.headers -> {dependent_header} ? 'chosen'
   and ($job.headers -> {dependent_header} ? 'new_keys'
-       or exists (select from {schema}.follow_up asking where asking.kind = $job.kind and asking.job ? 'asks')
+       or exists (select from {schema}.follow_up of_kind where of_kind.kind = $job.kind and of_kind.job ? 'asks')
           and (select {durable.is_out_of_turn(latest)} from {schema}.step latest
                 where latest.job_id = $job.id and latest.origin <> {forgotten_origin} order by latest.place desc limit 1))) is true)
 
 
--- was_asked_by_error(job): as is_asking, for a job of release 0.6.0, which stored nothing but the question.
+-- was_asked_by_error(job): as awaits_choice, for a job of release 0.6.0, which stored nothing but the question.
 ($job.reason = 'step' and $job.last_error like '%retry the job once more to keep%')
 
 
@@ -40,7 +40,7 @@ substring($job.headers ->> {parent_header} from '^[0-9]{1,18}$')::bigint
 
 
 -- ended_of(job): the id of the failed job that this job follows up, or null.
-substring($job.headers ->> {follows_header} from '^[0-9]{1,18}$')::bigint
+substring($job.headers ->> {when_dead_of_header} from '^[0-9]{1,18}$')::bigint
 
 
 -- has_gathered(id): whether this unfinished, dead or cancelled job has or had child jobs.

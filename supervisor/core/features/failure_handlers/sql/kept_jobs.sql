@@ -2,8 +2,8 @@
 
 -- needed_by_cleanups: those of these jobs that a deletion by filter must keep.
 --
--- They are the follow-ups and alerts that are queued, running or dead, the jobs that those follow-ups follow, and the
--- child jobs of all these at any depth. A follow-up reads the outcomes of those child jobs. A cancelled one has been
+-- They are the queued, running or dead jobs of failure handlers, the jobs that those for when_dead handle, and the
+-- child jobs of all these at any depth. A when_dead job reads those child jobs' outcomes. A cancelled one has been
 -- given up.
 -- Locks    none.
 create or replace function {schema}.needed_by_cleanups(p_ids bigint[]) returns setof bigint
@@ -22,8 +22,8 @@ begin
     select distinct a.id from ancestors a
      cross join lateral (select j.headers from {schema}.job j where j.id = a.ancestor
                           union all select d.headers from {schema}.dead_letter d where d.id = a.ancestor offset 0) x
-     cross join lateral (values (case when x.headers ?| array[{follows_header}, {alert_of_header}] then a.ancestor end),
-                                (case when x.headers ? {follow_up_header} then {schema}.pending_follow_up(x.headers) end)) f (id)
+     cross join lateral (values (case when x.headers ?| array[{when_dead_of_header}, {on_failure_of_header}] then a.ancestor end),
+                                (case when x.headers ? {when_dead_header} then {schema}.pending_follow_up(x.headers) end)) f (id)
      where f.id is not null
        and not exists (select from {schema}.dead_letter d where d.id = f.id and d.status = 'cancelled' offset 0);
 end

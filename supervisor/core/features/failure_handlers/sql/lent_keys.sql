@@ -2,7 +2,7 @@
 -- failed workflow's key must not wait that long.
 --
 -- What must hold   The row of key_hold stays, so the key is held again as soon as that wait is over.
---                  The failed job's own follow-up never lends its keys.
+--                  The failed job's own when_dead job never lends its keys.
 --                  Lending removes only the links that a unique key has added, which are `joined` (wait_for_key). Those
 --                  of release 0.9.0 stay, because they cannot be told from the links of `after`.
 
@@ -38,7 +38,7 @@ $fn$;
 create or replace function {schema}.lends_key(p_id bigint, p_ended bigint) returns boolean
 language plpgsql stable {pinned_joins} as $fn$
 begin
-    if not exists (select from {schema}.job j where j.id = p_id and j.headers ->> {follows_header} <> p_ended::text) then
+    if not exists (select from {schema}.job j where j.id = p_id and j.headers ->> {when_dead_of_header} <> p_ended::text) then
         return false;
     end if;
     return not exists (
@@ -63,7 +63,7 @@ begin
          where g.job_id = p_ended and g.gate <> {cancelled_gate}
            and (g.ordering_hold or g.gate = {parents_gate} and exists (
                 select from {schema}.job c
-                 where c.id = (select substring(j.headers ->> {follows_header} from '^[0-9]{1,18}$')::bigint
+                 where c.id = (select substring(j.headers ->> {when_dead_of_header} from '^[0-9]{1,18}$')::bigint
                                  from {schema}.job j where j.id = p_id) offset 0)));
 end
 $fn$;
@@ -117,7 +117,7 @@ begin
     {core.add_timer_at(case when v_is_due then date_bin('10 seconds', clock_timestamp(), 'epoch') + interval '10 seconds' else v_due_at end,
                        {parents_gate}, p_id::text)}
      where exists (select from {schema}.key_hold h
-                    cross join lateral (select from {schema}.job j where j.id = h.job_id and j.headers ->> {follows_header} <> h.ended::text offset 0) j
+                    cross join lateral (select from {schema}.job j where j.id = h.job_id and j.headers ->> {when_dead_of_header} <> h.ended::text offset 0) j
                     cross join lateral (select from {schema}.job_after l where l.parent = h.job_id and l.child = p_id and l.joined offset 0) l
                     where h.key = p_key and not h.ordering)
        and (v_is_due or not exists (select from {schema}.gate_note n

@@ -1,4 +1,4 @@
--- Questions about follow-ups that several files ask: which follow-up belongs to which job.
+-- Lookups that several files share: which when_dead job belongs to which failed job.
 -- when_dead.sql explains the terms.
 
 -- kind_of_ended: the kind of a failed job, which may have been retried since; null if it is gone. Internal.
@@ -20,24 +20,24 @@ begin
 end
 $fn$;
 
--- pending_follow_up: the follow-up named in these headers, unless it has succeeded or is gone. Internal.
+-- pending_follow_up: the when_dead job named in these headers, unless it has succeeded or is gone. Internal.
 create or replace function {schema}.pending_follow_up(p_headers jsonb) returns bigint
 language sql stable security definer set search_path = pg_catalog, pg_temp as $fn$
     select f.id
-      from (select case when p_headers -> {follow_up_header} ->> 'id' ~ '^[0-9]{1,18}$'
-                        then (p_headers -> {follow_up_header} ->> 'id')::bigint end as id offset 0) f
+      from (select case when p_headers -> {when_dead_header} ->> 'id' ~ '^[0-9]{1,18}$'
+                        then (p_headers -> {when_dead_header} ->> 'id')::bigint end as id offset 0) f
      where exists (select from {schema}.job j where j.id = f.id) or exists (select from {schema}.dead_letter d where d.id = f.id)
 $fn$;
 
--- follows_up: whether a job with these headers is a follow-up or a descendant of one. Cancelling by filter skips such
+-- follows_up: whether a job with these headers is a when_dead job or its descendant. Cancelling by filter skips such
 -- jobs.
 create or replace function {schema}.follows_up(p_headers jsonb) returns boolean
 language plpgsql stable {pinned_scans} as $fn$
 begin
     for depth in 1 .. 100 loop
-        exit when p_headers ? {follows_header} or (p_headers ->> {parent_header} ~ '^[0-9]{1,18}$') is not true;
+        exit when p_headers ? {when_dead_of_header} or (p_headers ->> {parent_header} ~ '^[0-9]{1,18}$') is not true;
         select j.headers into p_headers from {schema}.job j where j.id = (p_headers ->> {parent_header})::bigint;
     end loop;
-    return (p_headers ->> {follows_header} ~ '^[0-9]{1,18}$') is true;
+    return (p_headers ->> {when_dead_of_header} ~ '^[0-9]{1,18}$') is true;
 end
 $fn$;

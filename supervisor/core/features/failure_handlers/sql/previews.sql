@@ -132,7 +132,7 @@ create or replace function {schema}.cancel_effects(p_ids bigint[]) returns table
 language plpgsql stable as $fn$
 begin
     return query select * from {schema}.reversed_steps(
-        array(select j.id from {schema}.job j where j.id = any (p_ids) and j.gated and not {failure_handlers.is_followed_up(j)}), true);
+        array(select j.id from {schema}.job j where j.id = any (p_ids) and j.gated and not {failure_handlers.has_pending_when_dead(j)}), true);
 end
 $fn$;
 
@@ -146,10 +146,10 @@ begin
         select x.id, x.payload, {failure_handlers.ended_of(x)} as ended
           from (select j.id, j.payload, j.headers from {schema}.job j where j.id = any (p_ids)
                  union all select d.id, d.payload, d.headers from {schema}.dead_letter d where d.id = any (p_ids)) x
-         where x.headers ? {follows_header}
+         where x.headers ? {when_dead_of_header}
     loop
         continue when exists (select from {schema}.dead_letter d
-                               where d.id = r.ended and d.headers -> {follow_up_header} @> jsonb_build_object('id', r.id, 'held', true));
+                               where d.id = r.ended and d.headers -> {when_dead_header} @> jsonb_build_object('id', r.id, 'held', true));
         return query
         select r.id, c.name, 0, case when c.finished then 'compensated' else 'maybe_compensated' end from {schema}.pending_compensations(r.id) c
          where c.finished is not null
@@ -306,7 +306,7 @@ begin
            case when e.effect = 'handler' then 'handler_pending' when e.step is null then e.effect else 'child_compensated_and_repeated' end
       from {schema}.cancel_effects(array(select j.id from {schema}.job j where j.id = any (v_members) and j.cancel_at is not null)) e;
 
-    -- A deleted child job has no link. A workflow with a diverged child job fails too, but its follow-up is then held.
+    -- A deleted child job has no link. A workflow with a diverged child fails too, but its when_dead job is held.
     v_requeued := array(select d.id from {schema}.dead_letter d where d.id = any (p_ids || v_retried) and d.reason <> 'committed'
                         except select unnest(v_still_dead));
     select array_agg(m.id) filter (where not m.diverged), array_agg(m.id) filter (where m.diverged) into v_child_ids, v_diverged
@@ -368,7 +368,7 @@ begin
         select * from {schema}.follow_up_effects(array(
             select j.id from {schema}.job j
              where j.id = any (p_ids) and j.lease is null
-               and case when j.headers ? {follows_header} then coalesce({schema}.due_at_gate(j.id), j.run_at) > v_run_at end));
+               and case when j.headers ? {when_dead_of_header} then coalesce({schema}.due_at_gate(j.id), j.run_at) > v_run_at end));
         return;
     when 'compensate' then
         v_related_ids := array(select d.id from {schema}.dead_letter d where d.id = any (array(select unnest({schema}.held_families(p_ids)))));

@@ -1,5 +1,5 @@
 -- Keeping a failed job's keys until its cleanup is over. A dead or cancelled job can leave child jobs that are still
--- stopping, a follow-up (when_dead.sql), and those of its descendants (descendants.sql). The next job with its
+-- stopping, a when_dead job, and those of its descendants (descendants.sql). The next job with its
 -- ordering_key or unique_key waits for them.
 --
 -- In job_after, `child` waits for `parent`. So in a link of a gather, `child` is the workflow, and `parent` is one of
@@ -10,7 +10,7 @@
 -- What must hold   A row of key_hold counts only while its job is queued or running. That job is a parent in job_after,
 --                  so finishing it calls parents_ended. If that misses the row, a timer rechecks the key within 10
 --                  seconds.
---                  A hold never rejects an enqueue, and never blocks a follow-up's own child jobs.
+--                  A hold never rejects an enqueue, and never blocks a when_dead job's own child jobs.
 
 -- unstopped: the descendants of p_id that were cancelled with it, and are still queued or running. Internal.
 --
@@ -69,7 +69,7 @@ $fn$;
 -- reserve_keys: pass the keys of newly dead or cancelled jobs to their cleanup jobs. Internal; called by bury_jobs.
 --
 -- A job that never ran has nothing to clean up. A dead job's child jobs continue independently, unless it has a
--- follow-up or missed its deadline.
+-- when_dead job or missed its deadline.
 -- A retried workflow may have left its unique_key to a job that waits for it (withdraw_held). That job now waits for
 -- the cleanup jobs.
 -- Rights   those of its owner: a worker may not add links.
@@ -84,7 +84,7 @@ begin
                                               (select min(h.key) from {schema}.key_hold h
                                                 where h.job_id = d.id and h.ended = d.id)), false)) as k (key, ordering)
          where d.id = any (p_ids) and d.claims > 0 and k.key is not null
-           and (d.status = 'cancelled' or d.reason = 'deadline' or d.headers ? {follow_up_header})),
+           and (d.status = 'cancelled' or d.reason = 'deadline' or d.headers ? {when_dead_header})),
     linked as (
         insert into {schema}.job_after (parent, child, failed) select e.follow_up, e.id, 'run' from ended e where e.follow_up <> e.id
             on conflict do nothing)
@@ -199,7 +199,7 @@ begin
     delete from {schema}.key_hold h
      where h.key = any (p_keys) and h.ordering
        and case when exists (select from {schema}.job_after l where l.child = h.job_id and l.failed = 'gather' offset 0)
-                 and exists (select from {schema}.job j where j.id = h.job_id and j.headers ? {follows_header} offset 0)
+                 and exists (select from {schema}.job j where j.id = h.job_id and j.headers ? {when_dead_of_header} offset 0)
                 then h.key in (select g.ordering_key from {schema}.gated g where g.job_id = any ({schema}.descendants_of(array[h.job_id])) offset 0) end;
 end
 $fn$;

@@ -10,7 +10,7 @@
 --
 -- Params   as in retry_workflows.
 -- Returns  from_place: the steps from this place on are repeated, with new_keys or not. asks: the job stays dead until an
---          operator has chosen. note: its new header of dependent work, or null for none. pending: the follow-up that
+--          operator has chosen. note: its new header of dependent work, or null. pending: the when_dead job that
 --          runs first. No row if the job cannot be retried.
 -- Choice   A second retry keeps the work. A child job that was cancelled with its workflow keeps it if the workflow does.
 create or replace function {schema}.retry_plan(p_id bigint, p_step text, p_from_start boolean, p_new_keys boolean, p_dependent text)
@@ -18,11 +18,11 @@ returns table (from_place integer, new_keys boolean, asks boolean, note jsonb, p
 language plpgsql stable {pinned_scans} as $fn$
 declare
     v_job            record;
-    v_last_follow_up bigint;
+    v_last_when_dead bigint;
     v_keeps_work     boolean;
 begin
     select d.kind, d.headers, d.headers -> {dependent_header} as note,
-           {failure_handlers.is_asking(d)} or {failure_handlers.was_asked_by_error(d)} as was_asked,
+           {failure_handlers.awaits_choice(d)} or {failure_handlers.was_asked_by_error(d)} as was_asked,
            d.reason in ('operator', 'parent') and exists (
                select from {schema}.job j
                 where j.id = {failure_handlers.parent_of(d)} and j.headers -> {dependent_header} -> 'chosen' = 'true') as inherits
@@ -34,7 +34,7 @@ begin
         return query select null::integer, false, false, v_job.note, null::bigint;
         return;
     end if;
-    pending := case when not v_job.headers -> {follow_up_header} ? 'held' then {schema}.pending_follow_up(v_job.headers) end;
+    pending := case when not v_job.headers -> {when_dead_header} ? 'held' then {schema}.pending_follow_up(v_job.headers) end;
     if p_from_start or p_step is not null then
         new_keys := p_new_keys;
         from_place := case when p_from_start then 0 else (
@@ -50,14 +50,14 @@ begin
         from_place := note ->> 'place';
         note := null;
     end if;
-    select greatest(max(s.follow_up), pending, 0) into v_last_follow_up from {schema}.past_step s where s.job_id = p_id;
+    select greatest(max(s.follow_up), pending, 0) into v_last_when_dead from {schema}.past_step s where s.job_id = p_id;
     v_keeps_work := coalesce(p_dependent = 'keep', v_job.was_asked or v_job.inherits
-                        or v_job.note -> 'chosen' = 'true' and v_job.note -> 'upto' >= to_jsonb(v_last_follow_up), false);
+                        or v_job.note -> 'chosen' = 'true' and v_job.note -> 'upto' >= to_jsonb(v_last_when_dead), false);
     asks := note is not null and not v_keeps_work and exists (select from {schema}.follow_up f where f.kind = v_job.kind and f.job ? 'asks');
     if asks then
         note := note || jsonb_build_object('from', from_place, 'new_keys', new_keys);
     elsif v_keeps_work then
-        note := coalesce(note, '{}') || jsonb_build_object('chosen', true, 'upto', v_last_follow_up);
+        note := coalesce(note, '{}') || jsonb_build_object('chosen', true, 'upto', v_last_when_dead);
     end if;
     return next;
 end

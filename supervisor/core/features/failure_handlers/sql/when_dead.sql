@@ -1,11 +1,11 @@
--- Failure handlers (when_dead). A "follow-up" is the job that runs one, enqueued when another job is dead or cancelled.
+-- Failure handlers (when_dead). The job that runs one is enqueued when another job is dead or cancelled.
 --
---   a supervisor declares it --> follow_up      bury_jobs --follow_up_jobs--> the follow-up, in the same transaction
+--   a supervisor declares it --> follow_up      bury_jobs --follow_up_jobs--> its job, in the same transaction
 --   it waits for child jobs to stop (ready_follow_up)      a retry of the failed job waits for it (await_follow_ups)
 --
 -- What must hold   Nothing in the failed job's data can make this enqueue fail, or that job could never finish.
---                  A job that has begun steps does not run again until its follow-up has succeeded or is deleted.
--- Headers          The failed job and its follow-up each have the other's id in a header (model/steps.py).
+--                  A job that has begun steps does not run again until its when_dead job has succeeded or is deleted.
+-- Headers          The failed job and its when_dead job each have the other's id in a header (model/steps.py).
 
 -- declare_follow_ups: store the failure handlers of each kind. Internal; called by declare_kinds.
 --
@@ -14,7 +14,7 @@
 --          handler, and `compensates`, the names of the steps in `compensate=`.
 --          `needs_result` has those whose compensation does not accept None. `asks` is set if a retry asks about
 --          dependent work (dependent_work.sql), and `version` is that of a workflow.
---          With `pass_on_priority`, the follow-up gets the priority of the failed job.
+--          With `pass_on_priority`, the when_dead job gets the priority of the failed job.
 create or replace function {schema}.declare_follow_ups(p_kinds jsonb) returns void
 language sql as $fn$
     with deleted as (delete from {schema}.follow_up f where p_kinds -> f.kind = 'null')
@@ -24,7 +24,7 @@ language sql as $fn$
         on conflict (kind) do update set job = excluded.job
 $fn$;
 
--- ready_follow_up: called before a job leaves the prerequisites gate. A follow-up keeps waiting until the failed job's
+-- ready_follow_up: called before a job leaves the prerequisites gate. A when_dead job waits until the failed job's
 -- child jobs have stopped, and then gets their outcomes in its payload. Any job may also have to wait for cleanups that
 -- were enqueued meanwhile (descendants.sql). Internal; the caller has locked the job.
 --
@@ -70,20 +70,20 @@ begin
 end
 $fn$;
 
--- follow_up_jobs: enqueue the follow-ups of jobs that have just moved to dead_letter. Internal; called by bury_jobs.
+-- follow_up_jobs: enqueue the when_dead jobs of jobs that just moved to dead_letter. Internal; called by bury_jobs.
 --
--- Once     A retried job that fails again without running gets no second follow-up while the first is pending.
--- Headers  The follow-up inherits the job's tags and its headers (passed_on).
--- Permits  If the job has run, a follow-up without a concurrency_key inherits the job's and goes first. Like any job,
---          it gives up its permit while it waits, so failing follow-ups cannot exhaust a shared key.
--- Celery   The follow-up of a task goes to the task's queue, and a purged task gets none (celery/sql/inspect.sql).
+-- Once     A retried job that fails again without running gets no second when_dead job while the first is pending.
+-- Headers  The when_dead job inherits the job's tags and its headers (passed_on).
+-- Permits  If the job has run, a when_dead job with no concurrency_key inherits the job's and goes first. Like any job,
+--          it gives up its permit while it waits, so failing when_dead jobs cannot exhaust a shared key.
+-- Celery   The when_dead job of a task goes to the task's queue, and a purged task gets none (celery/sql/inspect.sql).
 -- Rights   those of its owner: a worker may not add rows to job.
 create or replace function {schema}.follow_up_jobs(p_ids bigint[]) returns void
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
 declare
     v_failed_ids    bigint[];
     v_jobs          jsonb;
-    v_follow_up_ids bigint[];
+    v_when_dead_ids bigint[];
 begin
     select array_agg(d.id order by d.id),
            jsonb_agg(jsonb_set(f.job, array['job'], {schema}.celery_follow_up(f.job -> 'job', d.queue) || coalesce(k.permit, '{}')
@@ -96,40 +96,40 @@ begin
             where g.job_id = d.id and g.concurrency_key is not null and d.claims > 0
               and f.job -> 'job' ->> 'concurrency_key' is null offset 0) k on true
      where d.id = any (p_ids) and (d.errors -> -1 ? 'purged') is not true and d.reason <> 'replaced'
-       and not {failure_handlers.is_followed_up(d)} and not {failure_handlers.is_asking(d)} and not {failure_handlers.is_cleanup_skipped(d)};
+       and not {failure_handlers.has_pending_when_dead(d)} and not {failure_handlers.awaits_choice(d)} and not {failure_handlers.is_cleanup_skipped(d)};
     if v_failed_ids is null then
         return;
     end if;
     -- The payloads are written afterwards, because with the steps they may exceed the limit of an enqueue.
-    v_follow_up_ids := array(select a.id from {schema}.enqueue_many((select jsonb_agg(e.job -> 'job' order by e.ord)
+    v_when_dead_ids := array(select a.id from {schema}.enqueue_many((select jsonb_agg(e.job -> 'job' order by e.ord)
                          from jsonb_array_elements(v_jobs) with ordinality as e (job, ord))) a order by a.ord);
     update {schema}.gated g
        set priority = {min_priority},
            due_at = least(g.due_at, (select min(w.due_at) - interval '1 microsecond' from {schema}.gated w
                                       where w.concurrency_key = g.concurrency_key and w.gate = {concurrency_gate}))
-      from unnest(v_failed_ids, v_follow_up_ids) as n (ended, added)
-     where g.job_id = any (v_follow_up_ids) and g.job_id = n.added and g.due_at <= clock_timestamp()
+      from unnest(v_failed_ids, v_when_dead_ids) as n (ended, added)
+     where g.job_id = any (v_when_dead_ids) and g.job_id = n.added and g.due_at <= clock_timestamp()
        and g.concurrency_key = (select e.concurrency_key from {schema}.gated e where e.job_id = n.ended);
     with filled as (
         update {schema}.job j
            set payload = jsonb_build_object(v_jobs -> (n.ord::integer - 1) ->> 'parameter', s.ended),
                tags = case when d.tags is null then j.tags
                            else tsvector_to_array(array_to_tsvector(j.tags || d.tags)) end,
-               headers = jsonb_build_object({follows_header}, d.id) || {schema}.passed_on(d.headers)
-          from unnest(v_failed_ids, v_follow_up_ids) with ordinality as n (ended, added, ord)
+               headers = jsonb_build_object({when_dead_of_header}, d.id) || {schema}.passed_on(d.headers)
+          from unnest(v_failed_ids, v_when_dead_ids) with ordinality as n (ended, added, ord)
           join {schema}.dead_letter d on d.id = n.ended
          cross join lateral {schema}.as_ended(d) as s (ended)
          where j.id = n.added
         returning d.id as ended, j.id as added,
                   s.ended -> 'steps' <> '[]' or s.ended -> 'unfinished' <> '[]' or s.ended -> 'gathers' <> '[]' as has_steps)
     update {schema}.dead_letter d
-       set headers = d.headers || jsonb_build_object({follow_up_header}, jsonb_build_object('id', f.added, 'claims', d.claims, 'steps', f.has_steps))
+       set headers = d.headers || jsonb_build_object({when_dead_header}, jsonb_build_object('id', f.added, 'claims', d.claims, 'steps', f.has_steps))
       from filled f where d.id = f.ended;
-    perform {schema}.record_failures('when_dead', v_failed_ids, v_follow_up_ids);
+    perform {schema}.record_failures('when_dead', v_failed_ids, v_when_dead_ids);
     perform case when {schema}.must_hold(n.ended) then {schema}.hold_compensation(n.ended, n.added)
                  when exists (select from {schema}.job_after l where l.child = n.ended offset 0) or {failure_handlers.has_gathered(n.ended)}
                  then {schema}.ready_follow_up(n.added) end
-       from unnest(v_failed_ids, v_follow_up_ids) as n (ended, added);
+       from unnest(v_failed_ids, v_when_dead_ids) as n (ended, added);
 end
 $fn$;
 
@@ -142,13 +142,13 @@ $fn$;
 create or replace function {schema}.catch_up_follow_ups(p_kinds text[], p_since timestamptz) returns void
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
 declare
-    v_alert_kinds constant text[] := array(select f.kind from {schema}.follow_up f where f.kind = any (p_kinds) and f.job ? 'on_failure');
+    v_on_failure_kinds constant text[] := array(select f.kind from {schema}.follow_up f where f.kind = any (p_kinds) and f.job ? 'on_failure');
 begin
-    if v_alert_kinds <> '{}' then
+    if v_on_failure_kinds <> '{}' then
         perform {schema}.add_alerts(array(
             select d.id from {schema}.dead_letter d
-             where d.finished_at >= p_since and d.kind = any (v_alert_kinds) and d.status || '' = 'dead'
-               and d.headers -> {alert_header} -> 'claims' is distinct from to_jsonb(d.claims)
+             where d.finished_at >= p_since and d.kind = any (v_on_failure_kinds) and d.status || '' = 'dead'
+               and d.headers -> {on_failure_header} -> 'claims' is distinct from to_jsonb(d.claims)
              order by d.id for update));
     end if;
     p_kinds := array(select f.kind from {schema}.follow_up f where f.kind = any (p_kinds) and f.job ? 'job');
@@ -156,24 +156,24 @@ begin
         perform {schema}.follow_up_jobs(array(
             select d.id from {schema}.dead_letter d
              where d.finished_at >= p_since and d.kind = any (p_kinds) and d.reason <> 'committed'
-               and d.headers -> {follow_up_header} -> 'claims' is distinct from to_jsonb(d.claims)
+               and d.headers -> {when_dead_header} -> 'claims' is distinct from to_jsonb(d.claims)
              order by d.id for update));
     end if;
 end
 $fn$;
 
--- await_follow_ups: make jobs that are about to be retried wait for their follow-ups. Internal; called by retry_job.
+-- await_follow_ups: make jobs that are being retried wait for their when_dead jobs. Internal; called by retry_job.
 --
--- A follow-up that was given steps may compensate them, so it must succeed first. Any other only has to finish.
+-- A when_dead job that was given steps may compensate them, so it must succeed first. Any other only has to finish.
 -- Locks    the dead_letter rows of those jobs, in id order.
 create or replace function {schema}.await_follow_ups(p_ids bigint[]) returns void
 language plpgsql {pinned_joins} as $fn$
 begin
     with waits as materialized (
         select d.id, {schema}.pending_follow_up(d.headers) as follow_up,
-               d.headers -> {follow_up_header} -> 'steps' = 'true'
+               d.headers -> {when_dead_header} -> 'steps' = 'true'
                or exists (select from {schema}.step s where s.job_id = d.id and s.kind = 'step' offset 0) as holds
-          from {schema}.dead_letter d where d.id = any (p_ids) and d.headers ? {follow_up_header}
+          from {schema}.dead_letter d where d.id = any (p_ids) and d.headers ? {when_dead_header}
          order by d.id for update),
     linked as (
         insert into {schema}.job_after (parent, child, failed)
@@ -182,9 +182,9 @@ begin
     insert into {schema}.gated (job_id, gate, due_at)
     select w.id, {dead_gate}, clock_timestamp() from waits w where w.follow_up <> w.id
         on conflict do nothing;
-    -- reserve_keys linked some jobs to follow-ups that have finished since. No gate would remove those links.
+    -- reserve_keys linked some jobs to when_dead jobs that have finished since. No gate would remove those links.
     delete from {schema}.job_after l
-     where l.child = any (array(select d.id from {schema}.dead_letter d where d.id = any (p_ids) and d.headers ? {follow_up_header}))
+     where l.child = any (array(select d.id from {schema}.dead_letter d where d.id = any (p_ids) and d.headers ? {when_dead_header}))
        and l.failed = 'run' and not exists (select from {schema}.gated g where g.job_id = l.child offset 0);
 end
 $fn$;
@@ -207,7 +207,7 @@ begin
           from (select j.id, j.tags, j.headers, null::json as steps from {schema}.job j where j.id = any (p_ids)
                  union all select d.id, d.tags, d.headers, null from {schema}.dead_letter d where d.id = any (p_ids)
                  union all select h.id, h.tags, h.headers, h.steps from {schema}.done_jobs(p_ids) h) x
-         cross join lateral (select substring(x.headers -> {follow_up_header} ->> 'id' from '^[0-9]{1,18}$')::bigint) as f (id)
+         cross join lateral (select substring(x.headers -> {when_dead_header} ->> 'id' from '^[0-9]{1,18}$')::bigint) as f (id)
          where x.tags <> '{}'
     loop
         if exists (select from {schema}.job j where j.id = r.follow_up) then
@@ -218,7 +218,7 @@ begin
             v_heirs := array(
                 select j.id from {schema}.jobs_of(r.members || r.follow_up) j
                  where (j.tags @> r.tags) is not true
-                   and (r.id::text in (j.headers ->> {parent_header}, j.headers ->> {follows_header})
+                   and (r.id::text in (j.headers ->> {parent_header}, j.headers ->> {when_dead_of_header})
                         or j.id = r.follow_up and j.headers is null));
             exit when v_heirs = '{}';
             perform from {schema}.job j where j.id = any (v_heirs) order by j.id for update;  -- see db/README.md

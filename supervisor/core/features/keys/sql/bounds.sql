@@ -2,30 +2,30 @@
 --
 -- While an old snapshot exists, the indexes keep an entry for each finished job of a key, ahead of the live ones.
 --
---   bound   a row of key_bound: the first position of some waiting jobs of a key, or the ids of some of its holders
---   mark    a row of key_mark. Its transaction has stored the bounds of all jobs of the key that its snapshot saw
---   switch  the row of key_mark with the gate 0. While it exists, each write to the key's tables stores its own bounds
---   cursor  a row of key_mark with the gate -1: how far prune_marks has got. While one exists, no key gets a mark
+--   bound     a row of key_bound: the first position of some waiting jobs of a key, or the ids of some of its holders
+--   baseline  a row of key_mark. Its transaction has stored the bounds of all jobs of the key that its snapshot saw
+--   switch    the row of key_mark with the gate 0. While it exists, each write to the key's tables stores its own bounds
+--   cursor    a row of key_mark with the gate -1: how far prune_marks has got. While one exists, no key gets a baseline
 --
---   a gate check reads too many pages --mark_keys--> the switch, and a mark for each of its keys
---   a scan --key_bounds--> the lowest bounds of the latest mark, and of each transaction that the mark did not see
---   no snapshot is old any more, or the switch is an hour old --prune_marks--> no marks, no switch and no bounds
+--   a gate check reads too many pages --mark_keys--> the switch, and a baseline for each of its keys
+--   a scan --key_bounds--> the lowest bounds of the latest baseline, and of each transaction that it did not see
+--   no snapshot is old any more, or the switch is an hour old --prune_marks--> no baselines, no switch and no bounds
 --
--- What must hold   A write that a mark has not seen has stored its bounds, however late it commits. So a transaction
---                  stores none only if it shares marks_key and then finds no switch, and a mark needs that lock alone.
+-- What must hold   A write that a baseline did not see has stored its bounds, however late it commits. So a transaction
+--                  stores none only if it shares marks_key and then finds no switch. A baseline needs that lock alone.
 --                  Nobody waits for the lock.
 --                  A scan reads its bounds in its own statement. Otherwise it could see a job whose bound it has missed.
---                  A bound may be too low, and may name jobs that have gone. Any mark of a key is as right as its latest.
+--                  A bound may be too low, or name jobs that have gone. Any baseline of a key is as right as its last.
 --                  Each range of turns (deal_turns) has its own bounds, whatever gated.priority is. The two differ for a
 --                  failure handler, and for a job that an earlier release has added or given its turn.
 
--- marks_key: the key of the advisory lock that separates marks from writes without bounds. Internal.
+-- marks_key: the key of the advisory lock that separates baselines from writes without bounds. Internal.
 create or replace function {schema}.marks_key() returns bigint
 language sql immutable as $fn$
     select hashtextextended('pg-supervisor key marks ' || {schema_literal}, 0)
 $fn$;
 
--- key_digest: a key as its marks and bounds store it. Internal; inlined, which needs it to be stable as convert_to is.
+-- key_digest: a key as baselines and bounds store it. Internal; inlined, which needs it to be stable as convert_to is.
 create or replace function {schema}.key_digest(p_key text) returns bytea
 language sql stable as $fn$
     select sha256(convert_to(p_key, 'UTF8'))
@@ -91,7 +91,7 @@ begin
 end
 $do$;
 
--- read_mark: do what key_bounds does, for a key that has the mark p_mark. Internal.
+-- read_mark: do what key_bounds does, for a key that has the baseline p_mark. Internal.
 create or replace function {schema}.read_mark(
     p_mark {schema}.key_mark, p_level smallint, out levels smallint[], out due_at timestamptz, out job_id bigint, out turn bigint,
     out undealt_at timestamptz, out undealt_id bigint, out holders bigint[], out start_id bigint, out debts bigint[]
@@ -131,7 +131,7 @@ $fn$;
 --
 -- Params   p_level: only the waiting jobs of this priority, and the turns from its range on; null: all.
 -- Returns  one row, with the columns of key_bound. levels: the priorities of the waiting jobs. holders: exactly the jobs
---          that hold the key. The arrays are null if the key has no mark, and must then be read from the indexes.
+--          that hold the key. The arrays are null if the key has no baseline, and must then be read from the indexes.
 create or replace function {schema}.key_bounds(p_gate integer, p_key text, p_level smallint)
 returns table (levels smallint[], due_at timestamptz, job_id bigint, turn bigint, undealt_at timestamptz, undealt_id bigint,
                holders bigint[], start_id bigint, debts bigint[])
@@ -144,6 +144,6 @@ language sql stable as $fn$
                    from (select m from {schema}.key_mark m
                           where m.gate = p_gate and m.key = {schema}.key_digest(p_key) and m.server_start = pg_postmaster_start_time()
                             and m.made_by is distinct from pg_current_xact_id_if_assigned()
-                          order by m.made_by desc limit 1) as latest (mark)
-                  cross join lateral {schema}.read_mark(latest.mark, p_level) r offset 0) b on true
+                          order by m.made_by desc limit 1) as latest (baseline)
+                  cross join lateral {schema}.read_mark(latest.baseline, p_level) r offset 0) b on true
 $fn$;

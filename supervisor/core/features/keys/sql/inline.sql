@@ -174,7 +174,7 @@ if {turn_gate} = any (v_gates) then
 end if;
 
 
--- prune(limit): the retention task for the records of rate limits, and the marks of keys.
+-- prune(limit): the retention task for the records of rate limits, and the baselines of keys.
 when 'rates' then return {schema}.prune_gates('{}', $limit) + {schema}.prune_marks($limit);
 
 

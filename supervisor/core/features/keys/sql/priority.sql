@@ -19,7 +19,7 @@ language sql stable as $fn$
        and case when g.gate = {concurrency_gate} then g.concurrency_key else g.rate_key end = p_key
 $fn$;
 
--- levels_at: the priorities of the jobs that wait at a key that has no mark, in ascending order. Internal.
+-- levels_at: the priorities of the jobs that wait at a key that has no baseline, in ascending order. Internal.
 --
 -- Index    gated_by_priority, once for each level.
 create or replace function {schema}.levels_at(p_gate integer, p_key text) returns smallint[]

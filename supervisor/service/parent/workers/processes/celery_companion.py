@@ -24,7 +24,7 @@ from supervisor.service.parent.health import CELERY_BEAT_COMPONENT, HealthState
 from supervisor.service.parent.workers.processes.restart_backoff import RestartBudget
 from supervisor.service.parent.workers.processes.spawning import SpawnedProcess, Spawner, SpawnFailed
 from supervisor.service.parent.workers.watchdogs.stuck_workers import START_S
-from supervisor.service.wire import program_marks
+from supervisor.service.wire import subprocess_tags
 from supervisor.service.wire.companion import DRAINED, DRAINING, DRAINING_FILE_NAME, READY_FILE_NAME
 from supervisor.service.wire.worker_config import COMPANION, WorkerConfig
 
@@ -135,7 +135,7 @@ class CompanionProcess:
         finally:
             reader_task.cancel()
             await asyncio.gather(reader_task, return_exceptions=True)
-            program_marks.kill(program_marks.worker_marks(config.parent, config.number))
+            subprocess_tags.kill(subprocess_tags.worker_tags(config.parent, config.number))
             clear_gauges(config.metrics_dir, COMPANION)
             spawned.sock.close()
             spawned.close()

@@ -51,8 +51,8 @@ from supervisor.service.parent.workers.recovery.deaths import ExitAnalyzer, log_
 from supervisor.service.parent.workers.watchdogs.recycling import Recycling
 from supervisor.service.parent.workers.watchdogs.recycling_warnings import limit_warnings, usable_memory_bytes
 from supervisor.service.parent.workers.watchdogs.stuck_workers import StuckWorkers
-from supervisor.service.wire import program_marks
-from supervisor.service.wire.hand_over_messages import CallEnded, HandOver, RelayQuery, Retiring, Takes, TookOver
+from supervisor.service.wire import subprocess_tags
+from supervisor.service.wire.hand_over_messages import CallEnded, ForwardQuery, HandOver, Retiring, Takes, TookOver
 from supervisor.service.wire.messages import (
     BootFailed,
     CompanionWanted,
@@ -389,8 +389,8 @@ class Fleet(FleetEvents):
                     self.recycling.retiring(worker, message.limit)
             case HandOver() | TookOver() | Takes() | CallEnded():
                 self.on_hand_over(worker, message)
-            case RelayQuery():
-                self.on_relay(worker, message)
+            case ForwardQuery():
+                self.on_forward(worker, message)
             case Drained():
                 worker.has_closed_session, worker.leftover_threads = message.closed, message.threads
                 log.log(
@@ -433,10 +433,10 @@ class Fleet(FleetEvents):
     def _handle_exit(self, worker: WorkerProcess, code: int | None) -> None:
         # Kill its subprocesses first: a job must not run again while those of its previous run are still alive.
         # The search reads every process of the machine, which is too much for the routine end of an isolated run.
-        marks = program_marks.worker_marks(self._config(worker.number).parent, worker.identity)
+        tags = subprocess_tags.worker_tags(self._config(worker.number).parent, worker.identity)
         is_routine = worker.stop_reason == "done" and code == exit_codes.OK
         may_have_left_any = not is_routine or processes.may_have_new_orphans(worker.earlier_children)
-        if may_have_left_any and (pids := program_marks.kill(marks)):
+        if may_have_left_any and (pids := subprocess_tags.kill(tags)):
             log.info("programs.ended", slot=worker.number, pids=pids[:20], reason="their worker has died")
         board = worker.snapshot()
         death, orderly = self._exit_analyzer.examine(worker, board, code)

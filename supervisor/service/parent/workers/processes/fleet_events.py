@@ -3,7 +3,7 @@
 from supervisor.core.runtime.callbacks import Callbacks
 from supervisor.errors import HandlersFailed, SettingsInvalid
 from supervisor.service.parent.workers.processes.worker_process import WorkerProcess
-from supervisor.service.wire.hand_over_messages import HandOverMessage, RelayQuery
+from supervisor.service.wire.hand_over_messages import ForwardQuery, HandOverMessage
 from supervisor.service.wire.messages import Hungry, Isolated, Ready
 
 
@@ -23,7 +23,7 @@ class FleetEvents:
         """Called with an extra worker that has ended in a lazy start hook, why, and whether the hook has timed out."""
         self.on_hand_over: Callbacks[[WorkerProcess, HandOverMessage]] = Callbacks()
         """Called with a worker and its message about a call that runs in an extra worker."""
-        self.on_relay: Callbacks[[WorkerProcess, RelayQuery]] = Callbacks()
+        self.on_forward: Callbacks[[WorkerProcess, ForwardQuery]] = Callbacks()
         """Called with an isolated worker and a statement that it wants sent."""
         self.on_culprit: Callbacks[[WorkerProcess, str, str]] = Callbacks()
         """Called with a worker, the kind (as on its scoreboard) that has cost it its life, and timeout or crash."""

@@ -28,7 +28,7 @@ from supervisor.core.runtime.platform.packets import open_pair
 from supervisor.core.runtime.platform.process_handle import ProcessHandle
 from supervisor.core.runtime.this_worker import RunOptions
 from supervisor.service.parent.workers.processes.working_directory import WorkingDirectory
-from supervisor.service.wire import program_marks
+from supervisor.service.wire import subprocess_tags
 from supervisor.service.wire.scoreboard import Scoreboard
 from supervisor.service.wire.worker_config import WorkerConfig
 from supervisor.service.worker.starting.preload_names import (
@@ -167,7 +167,7 @@ class Spawner(abc.ABC):
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="spawn")
         self._warm_server_pid: int | None = None  # the pid of a fork server that has forked a worker
         this_process.raise_open_files_limit()
-        program_marks.set_directory(metrics_dir)
+        subprocess_tags.set_directory(metrics_dir)
 
     async def spawn(self, config: WorkerConfig, entries: int) -> SpawnedProcess:
         """Start a worker.

@@ -76,7 +76,8 @@ def _overdue_runs(worker: WorkerProcess, glance: ScoreboardSummary) -> list[Scor
     if not overdue:
         return []
     # A protected run cannot be repeated to find the cause.
-    if len(set(map(worker.board.mark, worker.board.started()))) > 1 and not any(entry.protected for entry in overdue):
+    calls = set(map(worker.board.call_number, worker.board.started()))
+    if len(calls) > 1 and not any(entry.protected for entry in overdue):
         has_run_since = worker.board.read_header().tick_ns >= min(entry.deadline_ns for entry in overdue)
         if not has_run_since and worker.blocked_since is None:
             return []  # its next tick decides

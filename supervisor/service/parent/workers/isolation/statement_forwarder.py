@@ -3,7 +3,7 @@
 Always true: each statement is sent at most once, and not if its worker has exited meanwhile. The parent's own tasks
 never wait for these connections, which are open only while isolated jobs run.
 
-Elsewhere: the worker's side, which also handles all errors (worker/isolation/relayed_link.py).
+Elsewhere: the worker's side, which also handles all errors (worker/isolation/forwarding_link.py).
 """
 
 import asyncio
@@ -22,7 +22,7 @@ from supervisor.core.runtime.platform.cgroup import usable_cpus
 from supervisor.errors import DatabaseUnavailable, SessionClosed
 from supervisor.service.parent.common import Common
 from supervisor.service.parent.workers.processes.worker_process import WorkerProcess
-from supervisor.service.wire.hand_over_messages import QueryAnswer, RelayQuery
+from supervisor.service.wire.hand_over_messages import ForwardQuery, QueryAnswer
 
 _QUERIES: Final[Mapping[str, Callable[..., Awaitable[object]]]] = {
     "open_session": sessions_sql.open_session,
@@ -35,8 +35,8 @@ _IDLE_S: Final = 30.0
 log = get_logger("fleet")
 
 
-class StatementRelay:
-    """The relay of one parent. It has at most as many connections as processes can start at once."""
+class StatementForwarder:
+    """The forwarder of one parent. It has at most as many connections as processes can start at once."""
 
     def __init__(self, common: Common) -> None:
         self._links = SharedLinks(
@@ -45,9 +45,9 @@ class StatementRelay:
             kept_s=_IDLE_S,
             free_wait_s=0.0,
         )
-        self._requests: asyncio.Queue[tuple[WorkerProcess, RelayQuery]] = asyncio.Queue()
+        self._requests: asyncio.Queue[tuple[WorkerProcess, ForwardQuery]] = asyncio.Queue()
 
-    def request(self, worker: WorkerProcess, message: RelayQuery) -> None:
+    def request(self, worker: WorkerProcess, message: ForwardQuery) -> None:
         """Send the statement of *message* soon, and answer *worker*."""
         self._requests.put_nowait((worker, message))
 
@@ -60,7 +60,7 @@ class StatementRelay:
             finally:
                 await self._links.close()
 
-    async def _serve_until_idle(self, request: tuple[WorkerProcess, RelayQuery]) -> None:
+    async def _serve_until_idle(self, request: tuple[WorkerProcess, ForwardQuery]) -> None:
         async with asyncio.TaskGroup() as tasks:
             while True:
                 tasks.create_task(self._serve(*request))
@@ -70,7 +70,7 @@ class StatementRelay:
                 except TimeoutError:
                     return
 
-    async def _serve(self, worker: WorkerProcess, message: RelayQuery) -> None:
+    async def _serve(self, worker: WorkerProcess, message: ForwardQuery) -> None:
         async def query(conn: ServiceConnection) -> object:
             return await _QUERIES[message.query](conn, **message.arguments) if worker.alive else None
 

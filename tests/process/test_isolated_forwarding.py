@@ -9,7 +9,7 @@ from tests.process.apart import DEADLINE_S, pids, start, wait_started, wait_stat
 from tests.support.jobs import enqueue, job
 from tests.support.waiting import wait_until
 
-RELAY = "pg-supervisor isolated"
+FORWARDER = "pg-supervisor isolated"
 PATIENT = {"lease_s": 600, "statement_timeout_s": 60}
 """A worker waits for the parent even on a slow machine."""
 NOTE_WRITES = """
@@ -76,11 +76,11 @@ def test_a_run_stores_its_success_while_the_parent_is_frozen(db, service, tmp_pa
     assert (len(pids(db, jobs)), job(db, jobs[0])["attempts"]) == (1, 1)
 
 
-def test_a_run_stores_its_success_after_the_connections_of_the_relay_have_broken(db, service, tmp_path):
+def test_a_run_stores_its_success_after_the_connections_of_the_forwarder_have_broken(db, service, tmp_path):
     start(service, **PATIENT)
     wait_started(db, jobs := enqueue(db, "a.alone", {"how": "wait", "file": str(tmp_path / "end")}))
 
-    assert db.terminate_sessions(RELAY) > 0
+    assert db.terminate_sessions(FORWARDER) > 0
     (tmp_path / "end").touch()
 
     wait_status(db, jobs, "done")

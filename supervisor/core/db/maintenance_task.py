@@ -1,14 +1,14 @@
-"""Runs maintenance tasks (chores) in batches (pieces) of adaptive size. Each piece is one statement that commits.
+"""Runs maintenance tasks in batches of adaptive size. Each batch is one statement that commits.
 
-    a piece was quick              --> the next one is twice as large, up to the chore's limit
+    a batch was quick              --> the next one is twice as large, up to the task's limit
     it was slow                    --> half as large
     it timed out, or an item failed --> a quarter as large
-    so did a piece of one item     --> that item is set aside and reported, and tried again later
+    so did a batch of one item     --> that item is set aside and reported, and tried again later
 
-Always true: while a chore is behind, it pauses between pieces for a quarter of the time that the last one took. So it
+Always true: while a task is behind, it pauses between batches for a quarter of the time that the last one took. So it
 runs as fast as the database allows, but never monopolizes a connection.
 
-Elsewhere: the chores (parent/maintenance/timers.py and retention.py, outbox/retention.py); how long an item stays aside
+Elsewhere: the tasks (parent/maintenance/timers.py and retention.py, outbox/retention.py); how long an item stays aside
 (schema/functions/044_set_aside.sql).
 """
 
@@ -27,22 +27,22 @@ from supervisor.errors import DatabaseUnavailable
 _SLOW_S: Final = 0.5
 _TOO_SLOW_S: Final = 2.0
 _MIN_PAUSE_S: Final = 0.002
-# The SQLSTATEs that a piece's size or one of its items can cause: a timeout, too many locks, a server limit, invalid or
-# corrupt data, a constraint, a trigger. A smaller piece would not fix other errors, such as a missing privilege.
-_PIECE_SQLSTATES: Final = ("57014", "53200", "54", "21", "22", "XX", "23", "27", "P0")
+# The SQLSTATEs that a batch's size or one of its items can cause: a timeout, too many locks, a server limit, invalid or
+# corrupt data, a constraint, a trigger. A smaller batch would not fix other errors, such as a missing privilege.
+_BATCH_SQLSTATES: Final = ("57014", "53200", "54", "21", "22", "XX", "23", "27", "P0")
 
 log = get_logger("upkeep")
 
 
-class Chore:
-    """One maintenance task, whose pieces have at most *max_size* items."""
+class MaintenanceTask:
+    """One maintenance task, whose batches have at most *max_size* items."""
 
     def __init__(self, name: str, link: AnyLink, max_size: int) -> None:
         self.name = name
         self.size = max_size
-        """The size of the next piece."""
+        """The size of the next batch."""
         self.has_more = False
-        """Whether the next piece should follow after `pause_s`."""
+        """Whether the next batch should follow after `pause_s`."""
         self._link = link
         self._max_size = max_size
         self._last_duration_s = 0.0
@@ -51,15 +51,15 @@ class Chore:
 
     @property
     def pause_s(self) -> float:
-        """The pause after the last piece."""
+        """The pause after the last batch."""
         return max(_MIN_PAUSE_S, min(self._last_duration_s, _TOO_SLOW_S) / 4)
 
-    async def run_piece[T](
+    async def run_batch[T](
         self,
         work: Callable[[AsyncConnection, int], Awaitable[T]],
         set_aside: Callable[[AsyncConnection], Awaitable[str | None]] | None = None,
     ) -> T:
-        """Call *work* with the size of a piece. The caller then calls `record_piece`. Raises like Link.call.
+        """Call *work* with the size of a batch. The caller then calls `record_batch`. Raises like Link.call.
 
         Args:
             set_aside: Sets the first item aside and returns its name, or returns None if it cannot.
@@ -70,7 +70,7 @@ class Chore:
             return await self._link.call(lambda conn: work(conn, self.size))
         except (DatabaseError, DatabaseUnavailable) as error:
             self._update_lag(behind=True)
-            if not _is_caused_by_piece(error):
+            if not _is_caused_by_batch(error):
                 raise
             if self.size > 1:
                 self.size = max(1, self.size // 4)
@@ -89,12 +89,12 @@ class Chore:
         finally:
             self._last_duration_s = time.monotonic() - started_at
 
-    def record_piece(self, items: int, *, more: bool) -> None:
-        """Record that the last piece had this many *items* and whether *more* are due, and adjust the size."""
+    def record_batch(self, items: int, *, more: bool) -> None:
+        """Record that the last batch had this many *items* and whether *more* are due, and adjust the size."""
         self.has_more = more
         self._update_lag(behind=more)
         if items > 0:
-            # If small pieces are slow too, the cause is probably latency or load rather than their size.
+            # If small batches are slow too, the cause is probably latency or load rather than their size.
             slow_s = _SLOW_S if self.size > self._max_size // 8 else _TOO_SLOW_S
             if self._last_duration_s > slow_s:
                 self.size = max(1, self.size // 2)
@@ -107,7 +107,7 @@ class Chore:
         self._lag_gauge.set(now - (self._behind_since or now))
 
 
-def _is_caused_by_piece(error: DatabaseError | DatabaseUnavailable) -> bool:
+def _is_caused_by_batch(error: DatabaseError | DatabaseUnavailable) -> bool:
     if isinstance(error, DatabaseUnavailable):  # behind a pooler, the link's timeout replaces statement_timeout
         return error.unsure and isinstance(error.__cause__, TimeoutError)
-    return (error.sqlstate or "").startswith(_PIECE_SQLSTATES)
+    return (error.sqlstate or "").startswith(_BATCH_SQLSTATES)

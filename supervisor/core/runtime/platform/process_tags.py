@@ -1,16 +1,16 @@
-"""Tags subprocesses with a number (a *mark*), so that they can be found and signalled later.
+"""Tags subprocesses with a number (a *process tag*), so that they can be found and signalled later.
 
-On Linux the mark is the soft value of the limit RLIMIT_LOCKS. The kernel does not enforce this limit, and every child
+On Linux the tag is the soft value of the limit RLIMIT_LOCKS. The kernel does not enforce this limit, and every child
 inherits it: also with an empty environment, in a new session, or after its parent has died.
 
 Other systems have no inherited attribute that another process can read. There, each subprocess leads its own session,
-and the process that starts it creates a *note*: an empty file `<mark>-<pid>`. Signals go to the subprocess's process
+and the process that starts it creates a *note*: an empty file `<tag>-<pid>`. Signals go to the subprocess's process
 group. A new group without a new session is not enough, because reading from the terminal would stop it.
 
-Always true: a process without a mark is never signalled. Notes are deleted soon after their subprocesses exit, long
+Always true: a process without a tag is never signalled. Notes are deleted soon after their subprocesses exit, long
 before the system reuses the pid.
 
-Elsewhere: what the numbers mean (wire/program_marks.py); who gets which (worker/leftovers/subprocesses.py).
+Elsewhere: what the numbers mean (wire/subprocess_tags.py); who gets which (worker/leftovers/subprocesses.py).
 """
 
 import contextlib
@@ -26,34 +26,34 @@ LIMIT: Final = 10  # RLIMIT_LOCKS, which the module `resource` does not name
 _LIMIT_LINE: Final = re.compile(rb"Max file locks +(\d+)")
 
 
-class LimitMarks:
-    """Marks on Linux, stored in RLIMIT_LOCKS."""
+class LimitTags:
+    """Tags on Linux, stored in RLIMIT_LOCKS."""
 
     inherited: ClassVar = True
 
-    def unmarked(self) -> int:
-        """Return the value that means "no mark". Call this before `set_mark`."""
+    def untagged(self) -> int:
+        """Return the value that means "no tag". Call this before `set_tag`."""
 
         import resource
 
         return resource.getrlimit(LIMIT)[0]
 
-    def set_mark(self, mark: int, pid: int = 0) -> None:
-        """Set *mark* on this process, or on *pid*. Its future children inherit the mark."""
+    def set_tag(self, tag: int, pid: int = 0) -> None:
+        """Set *tag* on this process, or on *pid*. Its future children inherit the tag."""
 
         import resource
 
-        resource.prlimit(pid, LIMIT, (mark, resource.getrlimit(LIMIT)[1]))
+        resource.prlimit(pid, LIMIT, (tag, resource.getrlimit(LIMIT)[1]))
 
-    def note(self, pid: int, mark: int) -> None:
-        """Do nothing: the subprocess has inherited its mark."""
+    def note(self, pid: int, tag: int) -> None:
+        """Do nothing: the subprocess has inherited its tag."""
 
     def forget_ended(self) -> None:
-        """Do nothing: a mark ends with its process."""
+        """Do nothing: a tag ends with its process."""
 
-    def pids_with(self, marks: range) -> list[int]:
-        """Return the pids of the living processes that have one of *marks*."""
-        pids = [pid for pid in processes.all_pids() if self._mark(pid) in marks]
+    def pids_with(self, tags: range) -> list[int]:
+        """Return the pids of the living processes that have one of *tags*."""
+        pids = [pid for pid in processes.all_pids() if self._tag(pid) in tags]
         return [pid for pid in pids if (status := processes.status(pid)) and not status.ended]
 
     def send(self, pid: int, signum: int) -> None:
@@ -61,7 +61,7 @@ class LimitMarks:
         os.kill(pid, signum)
 
     @staticmethod
-    def _mark(pid: int) -> int:
+    def _tag(pid: int) -> int:
         import resource
 
         try:
@@ -75,32 +75,32 @@ class LimitMarks:
         return 0
 
 
-class NotedMarks:
-    """Marks on other systems, with the methods of `LimitMarks`. A supervisor's processes share one *directory*."""
+class NotedTags:
+    """Tags on other systems, with the methods of `LimitTags`. A supervisor's processes share one *directory*."""
 
     inherited: ClassVar = False
 
     def __init__(self, directory: Path | None) -> None:
         self._directory = directory
 
-    def unmarked(self) -> int:
+    def untagged(self) -> int:
         return 0
 
-    def set_mark(self, mark: int) -> None:
+    def set_tag(self, tag: int) -> None:
         """Do nothing: no child would inherit it."""
 
-    def note(self, pid: int, mark: int) -> None:
-        """Give *mark* to the subprocess *pid*, which has just started."""
-        if mark and self._directory is not None:
-            (self._directory / f"{mark}-{pid}").touch()
+    def note(self, pid: int, tag: int) -> None:
+        """Give *tag* to the subprocess *pid*, which has just started."""
+        if tag and self._directory is not None:
+            (self._directory / f"{tag}-{pid}").touch()
 
     def forget_ended(self) -> None:
         """Delete the notes of exited subprocesses. One of the supervisor's processes must call this regularly."""
         self._live_notes()
 
-    def pids_with(self, marks: range) -> list[int]:
-        """Return the pids with one of *marks* whose process or process group is still alive."""
-        return sorted({pid for mark, pid in self._live_notes() if mark in marks})
+    def pids_with(self, tags: range) -> list[int]:
+        """Return the pids with one of *tags* whose process or process group is still alive."""
+        return sorted({pid for tag, pid in self._live_notes() if tag in tags})
 
     def send(self, pid: int, signum: int) -> None:
         try:
@@ -113,9 +113,9 @@ class NotedMarks:
         # If we are out of file descriptors, the parent checks again after this worker has exited.
         with contextlib.suppress(OSError):
             for note in self._directory.glob("*-*") if self._directory else ():
-                mark, pid = map(int, note.name.split("-"))
+                tag, pid = map(int, note.name.split("-"))
                 if self._is_alive(pid):
-                    notes.append((mark, pid))
+                    notes.append((tag, pid))
                 else:
                     note.unlink(missing_ok=True)
         return notes
@@ -142,14 +142,14 @@ def set_notes_directory(directory: Path) -> None:
         _directory = directory
 
 
-def way() -> LimitMarks | NotedMarks:
+def way() -> LimitTags | NotedTags:
     """Return the implementation for this system."""
-    return LimitMarks() if _has_limit() else NotedMarks(_directory)
+    return LimitTags() if _has_limit() else NotedTags(_directory)
 
 
 @functools.cache
 def _has_limit() -> bool:
-    """Whether marks can be kept in the limit. gVisor refuses to set it, even to its current value."""
+    """Whether tags can be kept in the limit. gVisor refuses to set it, even to its current value."""
     if not has_proc():
         return False
     import resource

@@ -3,14 +3,14 @@
 A new connection costs the server more than a short job. So the parent sends the four statements that every run needs:
 opening the session, taking over the job, acknowledging it, and closing the session.
 
-    the answer has a result        go on relaying
+    the answer has a result        go on forwarding
     the statement did nothing      repeat it on a connection of our own
     it is unsure, or never comes   raise, as if a reply of the database were lost
 
 Always true: any other statement opens the link's own connection, which is then used for all. So does any failure, which
 is why no late answer can be taken for that of another statement, and a dead or frozen parent only delays the run.
 
-Elsewhere: the parent's side (parent/workers/isolation/statement_relay.py).
+Elsewhere: the parent's side (parent/workers/isolation/statement_forwarder.py).
 """
 
 import asyncio
@@ -24,16 +24,16 @@ from supervisor.core.db.connections.link import Link
 from supervisor.core.db.connections.service_connection import ServiceConnection
 from supervisor.core.settings import Settings
 from supervisor.errors import DatabaseUnavailable
-from supervisor.service.wire.hand_over_messages import RELAYED_QUERIES, HandlerCall, QueryAnswer, RelayQuery
+from supervisor.service.wire.hand_over_messages import FORWARDED_QUERIES, ForwardQuery, HandlerCall, QueryAnswer
 
 _MAX_CALL_SIZE: Final = 500_000  # keeps an answer below the size limit of a message
 _NO_ANSWER: Final = QueryAnswer(None, unsure=True)
 
 
-class RelayedLink(Link):
+class ForwardingLink(Link):
     """A link that can *send* a statement to the parent, if it is a `partial` of a query with only keywords."""
 
-    def __init__(self, conninfo: str, settings: Settings, *, name: str, send: Callable[[RelayQuery], object]) -> None:
+    def __init__(self, conninfo: str, settings: Settings, *, name: str, send: Callable[[ForwardQuery], object]) -> None:
         super().__init__(
             conninfo,
             name=name,
@@ -42,12 +42,12 @@ class RelayedLink(Link):
         )
         self._send = send
         self._parent_timeout_s = min(settings.statement_timeout_s, settings.lease_s / 10)
-        self._relays = True
+        self._forwards = True
         self._answer: asyncio.Future[QueryAnswer] | None = None
 
     def note_call(self, call: HandlerCall) -> None:
         """Note that *call* is about to be taken over. Large payloads do not pass through the parent."""
-        self._relays &= call.size <= _MAX_CALL_SIZE
+        self._forwards &= call.size <= _MAX_CALL_SIZE
 
     def answered(self, answer: QueryAnswer) -> None:
         """Pass on the parent's *answer*, unless the wait for it has ended."""
@@ -56,21 +56,21 @@ class RelayedLink(Link):
 
     def parent_gone(self) -> None:
         """Stop waiting for the parent."""
-        self._relays = False
+        self._forwards = False
         self.answered(_NO_ANSWER)
 
     async def _call[T](self, work: Callable[[ServiceConnection], Awaitable[T]], timeout_s: float) -> T:
-        if self._relays and isinstance(work, partial) and work.func.__name__ in RELAYED_QUERIES:
-            answer = await self._ask(RelayQuery(work.func.__name__, work.keywords))
+        if self._forwards and isinstance(work, partial) and work.func.__name__ in FORWARDED_QUERIES:
+            answer = await self._ask(ForwardQuery(work.func.__name__, work.keywords))
             if answer.result is not None:
                 result: T = pickle.loads(base64.b64decode(answer.result))  # noqa: S301 - the parent has written it
                 return result
             if answer.unsure:
                 raise DatabaseUnavailable("no answer through the parent process", unsure=True)
-        self._relays = False
+        self._forwards = False
         return await super()._call(work, timeout_s)
 
-    async def _ask(self, request: RelayQuery) -> QueryAnswer:
+    async def _ask(self, request: ForwardQuery) -> QueryAnswer:
         loop = asyncio.get_running_loop()
         self._answer = loop.create_future()
         timer = loop.call_later(self._parent_timeout_s, self.answered, _NO_ANSWER)
@@ -80,5 +80,5 @@ class RelayedLink(Link):
             answer = await self._answer
         finally:
             timer.cancel()
-            self._relays &= answer.result is not None
+            self._forwards &= answer.result is not None
         return answer

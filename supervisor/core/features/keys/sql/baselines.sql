@@ -1,4 +1,4 @@
--- Making and deleting the marks of keys. bounds.sql explains the terms and the rules.
+-- Making and deleting the baselines of keys. bounds.sql explains the terms and the rules.
 
 -- key_pages: a count of the pages of the keys' tables that this session has read. Internal.
 --
@@ -16,12 +16,12 @@ language sql stable as $fn$
     select m.* from {schema}.key_mark m where m.gate = -1 order by m.key desc, m.server_start desc, m.made_by desc limit 1
 $fn$;
 
--- mark_keys: give keys a new mark, if their gate check has read more pages than its jobs explain. Internal.
+-- mark_keys: give keys a new baseline, if their gate check has read more pages than its jobs explain. Internal.
 --
 -- Params   p_pages: key_pages() before the check. p_jobs: how many live jobs it has read.
--- Switch   Marks slow down every check. Busy keys can exceed those pages a little without any old snapshot, so turning
---          the switch on has a higher limit than renewing a mark.
--- Locks    tries marks_key. Once the switch exists, only another mark or an earlier writer can have that lock.
+-- Switch   Baselines slow down every check. Busy keys can exceed those pages a little with no old snapshot, so turning
+--          the switch on has a higher limit than renewing a baseline.
+-- Locks    tries marks_key. Once the switch exists, only another baseline or an earlier writer can have that lock.
 create or replace function {schema}.mark_keys(p_gate integer, p_keys text[], p_pages bigint, p_jobs bigint) returns void
 language plpgsql as $fn$
 declare
@@ -43,20 +43,20 @@ begin
 end
 $fn$;
 
--- store_marks: store a mark and its bounds for each key, from one snapshot. Internal; the caller has marks_key alone.
+-- store_marks: store each key's baseline and bounds, from one snapshot. Internal; the caller has marks_key alone.
 --
--- Index    those of the gate's own scans, from the bounds of the previous mark.
+-- Index    those of the gate's own scans, from the bounds of the previous baseline.
 create or replace function {schema}.store_marks(p_gate integer, p_keys text[]) returns void
 language plpgsql {pinned_joins} set enable_sort = off as $fn$
 declare
     c_range constant bigint := {schema}.turns_per_priority();
 begin
-    with marked as (insert into {schema}.key_mark (gate, key)
+    with added as (insert into {schema}.key_mark (gate, key)
                     select p_gate, {schema}.key_digest(k) from unnest(p_keys) k on conflict do nothing returning key)
     insert into {schema}.key_bound (gate, key, priority, due_at, job_id, turn, undealt_at, undealt_id, holders, start_id, debts)
     select p_gate, k.digest, x.*
       from (select distinct u.key, d.digest from unnest(p_keys) as u (key), {schema}.key_digest(u.key) as d (digest)
-             where d.digest = any (array(select m.key from marked m))) k
+             where d.digest = any (array(select m.key from added m))) k
      cross join lateral {schema}.key_bounds(p_gate, k.key, null) b
      cross join lateral (
            select null::smallint, null::timestamptz,
@@ -104,12 +104,12 @@ begin
 end
 $fn$;
 
--- prune_marks: delete the marks, and then the bounds and the switch, if no snapshot is old or the switch is an hour old.
+-- prune_marks: delete the baselines, then bounds and switch, if no snapshot is old or the switch is an hour old.
 -- Internal.
 --
 -- A database may never be without an old snapshot. So each batch continues after the dead rows of the previous one.
 -- Params   p_limit: the most rows to delete from each table.
--- Locks    shares marks_key, because a mark that is not committed yet needs the bounds too.
+-- Locks    shares marks_key, because a baseline that is not committed yet needs the bounds too.
 create or replace function {schema}.prune_marks(p_limit integer) returns bigint
 language plpgsql {pinned_scans} as $fn$
 declare
