@@ -3,7 +3,7 @@
 A job's own timeout overrides its handler's. But a Django task also stores its declared timeouts with each job. A header
 marks such a copy, so that a deploy can still raise or remove the timeout. A deploy never shortens a stored timeout.
 
-Always true: the mark has no effect on other handlers, whose jobs can only have copied it (inherited.py).
+Always true: the marker has no effect on other handlers, whose jobs can only have copied it (inherited.py).
 """
 
 import json
@@ -18,9 +18,9 @@ COPIED_TIMEOUT_HEADERS: Final = {
 }
 
 
-def has_mark(headers: str, mark: str) -> bool:
-    """Whether the JSON text *headers* has the header *mark*. Its name may also occur in another header's value."""
-    return mark in headers and mark in json.loads(headers)
+def has_marker(headers: str, marker: str) -> bool:
+    """Whether the JSON text *headers* has the header *marker*. Its name may also occur in another header's value."""
+    return marker in headers and marker in json.loads(headers)
 
 
 def effective_timeout(
@@ -33,4 +33,4 @@ def effective_timeout(
     if stored is None:
         return declared
     is_raised = handler.signature.copies_timeouts and (declared is None or declared > stored)
-    return declared if is_raised and has_mark(headers, COPIED_TIMEOUT_HEADERS[option]) else stored
+    return declared if is_raised and has_marker(headers, COPIED_TIMEOUT_HEADERS[option]) else stored

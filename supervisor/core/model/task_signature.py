@@ -22,7 +22,7 @@ from typing import Any, ClassVar, Self
 from supervisor.core.model.hooks import StartHook
 from supervisor.core.model.inherited import UNFIT_CALL_HEADER
 from supervisor.core.model.job import Job
-from supervisor.core.model.job_timeout import has_mark
+from supervisor.core.model.job_timeout import has_marker
 from supervisor.core.model.keys import Arguments
 from supervisor.core.model.payload import JsonText
 from supervisor.core.model.signature import SIGNATURE_ATTRIBUTE, Mismatch, Signature, read_signature
@@ -140,7 +140,7 @@ class DjangoTaskSignature(TaskSignature):
 
     def _mismatch_of(self, values: Mapping[str, Any], headers: str) -> Mismatch | None:
         outermost, call = self.parameters.outermost, call_in(values)
-        may_wait = not has_mark(headers, UNFIT_CALL_HEADER) and not outermost.missing(*call)
+        may_wait = not has_marker(headers, UNFIT_CALL_HEADER) and not outermost.missing(*call)
         if may_wait and (reason := outermost.surplus(*call)):
             return Mismatch("waits", reason)
         return TaskSignature._mismatch_of(self, values, headers)

@@ -56,7 +56,7 @@ async def page(
             "new": len(preview.new_runs),
             "notes": notes_on(preview),
         }
-        context["previewed"] = " ".join([_digest(fields, versions.of_timing(schedule)), *map(_mark, preview.new_runs)])
+        context["previewed"] = " ".join([_digest(fields, versions.of_timing(schedule)), *map(_tick, preview.new_runs)])
     return Page("backfill.html", "Backfill", {"schedule": schedule, "preview": described}, context)
 
 
@@ -66,7 +66,7 @@ async def preview_or_enqueue(form: Submission) -> Answer | Page:
     if fields.get("order") != "backfill":
         raise RequestRefused(400, "The command must be backfill.")
     first, last = parameters.text(fields, "first") or "", parameters.text(fields, "last")
-    digest, _, marks = fields.get("previewed", "").partition(" ")
+    digest, _, ticks = fields.get("previewed", "").partition(" ")
 
     def preview(conn: Conn, schema: str) -> Backfill:
         form.require_shown(versions.of_timing(describe_schedule(require_schedule(conn, schema, name))))
@@ -75,8 +75,8 @@ async def preview_or_enqueue(form: Submission) -> Answer | Page:
     def enqueue(conn: Conn, schema: str) -> Answer:
         planned = preview(conn, schema)
         if fields.get("ask"):
-            shown = set(marks.split())
-            planned = planned._replace(runs=[run for run in planned.runs if run.known_as or _mark(run) in shown])
+            shown = set(ticks.split())
+            planned = planned._replace(runs=[run for run in planned.runs if run.known_as or _tick(run) in shown])
         return _answer(PsycopgAdapter(conn).run(enqueue_previewed(schema, planned, form.author)))
 
     try:
@@ -99,7 +99,7 @@ def _answer(result: Backfill) -> Answer:
     return Answer(_COMMAND, f"{summary[0].upper()}{summary[1:]}.", bool(new), numbers, change)
 
 
-def _mark(run: BackfillRun) -> str:
+def _tick(run: BackfillRun) -> str:
     return f"{run.tick.timestamp():.0f}"
 
 

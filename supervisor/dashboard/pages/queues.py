@@ -118,9 +118,9 @@ async def read_minute_series(answers: SharedAnswers, depths: Sequence[QueueDepth
         if sum(row.jobs for row in rows) < figures.COSTLY_ROWS // 10:
             answers.invalidate("recent failures")  # a small database shows each change at once
         failures = as_minute_series(rows)
-        marks: dict[str, list[int]] = {_UNNAMED: []} if "done" in lines.get(OTHER_LABEL, {}) else {}
-        marks |= {_CAPPED: []} if sum(row.jobs for row in rows) >= MAX_COUNTED else {}
-        lines |= {depth.queue: failures.get(depth.queue, {}) | marks for depth in unnamed}
+        flags: dict[str, list[int]] = {_UNNAMED: []} if "done" in lines.get(OTHER_LABEL, {}) else {}
+        flags |= {_CAPPED: []} if sum(row.jobs for row in rows) >= MAX_COUNTED else {}
+        lines |= {depth.queue: failures.get(depth.queue, {}) | flags for depth in unnamed}
     return lines
 
 

@@ -51,9 +51,9 @@ class TemporaryFiles:
             try:
                 path = os.path.abspath(os.fsencode(arguments[0]))
                 if path.startswith(os.path.join(tempfile.gettempdirb(), b"")):
-                    mark = _SELF_DELETING if self_deleting_files.is_self_deleting() else b""
+                    prefix = _SELF_DELETING if self_deleting_files.is_self_deleting() else b""
                     with self._list_path.open("ab", buffering=0) as file:
-                        file.write(mark + path + b"\0")
+                        file.write(prefix + path + b"\0")
             except OSError as error:  # raising it would keep the handler from creating its file
                 log.warning("temporary_file.unlisted", reason=str(error), did="will not remove it if the run is killed")
 

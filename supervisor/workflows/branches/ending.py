@@ -171,13 +171,13 @@ async def _mark_steps_for_retry(steps: WorkerSteps, error: BaseException, *, by_
     unseen_failures = [call for call in conductor.undelivered_calls if call.stored.state == "failed" and not call.waits]
     for call in unseen_failures:
         call.step = call.stored._replace(seen=None)
-    marks = dict.fromkeys(unseen_failures, "next")
+    modes = dict.fromkeys(unseen_failures, "next")
     if by_handler and conductor.loaded:
-        marks |= _retry_marks(steps, error)
-    for call, mark in marks.items():
-        call.step = call.stored._replace(again=mark)
+        modes |= _retry_modes(steps, error)
+    for call, mode in modes.items():
+        call.step = call.stored._replace(again=mode)
         conductor.notes.add(call)
-    for call in steps.calls_to_forget(list(marks)):
+    for call in steps.calls_to_forget(list(modes)):
         call.step = call.stored._replace(origin=FORGOTTEN, again=None)
         conductor.notes.add(call)
     try:
@@ -190,8 +190,8 @@ async def _mark_steps_for_retry(steps: WorkerSteps, error: BaseException, *, by_
         )
 
 
-def _retry_marks(steps: WorkerSteps, error: BaseException) -> dict[Call, str]:
-    """Return the retry marks for calls that the handler has not acted on. Makes the job dead if a retry cannot help."""
+def _retry_modes(steps: WorkerSteps, error: BaseException) -> dict[Call, str]:
+    """Return the `again` of calls that the handler has not acted on. Makes the job dead if a retry cannot help."""
     conductor = steps.conductor
     chain = list(with_causes(error, _context_or_cause, members=True))
     failed = [call for call in conductor.failed if call.cancelled_at is None]
@@ -205,22 +205,22 @@ def _retry_marks(steps: WorkerSteps, error: BaseException) -> dict[Call, str]:
     # If the handler raised an error of its own, any step error that it received may be the cause.
     joins = {join for call in fatal_calls for branch in upwards(call.receiver) for join in branch.joins}
     causes = [call for call in failed if not fatal_calls or call in fatal_calls or not _is_caught(call, joins)]
-    marks = {
+    modes = {
         call: "retry" if _ended_a_wait(conductor, call) else "next"
         for call in causes
         if not has_step_after_error(call, by_parents=call not in fatal_calls)
     }
-    if fatal_calls and not any(call in marks for call in fatal_calls):
+    if fatal_calls and not any(call in modes for call in fatal_calls):
         conductor.run.handled_failed_step = fatal_calls[0].label
-    first_retried_seen = min((call.stored.seen or 0 for call, mark in marks.items() if mark == "next"), default=None)
+    first_retried_seen = min((call.stored.seen or 0 for call, mode in modes.items() if mode == "next"), default=None)
     for call in conductor.cancelled:
         cancelled_at = call.cancelled_at or 0
         is_last_step = call.is_action and conductor.journal.last_place <= max(cancelled_at, call.stored.place)
         if call.stored.again is None and (
             is_last_step or (first_retried_seen is not None and cancelled_at >= first_retried_seen)
         ):
-            marks[call] = "next"
-    return marks
+            modes[call] = "next"
+    return modes
 
 
 def _is_caught(call: Call, joins: set[object]) -> bool:

@@ -134,15 +134,15 @@ class Tree:
         self.unawaited: dict[int, Any] = {}
         """The coroutines of steps and waits that have not started, by id (calls/missing_await.py)."""
 
-    def spawn(self, parent: Branch, label: str, mark: str) -> Branch:
+    def spawn(self, parent: Branch, label: str, suffix: str) -> Branch:
         """Create a branch that *parent* spawns. It joins `others` when it starts.
 
         Args:
             label: A slash followed by the name of the branch.
-            mark: Distinguishes the branch from its siblings, if they do not start in a fixed order.
+            suffix: Distinguishes the branch from its siblings, if they do not start in a fixed order.
         """
-        ordinal = parent.lineage.use(f" {label}{mark}")
-        name = f"{parent.lineage.name}{label}{mark}#{ordinal}"
+        ordinal = parent.lineage.use(f" {label}{suffix}")
+        name = f"{parent.lineage.name}{label}{suffix}#{ordinal}"
         if len(name) > _MAX_NAME_LENGTH:
             name = "/" + blake2b(name.encode(), digest_size=8).hexdigest()
         self.has_branched = True

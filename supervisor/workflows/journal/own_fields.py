@@ -40,6 +40,6 @@ class OwnFields:
 
 
 def digested_headers(job: NewJob) -> str:
-    """The headers of *job* as they were given. Release 0.8.0 neither added marks to them nor removed any."""
+    """The headers of *job* as they were given. Release 0.8.0 neither added markers to them nor removed any."""
     is_marked = any(name in job.headers_json or name in (job.headers or ()) for name in MARKERS)
     return encode_headers(job.headers) if is_marked else job.headers_json

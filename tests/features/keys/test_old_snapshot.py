@@ -117,7 +117,7 @@ def test_a_gate_check_costs_the_same_after_many_jobs_of_its_key(db, backup, opti
     assert last <= 4 * first + 60, (first, last)
 
 
-def test_busy_keys_get_no_marks_without_an_old_snapshot(db):
+def test_busy_keys_get_no_baselines_without_an_old_snapshot(db):
     """Reading baselines costs more than the few dead rows of such keys. It halved their throughput."""
     conn = db.connect()
     jobs = [NewJob("k", concurrency_key=f"k{n % 20}", concurrency_limit=5, fair_key=f"f{n % 7}") for n in range(2000)]
@@ -129,7 +129,7 @@ def test_busy_keys_get_no_marks_without_an_old_snapshot(db):
 
 @pytest.mark.parametrize("key", [ORDERED, ALONE, ALONE | {"fair_key": "a"}], ids=["order", "concurrency", "fair"])
 @pytest.mark.parametrize("level", ["read committed", "repeatable read"])
-def test_a_job_that_commits_below_the_mark_is_next(db, backup, key, level):
+def test_a_job_that_commits_below_the_baseline_is_next(db, backup, key, level):
     conn = db.connect()
     make_baseline(db, conn, key)
     with db.connect(autocommit=False) as producer:
@@ -143,7 +143,7 @@ def test_a_job_that_commits_below_the_mark_is_next(db, backup, key, level):
 
 
 @pytest.mark.parametrize("level", ["read committed", "repeatable read"])
-def test_a_job_that_was_added_before_the_first_mark_is_found(db, backup, level):
+def test_a_job_that_was_added_before_the_first_baseline_is_found(db, backup, level):
     conn = db.connect()
     with db.connect(autocommit=False) as producer:
         producer.execute(f"set transaction isolation level {level}")
@@ -155,7 +155,7 @@ def test_a_job_that_was_added_before_the_first_mark_is_found(db, backup, level):
     assert [finish(db, conn)[0] for _ in range(2)] == [late, later]
 
 
-def test_a_job_that_ran_before_the_mark_keeps_its_permit(db, backup):
+def test_a_job_that_ran_before_the_baseline_keeps_its_permit(db, backup):
     worker, key = Holder(db), {"concurrency_key": "k", "concurrency_limit": 2}
     add(worker.conn, **key)
     look(worker.conn)
@@ -219,7 +219,7 @@ def test_keys_without_dead_rows_store_nothing(db):
     assert db.rows("select key from supervisor.key_mark union all select key from supervisor.key_bound") == []
 
 
-def test_marks_and_bounds_are_deleted_once_no_snapshot_is_old(db, backup):
+def test_baselines_and_bounds_are_deleted_once_no_snapshot_is_old(db, backup):
     conn = db.connect()
     make_baseline(db, conn, ORDERED)
     waiting = add(conn, **ORDERED)
@@ -231,7 +231,7 @@ def test_marks_and_bounds_are_deleted_once_no_snapshot_is_old(db, backup):
     assert finish(db, conn)[0] == waiting
 
 
-def test_marks_and_bounds_are_deleted_after_an_hour_although_a_snapshot_is_old(db, backup):
+def test_baselines_and_bounds_are_deleted_after_an_hour_although_a_snapshot_is_old(db, backup):
     conn = db.connect()
     make_baseline(db, conn, ORDERED)
     for _ in range(30):
@@ -271,7 +271,7 @@ def test_pruning_does_not_read_the_rows_that_it_has_deleted(db, backup):
     assert pages_read(10_000) <= 13 * small
 
 
-def test_no_key_gets_a_mark_while_bounds_are_being_deleted(db, backup):
+def test_no_key_gets_a_baseline_while_bounds_are_being_deleted(db, backup):
     conn = db.connect()
     make_baseline(db, conn, ORDERED)
     waiting = [job_id for _ in range(10) for job_id in add(conn, **ORDERED)]

@@ -70,7 +70,7 @@ select array(select d.day::date
        (select count(*) from (select from {schema}.history_default limit %(limit)s) x)
 
 
--- doctor_ids: read how much of its range each of the queue's sequences has used. The sequences of fronts give out no
+-- doctor_ids: read how much of its range each of the queue's sequences has used. The sequences of cursors give out no
 -- numbers.
 --
 -- Returns  sequence, share from 0 to 1 (null: this role may not see it), its type, whether it cycles.

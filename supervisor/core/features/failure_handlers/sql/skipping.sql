@@ -1,6 +1,6 @@
 -- Cancelling or deleting jobs without their compensations and failure handlers, as is needed after a restore.
 --
--- An entry in a job's event history is the mark (is_cleanup_skipped in inline.sql). So it also applies when a running
+-- An entry in a job's event history is the marker (is_cleanup_skipped in inline.sql). So it also applies when a running
 -- job stops or is reaped later, by any release, and it lapses when the job is retried.
 --
 -- What must hold   The jobs that end with these jobs are marked too. A workflow that waits for one of them is not.
@@ -24,7 +24,7 @@ $fn$;
 -- skip_cleanup: mark these jobs, which are about to be cancelled, and the jobs that end with them. Internal.
 --
 -- Children The child jobs of a running workflow are cancelled now, or they could run until its lease has expired.
--- Claims   A job runs after all if its running prerequisite succeeds. So its mark is valid only until its next claim.
+-- Claims   A job runs after all if its running prerequisite succeeds. So its marker is valid only until its next claim.
 -- Locks    as cancel_job.
 create or replace function {schema}.skip_cleanup(p_ids bigint[]) returns void
 language plpgsql {pinned_joins} as $fn$
@@ -66,7 +66,7 @@ $fn$;
 
 -- delete_without_cleanup: delete_job without compensations and failure handlers. Internal.
 --
--- Locks    as delete_job. No job is claimed between its mark and its deletion.
+-- Locks    as delete_job. No job is claimed between its marker and its deletion.
 -- Rights   as retry_job.
 create or replace function {schema}.delete_without_cleanup(p_ids bigint[]) returns table (id bigint, deleted boolean)
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
