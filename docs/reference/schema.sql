@@ -419,7 +419,7 @@ create table key_bound (
     primary key (gate, key, made_by, id)
 );
 
--- A row is a key of an ended job, held by its follow-up or by a job that it gathered; or the place of a job that waits for its unique key.
+-- A row is a key of an ended job, held by its `when_dead` job or by a job that it gathered; or the place of a job that waits for its unique key.
 create table key_hold (
     key      text not null,
     ordering boolean not null,
@@ -429,7 +429,7 @@ create table key_hold (
 );
 create index key_hold_job on key_hold (job_id);
 
--- A row is the snapshot in which the bounds of a busy key were read, or how far they are pruned; unlogged.
+-- A row is a baseline: the snapshot in which the bounds of a busy key were read, or how far they are pruned; unlogged.
 create unlogged table key_mark (
     gate         smallint not null,
     key          bytea not null,
