@@ -284,7 +284,7 @@ async def test_a_thread_begins_the_checkout_of_a_waiter_with_its_commit(db: Data
             assert send_last_sync(sync, db.schema, ending(holder, job))
             assert sync.begun_ahead
             if served_by == "another":
-                pools._sync.limits.size = 2
+                pools._sync.size = 2
                 pools._sync.grow()
                 waiter.result(60)
         assert (waiter.result() == opened) is (served_by == "this connection")

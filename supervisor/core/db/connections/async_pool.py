@@ -14,7 +14,6 @@ Elsewhere: what a loan is (handler_pools.py); the same for handlers in threads (
 import asyncio
 import contextvars
 import time
-from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -23,13 +22,14 @@ from psycopg_pool import PoolTimeout
 
 from supervisor.core.db.connections import pool_limits
 from supervisor.core.db.connections.lent_connection import AsyncLentConnection
-from supervisor.core.db.connections.pool_limits import Borrower, PoolLimits, Waiter
+from supervisor.core.db.connections.pool_limits import Borrower, Pool, Waiter
 from supervisor.errors import DatabaseUnavailable
 
 type _Request = asyncio.Future[AsyncLentConnection]
+type _QueuedRequest = tuple[_Request, float, Borrower | None, float]  # with its deadline, run and start
 
 
-class AsyncPool:
+class AsyncPool(Pool[AsyncLentConnection, _QueuedRequest]):
     """A pool of at most *size* connections, opened on demand with *connect*.
 
     A connection is closed if it does not answer a statement of the pool within *response_timeout_s* seconds.
@@ -38,17 +38,13 @@ class AsyncPool:
     def __init__(
         self, connect: Callable[[], Awaitable[AsyncLentConnection]], size: int, response_timeout_s: float
     ) -> None:
-        self.limits = PoolLimits(size)
+        super().__init__(size)
         self._connect = connect
         self._response_timeout_s = response_timeout_s
         self._loop = asyncio.get_running_loop()
-        self._expires_at: dict[AsyncLentConnection, float] = {}  # when each open connection expires
-        self._idle: list[tuple[AsyncLentConnection, float]] = []  # (connection, idle since), most recent last
-        self._requests: deque[tuple[_Request, float, Borrower | None, float]] = deque()  # with deadline, run, start
         self._rollback_tasks: set[asyncio.Task[None]] = set()
         self._connect_task: asyncio.Task[None] | None = None
         self._expiry_timer: asyncio.TimerHandle | None = None
-        self._closed = False
 
     async def take(self, deadline: float, run: Borrower | None = None) -> AsyncLentConnection:
         """Return a connection for *run*. It may have broken since its last loan.
@@ -74,20 +70,13 @@ class AsyncPool:
         if self._idle:
             self._dispatch(self._idle.pop()[0])
             return
-        if len(self._expires_at) < self.limits.size:
-            self.grow()
-        if self.limits.on_full is not None and len(self._expires_at) + len(self._requests) > self.limits.size:
-            self.limits.on_full()
+        self.grow()
+        self._report_if_full()
         self._schedule_expiry()
 
     def _dispatch(self, conn: AsyncLentConnection) -> None:
         now = time.monotonic()
-        if (
-            self._closed
-            or not conn.is_reusable
-            or now > self._expires_at[conn]
-            or len(self._expires_at) > self.limits.size
-        ):
+        if self._must_drop(conn, now):
             self._drop(conn)
             self.grow()
         elif self._has_requests():
@@ -126,10 +115,6 @@ class AsyncPool:
             self._requests.popleft()
         return bool(self._requests)
 
-    def _needs_connection(self) -> bool:
-        has_room = len(self._expires_at) < self.limits.size and not self._closed
-        return has_room and (self._has_requests() or self.limits.failures_while_empty > 0)
-
     def grow(self) -> None:
         """Open connections if handlers are waiting and the size allows it."""
         if self._needs_connection() and (self._connect_task is None or self._connect_task.done()):
@@ -141,17 +126,11 @@ class AsyncPool:
             try:
                 conn = await self._connect()
             except Exception as error:  # includes errors from resolving the connection string
-                self.limits.note_failure(error, len(self._expires_at))
+                self._note_failure(error)
                 await asyncio.sleep(pool_limits.RECONNECT_DELAY_S)
             else:
-                self.limits.note_connected()
-                self._expires_at[conn] = pool_limits.new_expiry_time()
-                conn.waiters = self._requests
+                self._add(conn)
                 self._dispatch(conn)
-
-    def _drop(self, conn: AsyncLentConnection) -> None:
-        del self._expires_at[conn]
-        conn.pgconn.finish()
 
     def _schedule_expiry(self) -> None:
         if self._expiry_timer is None:
@@ -165,22 +144,13 @@ class AsyncPool:
         now = time.monotonic()
         for request, deadline, _, _ in self._requests:
             if (self._closed or deadline <= now) and not request.done():
-                _call_in_loop(request.get_loop(), _time_out, request, self.limits.timeout_error(len(self._expires_at)))
-        while self._idle and (self._closed or self.limits.has_expired(now - self._idle[0][1], len(self._expires_at))):
-            self._drop(self._idle.pop(0)[0])
+                _call_in_loop(request.get_loop(), _time_out, request, self._timeout_error())
+        self._drop_expired_idle()
         if self._idle or self._has_requests():
             self._schedule_expiry()
 
-    def stats(self) -> tuple[int, int, int]:
-        """How many connections are open and idle, and how many callers wait."""
-        return len(self._expires_at), len(self._idle), sum(not request.done() for request, _, _, _ in self._requests)
-
-    def waiters(self) -> list[Waiter]:
-        """The handlers that wait for others to return a connection, because the pool may not open one for them."""
-        if not self._requests:
-            return []
-        waiting = [Waiter(run, since) for request, _, run, since in self._requests if not request.done()]
-        return waiting[max(0, self.limits.size - len(self._expires_at)) :]
+    def _waiting(self) -> list[Waiter]:
+        return [Waiter(run, since) for request, _, run, since in self._requests if not request.done()]
 
     async def close(self) -> None:
         """Close the idle connections now, and the others when they come back."""

@@ -147,16 +147,16 @@ class HandlerPools:
         """Why a pool cannot open a connection that a handler is waiting for. Empty if nothing prevents that."""
         for pool in (self._async, self._sync):
             open_count, _, waiting = pool.stats()
-            if waiting and open_count < pool.limits.size and pool.limits.connect_error:
-                return pool.limits.connect_error
+            if waiting and open_count < pool.size and pool.connect_error:
+                return pool.connect_error
         return ""
 
     @property
     def fault(self) -> str:
         """The fault of a pool that has no connection and keeps failing to open one (runtime/database_faults.py)."""
-        for limits in (self._async.limits, self._sync.limits):
-            if limits.failures_while_empty >= _DOWN_AFTER_FAILURES:
-                return fault_of(limits.connect_error) or NO_CONNECTION
+        for pool in (self._async, self._sync):
+            if pool.failures_while_empty >= _DOWN_AFTER_FAILURES:
+                return fault_of(pool.connect_error) or NO_CONNECTION
         return ""
 
     @property

@@ -1,15 +1,18 @@
-"""What the two pools of handlers have in common: their limits, and the error for a wait that takes too long.
+"""What the two pools of handlers have in common: their bookkeeping, their limits, and the errors of a long wait.
 
 Elsewhere: the pools (async_pool.py, thread_pool.py); changing the size (pool_sizer.py).
 """
 
 import logging
 import time
+from abc import ABC, abstractmethod
+from collections import deque
 from collections.abc import Callable
-from typing import Final, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from psycopg_pool import PoolTimeout
 
+from supervisor.core.db.connections.lent_connection import AsyncLentConnection, LentConnection
 from supervisor.core.db.connections.link import describe_connect_error
 from supervisor.core.model.claims import ClaimedJob
 from supervisor.core.runtime.clock import jitter
@@ -52,8 +55,8 @@ class Waiter(NamedTuple):
     since: float
 
 
-class PoolLimits:
-    """How many connections a pool may have, and for how long it keeps them."""
+class Pool[Conn: AsyncLentConnection | LentConnection, Request](ABC):
+    """The connections of a pool, how many it may have, and for how long it keeps them. It neither waits nor locks."""
 
     def __init__(self, size: int) -> None:
         self.size = size
@@ -68,24 +71,70 @@ class PoolLimits:
         """Why the last attempt to connect failed. Empty if it succeeded."""
         self.failures_while_empty = 0
         """Consecutive failures to connect while no connection was open. If any, the pool retries without a waiter."""
+        self._expires_at: dict[Conn, float] = {}  # when each open connection expires
+        self._idle: list[tuple[Conn, float]] = []  # (connection, idle since), most recent last
+        self._requests: deque[Request] = deque()
+        self._closed = False
 
-    def note_failure(self, error: Exception, open_count: int) -> None:
-        """Record and log a failed attempt to connect, made while *open_count* connections were open."""
+    @abstractmethod
+    def grow(self) -> None:
+        """Open connections if handlers are waiting and the size allows it."""
+
+    @abstractmethod
+    def _waiting(self) -> list[Waiter]:
+        """The handlers that wait for a connection, the earliest first."""
+
+    def _has_requests(self) -> bool:
+        return bool(self._requests)
+
+    def stats(self) -> tuple[int, int, int]:
+        """How many connections are open and idle, and how many handlers wait."""
+        return len(self._expires_at), len(self._idle), len(self._waiting())
+
+    def waiters(self) -> list[Waiter]:
+        """The handlers that wait for others to return a connection, because the pool may not open one for them."""
+        return self._waiting()[max(0, self.size - len(self._expires_at)) :] if self._requests else []
+
+    def _needs_connection(self) -> bool:
+        has_room = len(self._expires_at) < self.size and not self._closed
+        return has_room and (self._has_requests() or self.failures_while_empty > 0)
+
+    def _report_if_full(self) -> None:
+        if self.on_full is not None and len(self._expires_at) + len(self._requests) > self.size:
+            self.on_full()
+
+    def _note_failure(self, error: Exception) -> None:
         self.connect_error = mask(describe_connect_error(error))
-        self.failures_while_empty += not open_count
+        self.failures_while_empty += not self._expires_at
         warn_of_failure(error)
 
-    def note_connected(self) -> None:
-        """Record that a connection was opened."""
+    def _add(self, conn: Conn) -> None:
         self.connect_error, self.failures_while_empty = "", 0
+        self._expires_at[conn] = time.monotonic() + _MAX_AGE_S * jitter.uniform(0.95, 1.0)
+        conn.waiters = self._requests
 
-    def has_expired(self, idle_s: float, open_count: int) -> bool:
-        """Whether to close a connection that has been idle for *idle_s* seconds, if *open_count* are open."""
-        extra_max_idle_s = _SHORT_IDLE_S if self.closes_idle_early else MAX_EXTRA_IDLE_S
-        return open_count > self.size or idle_s >= (extra_max_idle_s if open_count > self.minimum else MAX_IDLE_S)
+    def _must_drop(self, conn: Conn, now: float) -> bool:
+        is_surplus = self._closed or len(self._expires_at) > self.size
+        return is_surplus or not conn.is_reusable or now > self._expires_at[conn]
 
-    def timeout_error(self, open_count: int) -> PoolTimeout:
-        """The error for a handler that got no connection in time, if *open_count* connections are open."""
+    def _drop(self, conn: Conn) -> None:
+        del self._expires_at[conn]
+        conn.pgconn.finish()
+
+    def _drop_expired_idle(self) -> None:
+        now = time.monotonic()
+        while self._idle and now - self._idle[0][1] >= self._max_idle_s():
+            self._drop(self._idle.pop(0)[0])
+
+    def _max_idle_s(self) -> float:
+        if self._closed or len(self._expires_at) > self.size:
+            return 0.0
+        if len(self._expires_at) > self.minimum:
+            return _SHORT_IDLE_S if self.closes_idle_early else MAX_EXTRA_IDLE_S
+        return MAX_IDLE_S
+
+    def _timeout_error(self) -> PoolTimeout:
+        open_count = len(self._expires_at)
         if open_count < self.size and self.connect_error:
             return PoolUnavailable(f"no connection was available in time, because of this error: {self.connect_error}")
         if open_count < self.size:
@@ -96,9 +145,7 @@ class PoolLimits:
         )
 
 
-def new_expiry_time() -> float:
-    """The monotonic time after which a connection that was just opened is replaced."""
-    return time.monotonic() + _MAX_AGE_S * jitter.uniform(0.95, 1.0)
+type AnyPool = Pool[Any, Any]
 
 
 def warn_of_failure(error: Exception) -> None:

@@ -22,10 +22,10 @@ import math
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
-from typing import Final, NamedTuple, Protocol
+from typing import Final, NamedTuple
 
 from supervisor.core.db.connections.link import DatabaseError, first_line
-from supervisor.core.db.connections.pool_limits import PoolLimits
+from supervisor.core.db.connections.pool_limits import AnyPool
 from supervisor.core.runtime.clock import jitter
 from supervisor.core.runtime.log import LogThrottle, get_logger
 from supervisor.core.runtime.pauses import wait_at_most
@@ -82,15 +82,6 @@ def share_of(limits: Sequence[ConnectionLimit], *, are_needed: bool = False) -> 
     return min(map(share_under, limits))
 
 
-class Resizable(Protocol):
-    """A pool."""
-
-    limits: PoolLimits
-
-    def grow(self) -> None: ...
-    def stats(self) -> tuple[int, int, int]: ...
-
-
 class PoolSizer:
     """Changes the sizes of *pools*. Create it on their event loop.
 
@@ -103,7 +94,7 @@ class PoolSizer:
 
     def __init__(
         self,
-        pools: Sequence[Resizable],
+        pools: Sequence[AnyPool],
         max_size: Callable[[], int],
         read_limits: Callable[[], Awaitable[Sequence[ConnectionLimit]]],
         probe: Callable[[int, int | None, Callable[[int], None]], AbstractAsyncContextManager[int | None]],
@@ -125,12 +116,12 @@ class PoolSizer:
         self._limit_remedy = _DEFAULT_REMEDY
         self._log_throttle = LogThrottle(60.0)
         for pool in pools:
-            pool.limits.on_full = self._pool_is_full
+            pool.on_full = self._pool_is_full
 
     @property
     def remedy(self) -> str:
         """What to do if handlers keep waiting for connections."""
-        if any(pool.stats()[2] and pool.limits.size >= self._max_size() for pool in self._pools):
+        if any(pool.stats()[2] and pool.size >= self._max_size() for pool in self._pools):
             return "raise SUPERVISOR_POOL_MAX" if self._max_size() < self._slots() else _DEFAULT_REMEDY
         return self._limit_remedy
 
@@ -163,7 +154,7 @@ class PoolSizer:
             if not any(_needs_more_than_minimum(pool) for pool in self._pools):
                 break
         for pool in self._pools:
-            pool.limits.size = pool.limits.minimum
+            pool.size = pool.minimum
 
     async def _step(self) -> float:
         """Resize the pools once. Return the least time until the next step."""
@@ -180,7 +171,7 @@ class PoolSizer:
 
     async def _step_behind_pooler(self, share: float, limit: ConnectionLimit) -> float:
         for pool in self._pools:
-            pool.limits.closes_idle_early = limit.is_pooled  # other workers' probes count an idle connection as free
+            pool.closes_idle_early = limit.is_pooled  # other workers' probes count an idle connection as free
         self._resize(self._pools, min(0, share))
         if share <= 0:  # a probe would make the pooler open more connections
             return _EVERY_S
@@ -188,14 +179,14 @@ class PoolSizer:
             self._limit_remedy = _POOLER_REMEDY
         undersized = self._undersized_pools()
         pause_s = _PROBE_PAUSES_S[self._vain_probes if undersized else -1]
-        if self._is_reserve_low and any(pool.limits.size > pool.limits.minimum for pool in self._pools):
+        if self._is_reserve_low and any(pool.size > pool.minimum for pool in self._pools):
             pause_s = min(pause_s, _EVERY_S)
         if (remaining_s := self._probed_at + pause_s - time.monotonic()) > 0:
             return min(remaining_s, _EVERY_S) if undersized else _EVERY_S / 2
         # The reserve is for applications, for our own statements, and for the pools that are not in use now.
-        reserve = min(_MAX_RESERVE, _MIN_RESERVE + self._pools[0].limits.minimum * limit.workers)
+        reserve = min(_MAX_RESERVE, _MIN_RESERVE + self._pools[0].minimum * limit.workers)
         # Workers probe in turn, so each may take the shares of all.
-        missing = sum(max(_STEP, self._max_size() - pool.limits.size) for pool in undersized)
+        missing = sum(max(_STEP, self._max_size() - pool.size) for pool in undersized)
         step = min(_PROBED_STEP, missing, math.ceil(share * max(1, limit.workers)))
         own_connections = sum(pool.stats()[0] for pool in undersized) if limit.is_pooled else None
         if limit.is_proxied:  # the server's own reserve is in the share already, and the probe must not use it up
@@ -210,7 +201,7 @@ class PoolSizer:
             if free is None:
                 return _STEP_S * jitter.uniform(1, 2 * max(1, limit.workers))
             self._probed_at = time.monotonic()
-            log.debug("pool.probed", free=free, reserve=reserve, sizes=[pool.limits.size for pool in self._pools])
+            log.debug("pool.probed", free=free, reserve=reserve, sizes=[pool.size for pool in self._pools])
             was_reserve_low = self._is_reserve_low
             self._is_reserve_low = free < reserve // 2
             if was_reserve_low and self._is_reserve_low:  # a single probe may just have been slow
@@ -230,44 +221,44 @@ class PoolSizer:
         self._refused_at = time.monotonic()
         self._is_reserve_low = True  # unlike a slow probe, a refusal needs no confirmation
 
-    async def _grow_now(self, pools: Sequence[Resizable], count: int) -> None:
+    async def _grow_now(self, pools: Sequence[AnyPool], count: int) -> None:
         """Let *pools* open *count* more connections, but only now, because the next probe must see them."""
         self._resize(pools, count)
         started_at = last_waiter_at = now = time.monotonic()
         while now < min(started_at + _GROW_TIMEOUT_S, last_waiter_at + _GROW_IDLE_S):
             await asyncio.sleep(_STEP_S / 2)
             now = time.monotonic()
-            if not (growing := [pool for pool in pools if pool.stats()[0] < pool.limits.size]):
+            if not (growing := [pool for pool in pools if pool.stats()[0] < pool.size]):
                 break
             if any(pool.stats()[2] for pool in growing):
                 last_waiter_at = now
         self._resize(pools, 0)
 
-    def _undersized_pools(self) -> list[Resizable]:
+    def _undersized_pools(self) -> list[AnyPool]:
         """The pools that have more handlers than connections, and have not reached their maximum."""
-        sizes = [(pool, pool.limits.size, *pool.stats()) for pool in self._pools]
+        sizes = [(pool, pool.size, *pool.stats()) for pool in self._pools]
         return [
             pool for pool, size, open_count, _, waiting in sizes if size < min(self._max_size(), open_count + waiting)
         ]
 
-    def _resize(self, pools: Sequence[Resizable], share: float) -> None:
+    def _resize(self, pools: Sequence[AnyPool], share: float) -> None:
         in_use = sum(any(pool.stats()) for pool in pools)
         for pool in pools:
             # Random rounding keeps the sum over all workers right, even if each share is less than one connection.
             change = math.floor(share / max(1, in_use) + jitter.random())
             # A shrink may be under way.
-            max_size = self._max_size() if share > 0 else min(self._max_size(), pool.limits.size)
-            pool.limits.size = max(pool.limits.minimum, min(max_size, pool.stats()[0] + change))
+            max_size = self._max_size() if share > 0 else min(self._max_size(), pool.size)
+            pool.size = max(pool.minimum, min(max_size, pool.stats()[0] + change))
             pool.grow()
 
     def close(self) -> None:
         """Stop changing the sizes."""
         for pool in self._pools:
-            pool.limits.on_full = None
+            pool.on_full = None
         if self._task is not None:
             self._task.cancel()
 
 
-def _needs_more_than_minimum(pool: Resizable) -> bool:
+def _needs_more_than_minimum(pool: AnyPool) -> bool:
     open_count, _, waiting = pool.stats()
-    return open_count > pool.limits.minimum or waiting > 0
+    return open_count > pool.minimum or waiting > 0

@@ -16,14 +16,13 @@ import asyncio
 import contextvars
 import threading
 import time
-from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 
 from supervisor.core.db.connections import pool_limits
 from supervisor.core.db.connections.lent_connection import LentConnection
-from supervisor.core.db.connections.pool_limits import Borrower, PoolLimits, Waiter
+from supervisor.core.db.connections.pool_limits import Borrower, Pool, Waiter
 
 
 @dataclass(slots=True, eq=False)
@@ -33,20 +32,16 @@ class _Request:
     conn: LentConnection | None = None
 
 
-class ThreadPool:
+class ThreadPool(Pool[LentConnection, _Request]):
     """A pool of at most *size* connections, opened on demand with *connect*. Create it on an event loop."""
 
     def __init__(self, connect: Callable[[], LentConnection], size: int) -> None:
-        self.limits = PoolLimits(size)
+        super().__init__(size)
         self._connect = connect
         self._loop = asyncio.get_running_loop()
         self._lock = threading.Lock()
-        self._expires_at: dict[LentConnection, float] = {}  # when each open connection expires
-        self._idle: list[tuple[LentConnection, float]] = []  # (connection, idle since), most recent last
-        self._requests: deque[_Request] = deque()
         self._is_connecting = False
         self._expiry_scheduled = False
-        self._closed = False
 
     def take(self, deadline: float, run: Borrower | None = None) -> LentConnection:
         """Return a connection for *run*. It may have broken since its last loan.
@@ -62,15 +57,14 @@ class ThreadPool:
             self._requests.append(request)
         try:
             self.grow()
-            if self.limits.on_full is not None and len(self._expires_at) + len(self._requests) > self.limits.size:
-                self.limits.on_full()
+            self._report_if_full()
             request.served.acquire(timeout=max(0.0, deadline - time.monotonic()))
         except BaseException:  # a signal handler can raise in the main thread
             if (conn := self._withdraw(request)) is not None:
                 self.give_back(conn)
             raise
         if (conn := request.conn or self._withdraw(request)) is None:
-            raise self.limits.timeout_error(len(self._expires_at))
+            raise self._timeout_error()
         return conn
 
     def _withdraw(self, request: _Request) -> LentConnection | None:
@@ -83,8 +77,7 @@ class ThreadPool:
         """Take *conn* back. If it is broken or still in a transaction, it is closed and replaced."""
         now = time.monotonic()
         with self._lock:
-            is_surplus = self._closed or len(self._expires_at) > self.limits.size
-            if is_surplus or not conn.is_reusable or now > self._expires_at[conn]:
+            if self._must_drop(conn, now):
                 self._drop(conn)
             elif self._requests:
                 request = self._requests.popleft()
@@ -100,10 +93,6 @@ class ThreadPool:
                         self._loop.call_soon_threadsafe(self._expire, context=contextvars.Context())
         if self._requests:
             self.grow()
-
-    def _needs_connection(self) -> bool:
-        has_room = len(self._expires_at) < self.limits.size and not self._closed
-        return has_room and (bool(self._requests) or self.limits.failures_while_empty > 0)
 
     def grow(self) -> None:
         """Open connections if handlers are waiting and the size allows it."""
@@ -129,43 +118,27 @@ class ThreadPool:
             try:
                 conn = self._connect()
             except Exception as error:  # includes errors from resolving the connection string
-                self.limits.note_failure(error, len(self._expires_at))
+                self._note_failure(error)
                 time.sleep(pool_limits.RECONNECT_DELAY_S)
             else:
-                self.limits.note_connected()
-                conn.waiters = self._requests
                 with self._lock:
-                    self._expires_at[conn] = pool_limits.new_expiry_time()
+                    self._add(conn)
                 self.give_back(conn)
-
-    def _drop(self, conn: LentConnection) -> None:
-        del self._expires_at[conn]
-        conn.pgconn.finish()
 
     def _expire(self) -> None:
         """Expire idle connections."""
-        now = time.monotonic()
         with self._lock:
-            while self._idle and self.limits.has_expired(now - self._idle[0][1], len(self._expires_at)):
-                self._drop(self._idle.pop(0)[0])
+            self._drop_expired_idle()
             self._expiry_scheduled = bool(self._idle)
             if self._expiry_scheduled:
                 self._loop.call_later(pool_limits.EXPIRY_INTERVAL_S, self._expire)
 
-    def stats(self) -> tuple[int, int, int]:
-        """How many connections are open and idle, and how many takers wait."""
-        return len(self._expires_at), len(self._idle), len(self._requests)
-
-    def waiters(self) -> list[Waiter]:
-        """The handlers that wait for others to return a connection, because the pool may not open one for them."""
-        if not self._requests:
-            return []
+    def _waiting(self) -> list[Waiter]:
         with self._lock:
-            return [request.waiter for request in self._requests][max(0, self.limits.size - len(self._expires_at)) :]
+            return [request.waiter for request in self._requests]
 
     def close(self) -> None:
         """Close the idle connections now, and the others when they come back."""
         with self._lock:
             self._closed = True
-            while self._idle:
-                self._drop(self._idle.pop()[0])
+            self._drop_expired_idle()
