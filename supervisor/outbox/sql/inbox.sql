@@ -36,7 +36,7 @@ set enable_nestloop = off as $fn$
           from unnest(p_event_ids, p_sources) with ordinality as u (event_id, source, ord)
          cross join lateral (
                select case when octet_length(u.source) > 512
-                           then 'sha256:' || encode(sha256(convert_to(u.source, 'UTF8')), 'hex')
+                           then 'sha256:' || encode({schema}.key_digest(u.source), 'hex')
                            else coalesce(u.source, '') end) as s (source)
          -- This is a subselect and not a join, so that the server always looks up the rows one by one.
          where (select true from only {schema}.inbox i where i.consumer = p_consumer and i.event_id = u.event_id) is null

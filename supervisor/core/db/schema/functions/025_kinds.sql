@@ -66,6 +66,12 @@ begin
 end
 $fn$;
 
+-- key_digest: the digest that is stored in place of a key. Internal; inlined, which needs it to be stable as convert_to is.
+create or replace function {schema}.key_digest(p_key text) returns bytea
+language sql stable as $fn$
+    select sha256(convert_to(p_key, 'UTF8'))
+$fn$;
+
 -- filled_key: fill in a key template, replacing each name in braces with that argument of the job. Internal.
 --
 -- Params   p_option: the key's name in errors. p_arguments: the arguments that the handler's templates refer to, in the
@@ -122,7 +128,7 @@ begin
         raise exception '%: % is empty with these arguments: put a fixed text before the braces', p_option, p_key using errcode = '22023';
     end if;
     if octet_length(v_key) > {max_key_bytes} and v_key <> p_key then
-        return left(v_key, 200) || '#' || encode(sha256(convert_to(v_key, 'UTF8')), 'hex');
+        return left(v_key, 200) || '#' || encode({schema}.key_digest(v_key), 'hex');
     end if;
     return v_key;
 end

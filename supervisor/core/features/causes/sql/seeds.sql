@@ -11,7 +11,7 @@
 -- seed_from: the seed that stands for a text. Internal; inlined.
 create or replace function {schema}.seed_from(p_text text) returns uuid
 language sql stable as $fn$
-    select encode(substr(sha256(convert_to(p_text, 'UTF8')), 1, 16), 'hex')::uuid
+    select encode(substr({schema}.key_digest(p_text), 1, 16), 'hex')::uuid
 $fn$;
 
 -- time_text: a time as a text that depends on no setting and on no version of PostgreSQL. Internal; inlined.

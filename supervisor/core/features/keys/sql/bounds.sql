@@ -25,12 +25,6 @@ language sql immutable as $fn$
     select hashtextextended('pg-supervisor key marks ' || {schema_literal}, 0)
 $fn$;
 
--- key_digest: a key as baselines and bounds store it. Internal; inlined, which needs it to be stable as convert_to is.
-create or replace function {schema}.key_digest(p_key text) returns bytea
-language sql stable as $fn$
-    select sha256(convert_to(p_key, 'UTF8'))
-$fn$;
-
 -- holds_key: whether a job at the gate p_at holds its key of the gate p_gate. Internal; inlined.
 create or replace function {schema}.holds_key(p_gate integer, p_at smallint, p_ordering_hold boolean) returns boolean
 language sql immutable as $fn$
