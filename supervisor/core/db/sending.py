@@ -84,7 +84,7 @@ def _execute(schema: str, instruction: Statement | Copy) -> Operation[Any]:
 
 
 @cache
-def positional_statement(name: str, schema: str) -> tuple[str, tuple[str, ...]]:
+def positional_statement(name: str, schema: str, *, may_look_up: bool = True) -> tuple[str, tuple[str, ...]]:
     """The statement with positional parameters, and the names of the parameters in this order."""
-    text = statement(name, schema).decode()
+    text = statement(name, schema, may_look_up=may_look_up).decode()
     return _NAMED_PARAMETER.sub("%s", text), tuple(_NAMED_PARAMETER.findall(text))

@@ -17,7 +17,8 @@ Only these placeholders are replaced:
     {g.buried_columns}, ...          columns of a job (schema/job_columns.py)
     {x.extra_names}, ...             options of a job (schema/option_lists.py)
 
-Inline blocks, such as {seam.done(...)}, are pasted in earlier, when the files of functions are read.
+Inline blocks, such as {seam.done(...)}, are pasted in earlier, when the files of functions are read. A statement
+uses the blocks {lookup.jobs_of(...)} and so on if it also serves roles that may execute no function (LOOKUPS).
 
 Schema names that need quotes are refused. The name is quoted anyway.
 
@@ -32,7 +33,8 @@ from typing import Final
 from psycopg import sql
 
 from supervisor.core.db import signatures
-from supervisor.core.db.schema import constants, function_files, job_columns, option_lists
+from supervisor.core.db.schema import constants, function_files, inline_blocks, job_columns, option_lists
+from supervisor.core.db.schema.inline_blocks import InlineBlock
 from supervisor.errors import InvalidJob, SettingsInvalid
 
 DEFAULT_SCHEMA: Final = "supervisor"
@@ -48,6 +50,26 @@ _STATEMENT_FOLDERS: Final = (
 _HEADERS: Final = re.compile(r"\n\n\n(?=-- [a-z_]+: )")
 _PLACEHOLDER: Final = re.compile(r"\{(?:([a-z]+)\.)?([a-z_]+)\}")
 _SCHEMA_NAME: Final = re.compile(r"(?!pg_|information_schema$)[a-z_][a-z0-9_]{0,47}")
+
+_PLAIN_LOOKUPS: Final = {
+    "lookup.jobs_of": InlineBlock(["ids"], "(select * from {schema}.jobs where id = any ($ids))"),
+    "lookup.done_jobs": InlineBlock(["ids"], "(select * from {schema}.history where id = any ($ids))"),
+    "lookup.done_lately": InlineBlock(
+        ["since", "before", "page"],
+        """(select h.queue, h.priority, h.kind, h.started_at,
+                   extract(epoch from h.finished_at - h.started_at)::float8 as took_s
+              from (values ($since, $before, $page)) p (since, before, page), {schema}.history h
+             where h.finished_at >= p.since and h.finished_at < p.before and h.started_at is not null
+               and h.ctid >= ('(' || p.page || ',0)')::tid)""",
+    ),
+}
+"""Queries that find the same rows as the functions of schema/functions/016_lookup.sql, but lock every partition."""
+LOOKUPS: Final = {
+    "lookup.jobs_of": InlineBlock(["ids"], "{schema}.jobs_of($ids)"),
+    "lookup.done_jobs": InlineBlock(["ids"], "{schema}.done_jobs($ids)"),
+    "lookup.done_lately": InlineBlock(["since", "before", "page"], "{schema}.done_lately($since, $before, $page)"),
+}
+"""The calls of those functions."""
 
 
 @cache
@@ -97,13 +119,14 @@ def render(text: str, schema: str) -> str:
 
 
 @cache
-def statement(name: str, schema: str) -> bytes:
+def statement(name: str, schema: str, *, may_look_up: bool = True) -> bytes:
     """The statement *name* for *schema*, without comments. If none is written, a call of the SQL function *name*."""
     preload()
     if name not in texts():
         return render(signature(name).statement(), schema).encode()
     lines = [line for line in texts()[name].splitlines() if not line.lstrip().startswith("--")]
-    return render("\n".join(lines).strip(), schema).encode()
+    text = inline_blocks.expand("\n".join(lines).strip(), LOOKUPS if may_look_up else _PLAIN_LOOKUPS)
+    return render(text, schema).encode()
 
 
 def signature(function: str) -> signatures.SqlSignature:

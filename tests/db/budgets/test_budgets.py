@@ -18,8 +18,9 @@ import pytest
 
 import supervisor
 from bench.tools.ageing import Size, age
+from supervisor.core.db.schema import inline_blocks
 from supervisor.core.db.schema.rights import TABLES
-from supervisor.core.db.statements import raw_signatures_by_function, scripts, signature, texts
+from supervisor.core.db.statements import LOOKUPS, raw_signatures_by_function, scripts, signature, texts
 from tests.conftest import VERSION
 from tests.db.budgets.cases import CASES, DEFAULTS, OF_APPLICATIONS, ROWS, UNMEASURED, UNTIL_ANALYZED, each
 from tests.db.budgets.cast import SIZE, cast
@@ -132,7 +133,8 @@ def sent_statements():
         for call in ast.walk(ast.parse(file.read_bytes())):
             if isinstance(call, ast.Call):
                 names.update(one.value for one in call.args[1:] if isinstance(one, ast.Constant))
-    return {name: signature(name).statement() for name in names & raw_signatures_by_function().keys()} | texts()
+    written = {name: inline_blocks.expand(text, LOOKUPS) for name, text in texts().items()}
+    return {name: signature(name).statement() for name in names & raw_signatures_by_function().keys()} | written
 
 
 def test_every_statement_has_a_case():

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from supervisor.core.db.arrays import numbers
-from supervisor.core.db.queries.lookups import adapt_to_privileges
+from supervisor.core.db.queries.lookups import may_look_up
 from supervisor.core.db.sending import parse_timestamp, positional_statement, send
 
 if TYPE_CHECKING:
@@ -23,13 +23,13 @@ _JSON_COLUMNS: Final = ("payload", "headers", "result")
 
 def fetch_job_details(schema: str, ids: Sequence[int]) -> Operation[list[dict[str, Any]]]:
     """The jobs of *ids* that exist, in this order, with their `steps`. Payload, headers and result are JSON texts."""
-    jobs, job_parameters = positional_statement("show_job", schema)
-    steps, step_parameters = positional_statement("job_steps", schema)
-    text = yield from adapt_to_privileges(
-        schema,
+    may_call = yield from may_look_up(schema)
+    jobs, job_parameters = positional_statement("show_job", schema, may_look_up=may_call)
+    steps, step_parameters = positional_statement("job_steps", schema, may_look_up=may_call)
+    text = (
         f"select j.id, (to_jsonb(j) - array{list(_JSON_COLUMNS)})::text, j.payload::text, j.headers::text,"
         f" j.result::text, null from ({jobs}) j"
-        f" union all select s.job_id, null, null, null, null, to_json(s)::text from ({steps}) s",
+        f" union all select s.job_id, null, null, null, null, to_json(s)::text from ({steps}) s"
     )
     arguments = {"ids": numbers(ids), "most": None, "chars": None}
     rows = yield from send(schema, text, *(arguments[name] for name in job_parameters + step_parameters))

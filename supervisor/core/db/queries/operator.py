@@ -23,7 +23,7 @@ from psycopg.types.json import set_json_loads
 
 from supervisor.core.adapters.psycopg import PsycopgAdapter
 from supervisor.core.db.connections.link import connect_sync, first_line, service_conninfo
-from supervisor.core.db.queries.lookups import adapt_to_privileges
+from supervisor.core.db.queries.lookups import may_look_up
 from supervisor.core.db.schema import naming
 from supervisor.core.db.statements import statement
 from supervisor.core.model.hidden_arguments import remove_hidden
@@ -127,7 +127,7 @@ def job_steps(
 
 
 def _lookup(conn: Connection, schema: str, name: str) -> bytes:
-    return PsycopgAdapter(conn).run(adapt_to_privileges(schema, statement(name, schema).decode())).encode()
+    return statement(name, schema, may_look_up=PsycopgAdapter(conn).run(may_look_up(schema)))
 
 
 def read_json(text: str | bytes) -> Any:

@@ -30,7 +30,7 @@ select id, status, queue, kind, priority, attempts, max_attempts, crashes, max_c
                 where d.status in ('dead', 'cancelled') and {is_held}) as compensation_held,
        (select {begun_version} from {schema}.job j join {schema}.follow_up f on f.kind = j.kind
          where j.id = jobs.id and {begun_version} > {deployed_version}) as missing_version
-  from {schema}.jobs_of(%(ids)s::bigint[]) jobs
+  from {lookup.jobs_of(%(ids)s::bigint[])} jobs
   left join {schema}.result r on r.job_id = jobs.id and r.expires_at > now() and r.owed_by is null
 
 
@@ -40,7 +40,7 @@ select id, status, queue, kind, priority, attempts, max_attempts, crashes, max_c
 -- Locks    none.
 -- Index    job_pkey, dead_letter_pkey, history_id.
 select id, kind, status, run_at, started_at, finished_at, reason, {row_is_waiting} as waiting
-  from {schema}.jobs_of(%(ids)s::bigint[]) jobs
+  from {lookup.jobs_of(%(ids)s::bigint[])} jobs
  order by array_position(%(ids)s::bigint[], id)
 
 
@@ -61,7 +61,7 @@ select id, kind, status, run_at, started_at, finished_at, reason, {row_is_waitin
 -- Each lookup in the history is planned anew, so one serves all jobs.
 select shown.*, wanted.id as job_id
   from (select distinct on (u.id) u.id, u.steps
-          from (select h.id, h.steps from {schema}.done_jobs(%(ids)s::bigint[]) h union all select unnest(%(ids)s::bigint[]), null) u
+          from (select h.id, h.steps from {lookup.done_jobs(%(ids)s::bigint[])} h union all select unnest(%(ids)s::bigint[]), null) u
          order by u.id, u.steps is null) wanted
  cross join lateral (
     with all_steps as (

@@ -48,16 +48,16 @@ select s.job_id, s.name, s.number, s.place, s.kind, s.state,
        null, null, null,
        case when s.origin is null then extract(epoch from now() - s.ended_at)::float8 end,
        case when s.origin is null and s.state = 'begun' then s.last_error end, s.identity::text
-  from (select *$journal from {schema}.step where job_id = any (%(ids)s)) s
+  from (select *{missing_columns} from {{schema}}.step where job_id = any (%(ids)s)) s
  order by s.job_id, s.place, s.name, s.number
 """
 _CHILD_RESULTS: Final = """
-select s.job_id, s.name, h.kind, coalesce($exact::text, r.value::text)
-  from {schema}.step s
- cross join lateral (select * from {schema}.result x where x.job_id = any (s.jobs) offset 0) r
- cross join lateral (select x.kind from {schema}.history x where x.id = r.job_id limit 1) h
+select s.job_id, s.name, h.kind, coalesce({exact}::text, r.value::text)
+  from {{schema}}.step s
+ cross join lateral (select * from {{schema}}.result x where x.job_id = any (s.jobs) offset 0) r
+ cross join lateral (select x.kind from {{schema}}.history x where x.id = r.job_id limit 1) h
  where s.job_id = any (%(ids)s) and s.kind = 'jobs' and s.state <> 'done' and r.owed_by is null and r.value is not null
-   and (s.again is not null or s.state <> 'failed' and s.seen is distinct from {abandoned})
+   and (s.again is not null or s.state <> 'failed' and s.seen is distinct from {{abandoned}})
 """
 _MAY_READ_RESULTS: Final = """
 select has_table_privilege('{schema}.result', 'select') and has_table_privilege('{schema}.history', 'select')
@@ -131,7 +131,7 @@ def pages(conn: Connection, schema: str, share: Share) -> Iterator[list[StoredJo
     columns = _columns(conn, schema, "step")
     after_id, (until, _) = 0, inferred_replay_until(conn, schema)
     missing = (f", null::{type_} as {name}" for name, type_ in _LATER_COLUMNS.items() if name not in columns)
-    text = _STEPS.replace("$journal", "".join(missing))
+    text = _STEPS.format(missing_columns="".join(missing))
     while True:
         steps: defaultdict[int, list[list[Any]]] = defaultdict(list)
         with conn.transaction():
@@ -157,7 +157,7 @@ def results_of_open_gathers(conn: Connection, schema: str, page: Sequence[Stored
     if not ids or "owed_by" not in (columns := _columns(conn, schema, "result")):
         return
     if _rows(conn, schema, _MAY_READ_RESULTS)[0][0]:
-        text = _CHILD_RESULTS.replace("$exact", "r.exact" if "exact" in columns else "null")
+        text = _CHILD_RESULTS.format(exact="r.exact" if "exact" in columns else "null")
         yield from conn.cursor().stream(render(text, schema).encode(), {"ids": ids})
 
 

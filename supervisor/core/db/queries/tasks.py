@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from supervisor.core.adapters.operation import Operation
 from supervisor.core.db.arrays import numbers
-from supervisor.core.db.queries.lookups import look_up, without_lookups
+from supervisor.core.db.queries.lookups import look_up
 from supervisor.core.db.sending import ask, parse_timestamp, positional_statement, send
 from supervisor.core.db.statements import DEFAULT_SCHEMA
 from supervisor.core.runtime.encryption import key_id_of, unseal
@@ -60,8 +60,8 @@ def created_at(schema: str, job_id: int, rights: ReadRights) -> Operation[dateti
     """When a job was enqueued, in at most one statement. None if it is gone, or the role may not read it."""
     if not rights.may_read:
         return None
-    text, _ = positional_statement("task_created_at", schema)
-    rows = yield from send(schema, text if rights.may_look_up else without_lookups(schema, text), job_id)
+    text, _ = positional_statement("task_created_at", schema, may_look_up=rights.may_look_up)
+    rows = yield from send(schema, text, job_id)
     return parse_timestamp(rows[0][0]) if rows else None
 
 

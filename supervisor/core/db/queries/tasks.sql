@@ -15,7 +15,7 @@ select row_to_json(task)::text
                     when r.owed_by = 0 then 'set_result' when r.owed_by > 0 then 'owed' end as unstored,
                j.status = 'done' and j.result_until > j.finished_at and j.result_until <= now() and r.job_id is null as has_expired,
                j.headers ->> {result_id_header} as secret
-          from {schema}.jobs_of(array[%(id)s::bigint]) j
+          from {lookup.jobs_of(array[%(id)s::bigint])} j
           left join {schema}.result r on r.job_id = %(id)s::bigint and r.expires_at > now()) task
 
 
@@ -25,4 +25,4 @@ select row_to_json(task)::text
 -- Returns  the time as text. No row if there is no such job.
 -- Locks    none.
 -- Index    job_pkey, dead_letter_pkey, history_id.
-select to_json(j.created_at) #>> '{}' from {schema}.jobs_of(array[%(id)s::bigint]) j
+select to_json(j.created_at) #>> '{}' from {lookup.jobs_of(array[%(id)s::bigint])} j

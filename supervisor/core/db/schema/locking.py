@@ -128,13 +128,35 @@ _TRY_LOCKS: Final = f"""
                     perform pg_sleep(0.02 * random());
                 end loop;"""
 
-_ACQUIRE_LOCKS: Final = f"""
+
+def tables() -> str:
+    """An expression for the array of the tables and views that the migration of the installed schema changes.
+
+    Those include the tables that lack a trigger, which the file of the trigger's function creates.
+    """
+    last_change = {}
+    for name, text in statements.scripts("schema/migrations"):
+        changed = set(_CHANGED_TABLE.findall(text))
+        for table in sorted(changed | {"jobs"} if changed & _SHOWN_BY_VIEW else changed):
+            last_change[table] = int(name.split("_", 1)[0])
+    triggers = [found for _, text in statements.scripts("schema/functions") for found in _TRIGGER.findall(text)]
+    return _TABLES.format(
+        foreign=ownership.wrong_owner_query(),
+        names=list(last_change),
+        versions=list(last_change.values()),
+        triggers=", ".join(map(str, triggers)),
+    )
+
+
+def acquire_locks() -> str:
+    """PL/pgSQL that takes the locks, or raises lock_not_available after the time in the variable `give_up_at`."""
+    return f"""
     <<locking>>
     declare
         db_oid constant oid := (select d.oid from pg_catalog.pg_database d where d.datname = current_database());
         max_block constant interval := '{MAX_BLOCK_S} s';
         deadlock_wait constant interval := current_setting('deadlock_timeout');
-        tables regclass[] := TABLES;
+        tables regclass[] := {tables()};
         rel regclass;
         watched text[];
         oldest text;
@@ -158,27 +180,3 @@ _ACQUIRE_LOCKS: Final = f"""
     end;
     {_wait_at_most(f"interval '{LOCK_WAIT_S} s'")}
 """
-
-
-def tables() -> str:
-    """An expression for the array of the tables and views that the migration of the installed schema changes.
-
-    Those include the tables that lack a trigger, which the file of the trigger's function creates.
-    """
-    last_change = {}
-    for name, text in statements.scripts("schema/migrations"):
-        changed = set(_CHANGED_TABLE.findall(text))
-        for table in sorted(changed | {"jobs"} if changed & _SHOWN_BY_VIEW else changed):
-            last_change[table] = int(name.split("_", 1)[0])
-    triggers = [found for _, text in statements.scripts("schema/functions") for found in _TRIGGER.findall(text)]
-    return _TABLES.format(
-        foreign=ownership.wrong_owner_query(),
-        names=list(last_change),
-        versions=list(last_change.values()),
-        triggers=", ".join(map(str, triggers)),
-    )
-
-
-def acquire_locks() -> str:
-    """PL/pgSQL that takes the locks, or raises lock_not_available after the time in the variable `give_up_at`."""
-    return _ACQUIRE_LOCKS.replace("TABLES", tables())

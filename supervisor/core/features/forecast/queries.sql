@@ -15,8 +15,8 @@ with days as (  -- the partitions that cover the 15 minutes, and the page of eac
 ), recent as materialized (
     select h.*
       from days
-     cross join lateral {schema}.done_lately(greatest(now() - interval '15 minutes', days.since), days.since + interval '24 hours',
-                                             greatest(0, days.first_page)) h)
+     cross join lateral {lookup.done_lately(greatest(now() - interval '15 minutes', days.since), days.since + interval '24 hours',
+                                             greatest(0, days.first_page))} h)
 select r.queue, r.priority, r.kind, count(*), sum(r.took_s),
        to_json(percentile_disc(array[0, .05, .1, .15, .2, .25, .3, .35, .4, .45, .5, .55, .6, .65, .7, .75, .8, .85, .9, .95, 1])
                within group (order by r.took_s))::text,
@@ -47,7 +47,7 @@ select extract(epoch from clock_timestamp())::float8, v.status, v.queue, v.prior
                    'kind_waits_for', p.detail -> 'kinds_wait' -> v.kind)), '[]')::text
           from {schema}.parent p
          where p.expires_at > clock_timestamp() and p.state not like 'drain%%')
-  from {schema}.jobs_of(array[%(id)s::bigint]) v
+  from {lookup.jobs_of(array[%(id)s::bigint])} v
 
 
 -- jobs_before: count the queued jobs that start before a job of the same queue, by kind.
