@@ -149,6 +149,10 @@ class AsyncPool(Pool[AsyncLentConnection, _QueuedRequest]):
         if self._idle or self._has_requests():
             self._schedule_expiry()
 
+    def stats(self) -> tuple[int, int, int]:
+        """The same without the requests that were cancelled or have timed out."""
+        return len(self._expires_at), len(self._idle), sum(not request.done() for request, _, _, _ in self._requests)
+
     def _waiting(self) -> list[Waiter]:
         return [Waiter(run, since) for request, _, run, since in self._requests if not request.done()]
 

@@ -89,7 +89,7 @@ class Pool[Conn: AsyncLentConnection | LentConnection, Request](ABC):
 
     def stats(self) -> tuple[int, int, int]:
         """How many connections are open and idle, and how many handlers wait."""
-        return len(self._expires_at), len(self._idle), len(self._waiting())
+        return len(self._expires_at), len(self._idle), len(self._requests)
 
     def waiters(self) -> list[Waiter]:
         """The handlers that wait for others to return a connection, because the pool may not open one for them."""
