@@ -18,11 +18,14 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
-from supervisor.core.model.job_timeout import COPIED_TIMEOUT_HEADERS
 from supervisor.core.model.steps import INHERITED_HEADER, RESOLVED_HEADER, SEED_HEADER, STARTED_HEADER
 from supervisor.errors import InvalidJob
 
 _TRACE_AND_CRON_HEADERS: Final = frozenset({"traceparent", "tracestate", "baggage", "sentry-trace", "schedule", "tick"})
+COPIED_TIMEOUT_HEADERS: Final = {
+    "timeout": "supervisor-declared-timeout",
+    "progress_timeout": "supervisor-declared-progress-timeout",
+}
 UNFIT_CALL_HEADER: Final = "supervisor-unfit-call"
 """Marks a call that the producer's own version of the task would refuse, so that no deploy can be expected to help."""
 RESULT_ID_HEADER: Final = "supervisor-result-id"
@@ -44,6 +47,11 @@ class OwnMarker(str):
 
 
 OWN_MARKER: Final = OwnMarker("true")
+
+
+def has_marker(headers: str, marker: str) -> bool:
+    """Whether the JSON text *headers* has the header *marker*. Its name may also occur in another header's value."""
+    return marker in headers and marker in json.loads(headers)
 
 
 def without_copied_markers(headers: Mapping[str, Any]) -> Mapping[str, Any]:

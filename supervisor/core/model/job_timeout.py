@@ -6,21 +6,12 @@ marks such a copy, so that a deploy can still raise or remove the timeout. A dep
 Always true: the marker has no effect on other handlers, whose jobs can only have copied it (inherited.py).
 """
 
-import json
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
+
+from supervisor.core.model.inherited import COPIED_TIMEOUT_HEADERS, has_marker
 
 if TYPE_CHECKING:
     from supervisor.core.model.handler import Handler
-
-COPIED_TIMEOUT_HEADERS: Final = {
-    "timeout": "supervisor-declared-timeout",
-    "progress_timeout": "supervisor-declared-progress-timeout",
-}
-
-
-def has_marker(headers: str, marker: str) -> bool:
-    """Whether the JSON text *headers* has the header *marker*. Its name may also occur in another header's value."""
-    return marker in headers and marker in json.loads(headers)
 
 
 def effective_timeout(

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from datetime import datetime
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, NoReturn, Protocol
+from typing import TYPE_CHECKING, Any, NoReturn, Protocol, TypedDict
 
 from supervisor.core.model.streams import StreamWriter
 
@@ -27,6 +27,33 @@ if TYPE_CHECKING:
     from supervisor.core.model.job_options import Seconds
     from supervisor.core.model.lost_call import LostCall
     from supervisor.core.model.new_job import NewJob
+
+
+class ItemOption(TypedDict, total=False):
+    """The option that every call of a workflow takes."""
+
+    item: Item | None
+
+
+class NameOptions(ItemOption, total=False):
+    """The options of a call that has a name."""
+
+    formerly: str | Sequence[str]
+
+
+class Timed(NameOptions, total=False):
+    """The options of `Job.step_transaction`."""
+
+    timeout: Seconds | None
+
+
+class StepOptions(Timed, total=False):
+    """The options of `Job.step`."""
+
+    find: Callable[..., Any] | None
+    attempts: int
+    backoff: Backoff | BackoffFunction | None
+    find_after: Seconds
 
 
 class JobTransaction(Protocol):

@@ -20,9 +20,8 @@ from functools import cache
 from typing import Any, ClassVar, Self
 
 from supervisor.core.model.hooks import StartHook
-from supervisor.core.model.inherited import UNFIT_CALL_HEADER
+from supervisor.core.model.inherited import UNFIT_CALL_HEADER, has_marker
 from supervisor.core.model.job import Job
-from supervisor.core.model.job_timeout import has_marker
 from supervisor.core.model.keys import Arguments
 from supervisor.core.model.payload import JsonText
 from supervisor.core.model.signature import SIGNATURE_ATTRIBUTE, Mismatch, Signature, read_signature
