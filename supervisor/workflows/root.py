@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final
 
 from supervisor.core.model.steps import COMPENSATED_STEPS_HEADER, Waiting, inside_workflow
-from supervisor.workflows.branches import ending, holding
+from supervisor.workflows.branches import ending, holding, replay
 from supervisor.workflows.branches.conductor import Conductor
 from supervisor.workflows.branches.tree import Branch, Tree, current_branch, follow, running
 from supervisor.workflows.calls.mistakes import Mistakes
@@ -66,7 +66,7 @@ class Root:
     def _create_steps_once(self) -> WorkerSteps:
         with _steps_lock:
             if (steps := self._steps) is None:
-                conductor = Conductor(self._run, self._tree, self._host.steps)
+                conductor = Conductor(self._run, self._tree, self._host.steps, replay.advance)
                 if self._earlier is not None:
                     conductor.open(self._earlier[0])
                     conductor.journal.read_at = self._earlier[1]
@@ -207,7 +207,9 @@ class Root:
         """
         if self._steps is not None:
             self._steps.forget_values()
-        if self._tree.others or not (self._steps is None or self._steps.conductor.break_cycles()):
+            if self._steps.conductor.task is not None or not self._steps.conductor.loaded:
+                return False
+        if self._tree.others:
             return False
         self._tree.root_key, self.mistakes = _NO_THREAD, None
         return True

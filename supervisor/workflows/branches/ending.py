@@ -20,12 +20,11 @@ from typing import TYPE_CHECKING, Final
 from supervisor.core.model.outcome import Cancel, Outcome, decisive_error
 from supervisor.core.model.steps import ROUND_HEADER, Afresh, is_wait, restart_count_of
 from supervisor.core.model.transitions import JobEvent
-from supervisor.core.runtime.causes import with_causes
+from supervisor.core.runtime.causes import any_cause, is_caused_by, with_causes
 from supervisor.core.runtime.log import get_logger
 from supervisor.errors import InvalidStep
-from supervisor.workflows.branches.conductor import Conductor
-from supervisor.workflows.branches.progress import Closed
-from supervisor.workflows.branches.tree import Branch, upwards
+from supervisor.workflows.branches.conductor import Closed, Conductor
+from supervisor.workflows.branches.tree import has_step_after_error, upwards
 from supervisor.workflows.journal.call import CANCELLED, READ_IN_STEP, Call, Timer, Unsure
 from supervisor.workflows.journal.origin import FORGOTTEN
 
@@ -193,7 +192,7 @@ async def _mark_steps_for_retry(steps: WorkerSteps, error: BaseException, *, by_
 def _retry_modes(steps: WorkerSteps, error: BaseException) -> dict[Call, str]:
     """Return the `again` of calls that the handler has not acted on. Makes the job dead if a retry cannot help."""
     conductor = steps.conductor
-    chain = list(with_causes(error, _context_or_cause, members=True))
+    chain = list(with_causes(error, any_cause, members=True))
     failed = [call for call in conductor.failed if call.cancelled_at is None]
     fatal_calls = [call for call in failed if any(link is call.error for link in chain)]
     timers = [call for call in failed if isinstance(call, Timer)]
@@ -237,36 +236,6 @@ def _is_caught(call: Call, joins: set[object]) -> bool:
         if branch.drops_error(joins):
             return False
     return True
-
-
-def is_caused_by(error: BaseException, cause: BaseException | None) -> bool:
-    """Whether *cause* has led to *error*."""
-    return any(link is cause for link in with_causes(error, _context_or_cause, members=True))
-
-
-def _context_or_cause(error: BaseException) -> BaseException | None:
-    return error.__cause__ or error.__context__  # also after `from None`
-
-
-def has_step_after_error(call: Call, *, by_parents: bool) -> bool:
-    """Return whether the branch that received the error of *call*, or an ancestor, has called a step since."""
-    branch = call.receiver
-    seen = call.stored.seen or call.stored.place
-    while branch is not None and not call.handled:
-        if branch.last_place > seen:
-            return True
-        branch = branch.parent if by_parents and branch.ended else None
-    return call.handled or _was_handled_by_waiter(call.receiver, call.error)
-
-
-def _was_handled_by_waiter(branch: Branch | None, error: BaseException | None) -> bool:
-    """Return whether *error* ended the spawned *branch*, and a branch that awaited it has called a step since."""
-    if branch is None or branch.error is None or not is_caused_by(branch.error, error):
-        return False
-    return any(
-        waiter.last_place > place_at_error or _was_handled_by_waiter(waiter, error)
-        for waiter, place_at_error in branch.error_receivers
-    )
 
 
 def _ended_a_wait(conductor: Conductor, call: Call) -> bool:

@@ -6,24 +6,17 @@ Elsewhere: outcomes and their order (conductor.py); a replay that does not catch
 """
 
 from itertools import filterfalse
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from supervisor.core.model.outcome import Outcome
-from supervisor.core.model.steps import Waiting
 from supervisor.core.model.transitions import JobEvent
+from supervisor.workflows.branches.conductor import Closed, Conductor
 from supervisor.workflows.branches.tree import upwards
 from supervisor.workflows.journal.adopted import is_adopted
 from supervisor.workflows.journal.call import Call, OrderedEvent, Timer, Unsure
 
-if TYPE_CHECKING:
-    from supervisor.workflows.branches.conductor import Conductor
-
 AT_ONCE: Final = Outcome(JobEvent.SNOOZED, None, 0.0)
 _NEXT_CALL_GRACE_S: Final = 1.0
-
-
-class Closed(Waiting):
-    """The handler has returned, and each of its other branches has finished or is waiting."""
 
 
 class NewWorkPhase:

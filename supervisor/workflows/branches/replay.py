@@ -17,20 +17,24 @@ Elsewhere: a run that has caught up (progress.py).
 """
 
 import re
-from typing import TYPE_CHECKING
 from urllib.parse import unquote
 
+from supervisor.workflows.branches.conductor import Conductor
+from supervisor.workflows.branches.progress import NewWorkPhase
 from supervisor.workflows.branches.tree import lineages_of
 from supervisor.workflows.journal import adopted
 from supervisor.workflows.journal.call import CANCELLED, READ_IN_STEP, VALIDATOR_HINT, Call, Unsure
+from supervisor.workflows.journal.journal import Entry
 from supervisor.workflows.journal.origin import Origin
-
-if TYPE_CHECKING:
-    from supervisor.workflows.branches.conductor import Conductor
-    from supervisor.workflows.journal.journal import Entry
 
 BUSY_S = 600.0
 """How long a stuck replay waits for a busy branch, which may be blocked on a lock held by a later branch."""
+
+
+async def advance(conductor: Conductor) -> bool:
+    """Perform the next action of a run that has no outcome to deliver. Return False if there is none."""
+    phase = NewWorkPhase if conductor.journal.wanted is None else CatchUp
+    return await phase(conductor).act()
 
 
 class CatchUp:
@@ -123,7 +127,7 @@ class CatchUp:
             return True
         unfinished = [*pending.ready, *conductor.running, *conductor.waits.paused]
         if any(not call.waits and call.stored.place < wanted.step.place for call in unfinished):
-            return await conductor.progress.act(new=False)
+            return await NewWorkPhase(conductor).act(new=False)
         if wanted.step.seen == CANCELLED:
             conductor.journal.pass_over()
             return True
@@ -170,7 +174,7 @@ class CatchUp:
         if (due := journal.next_due(any_=True)) is not None:
             return await conductor.hand(due)
         if wanted.is_out_of_turn:
-            return await conductor.progress.act()
+            return await NewWorkPhase(conductor).act()
         if (failed := self._acted_on_after_its_pool()) is not None:
             return await self._fail_again(failed)
         loose = pending.loose if self._may_lack_items(wanted) else []
@@ -187,7 +191,9 @@ class CatchUp:
             *conductor.waits.paused,
             *conductor.waits.open,
         ]
-        return await conductor.progress.act(new=False) if any(call.item is not None for call in in_progress) else None
+        return (
+            await NewWorkPhase(conductor).act(new=False) if any(call.item is not None for call in in_progress) else None
+        )
 
     def _may_lack_items(self, wanted: Entry) -> bool:
         """Return whether earlier runs may have stopped inside the loop of *wanted*: no itemless step follows it."""

@@ -18,6 +18,8 @@ from hashlib import blake2b
 from types import coroutine
 from typing import TYPE_CHECKING, Any, Final
 
+from supervisor.core.runtime.causes import is_caused_by
+
 if TYPE_CHECKING:
     from supervisor.workflows.journal.call import Call
 
@@ -206,3 +208,24 @@ def follow[T](branch: Branch, coro: Coroutine[Any, Any, T]) -> Generator[Any, An
             raise
         except BaseException as error:
             resume, sent = coro.throw, error
+
+
+def has_step_after_error(call: Call, *, by_parents: bool) -> bool:
+    """Return whether the branch that received the error of *call*, or an ancestor, has called a step since."""
+    branch = call.receiver
+    seen = call.stored.seen or call.stored.place
+    while branch is not None and not call.handled:
+        if branch.last_place > seen:
+            return True
+        branch = branch.parent if by_parents and branch.ended else None
+    return call.handled or _was_handled_by_waiter(call.receiver, call.error)
+
+
+def _was_handled_by_waiter(branch: Branch | None, error: BaseException | None) -> bool:
+    """Return whether *error* ended the spawned *branch*, and a branch that awaited it has called a step since."""
+    if branch is None or branch.error is None or not is_caused_by(branch.error, error):
+        return False
+    return any(
+        waiter.last_place > place_at_error or _was_handled_by_waiter(waiter, error)
+        for waiter, place_at_error in branch.error_receivers
+    )

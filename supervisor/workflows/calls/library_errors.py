@@ -4,9 +4,9 @@ Always true: the handler sees the library's own error. A *verdict* replaces it o
 """
 
 from supervisor.core.model.outcome import Retry, is_failure
-from supervisor.core.runtime.causes import with_causes
+from supervisor.core.runtime.causes import is_caused_by, with_causes
 from supervisor.workflows.branches.conductor import Conductor
-from supervisor.workflows.branches.ending import has_step_after_error, is_caused_by
+from supervisor.workflows.branches.tree import has_step_after_error
 from supervisor.workflows.journal.call import Call
 from supervisor.workflows.journal.origin import FORGOTTEN
 

@@ -10,15 +10,13 @@ Elsewhere: which calls are lost (model/rollback.py); showing the notes (control/
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from supervisor.core.model.lost_call import LostCall
 from supervisor.core.model.steps import CALL_WAIT_PREFIX, COMPENSATE_AFTER_S
 from supervisor.core.runtime.log import get_logger
-
-if TYPE_CHECKING:
-    from supervisor.core.model.lost_call import LostCall
-    from supervisor.workflows.calls.steps import WorkerSteps
-    from supervisor.workflows.journal.call import Call
+from supervisor.workflows.calls.function_steps import FunctionSteps
+from supervisor.workflows.journal.call import Call
 
 log = get_logger("worker")
 
@@ -26,7 +24,7 @@ log = get_logger("worker")
 class LostCalls:
     """The lost calls that one run of a compensation job reverses, one after the other."""
 
-    def __init__(self, steps: WorkerSteps) -> None:
+    def __init__(self, steps: FunctionSteps) -> None:
         self._steps = steps
         self._previous: Call | None = None
         self._now_s = 0.0  # the latest time that the database has reported
