@@ -445,7 +445,7 @@ create unlogged table key_mark (
 -- A row is after how long a job that waits for its key goes ahead of more urgent ones.
 create table key_priority (
     one    boolean not null default true,
-    until  timestamptz not null,
+    until  timestamptz not null default 'infinity'::timestamptz,
     ageing interval not null,
     primary key (one)
 );
@@ -489,8 +489,6 @@ create table migration (
     functions    text,
     functions_by text,
     roles        text,
-    as_release   text,
-    skipped_0_6  boolean,
     salt         uuid,
     primary key (version)
 );
@@ -631,7 +629,7 @@ create table pace (
     primary key (queue, turn)
 );
 
--- A row is an earlier release, and until when it ran here; or until when a rollback is being prepared.
+-- A row is an earlier release, and until when it ran here.
 create table past_release (
     release text not null,
     until   timestamptz not null,

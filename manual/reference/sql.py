@@ -35,7 +35,7 @@ FUNCTIONS: Final = {
     ),
     "Paused kinds": ("pause_kind", "resume_kind", "paused_kinds"),
     "Outages": ("needs", "close_need", "open_need"),
-    "Keys and upgrades": ("key_usage", "make_partitions", "prepare_rollback"),
+    "Keys and upgrades": ("key_usage", "make_partitions"),
 }  # fmt: skip
 """The functions that are promised to programs, by their section of the page."""
 

@@ -25,6 +25,13 @@ _BACKUPS_PER_RUN = 10
 _CELERY_APP = "tests.restores.shop:app"
 
 
+def _give_no_seeds(db: Database) -> None:
+    """Plant a fault: the jobs that the queue creates get the keys of their ids."""
+    definition = db.value("select pg_get_functiondef('supervisor.record_causes'::regproc)")
+    assert "a.seed is not null" in definition
+    db.execute(definition.replace("a.seed is not null", "false"))
+
+
 def main() -> int:
     words = argparse.ArgumentParser(prog="python -m tests.restores", description=__doc__)
     words.add_argument("--backups", type=int, default=200)
@@ -48,7 +55,7 @@ def main() -> int:
         import_handlers([f"celery:{_CELERY_APP}"])
         operator = PROCEDURES[asked.procedure](logins.as_login(db, db.conninfo, "operator"))
         if asked.underived_keys:
-            db.rows("select from supervisor.prepare_rollback()")
+            _give_no_seeds(db)
         world = World(db, Backups(psycopg.connect(db.server.superuser_conninfo(db.name), autocommit=True)))
         for number in count(asked.first):
             if not (wanted := min(_BACKUPS_PER_RUN, asked.backups - totals["backups"])):

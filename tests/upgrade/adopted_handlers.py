@@ -177,7 +177,7 @@ async def detached(job: Job) -> None:
             await task
 
 
-# ---- these wait until release 0.10.0 finishes them
+# ---- only release 0.10.0 can finish these
 
 
 @handler("pool", when_dead=refund)

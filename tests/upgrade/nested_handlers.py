@@ -1,4 +1,4 @@
-"""A saga whose child saga succeeds. The last release can import it too."""
+"""A saga whose child saga succeeds. Release 0.10.0 can import it too."""
 
 from supervisor import SyncJob, workflow
 from tests.upgrade.saga_handlers import create, remove

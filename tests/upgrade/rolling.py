@@ -4,7 +4,6 @@ import os
 import signal
 from contextlib import suppress
 
-from tests.support.pages import examples
 from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
 
@@ -24,13 +23,3 @@ def kill_in_a_call(db, service):
 
     pid = wait_until(killed, 120, "a worker is killed while it calls the provider")
     wait_until(lambda: set(service.worker_pids()) - {pid}, 120, "another worker has started")
-
-
-def prepare_rollback(db):
-    """Follow the manual: wait until no job with derived keys is unfinished."""
-    [query] = examples("upgrades.md", __file__)
-    wait_until(
-        lambda: {status for *_, status in db.rows(query.code)}.isdisjoint(("queued", "running")),
-        120,
-        "the jobs with derived keys have finished",
-    )

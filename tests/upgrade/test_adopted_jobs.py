@@ -36,9 +36,11 @@ class Upgrade:
         db.execute("create table public.call (id serial, kind text, note text, key text)")
         db.execute("grant all on public.call, public.call_id_seq to public")
         self.ids = {kind: enqueue(db, kind, max_attempts=2)[0] for kind in kinds}
-        with self.service("old"):
+        with self.service("old") as service:
             resting = "select count(*) from supervisor.job where lease is null and run_at > now() + interval '1 min'"
             db.wait_for(resting, len(kinds), 60)
+            service.wait_ready(60)
+            assert service.stop() == 0
 
     def service(self, stage):
         root = {"root": self.old.root} if stage == "old" else {}
@@ -122,7 +124,7 @@ def test_a_job_that_cannot_be_replayed_waits_until_its_handler_is_ported(blank_d
 
 
 @pytest.mark.parametrize("was_dead", [False, True])
-def test_a_job_that_cannot_be_ported_waits_for_the_old_release(blank_db, tmp_path, was_dead):
+def test_a_job_that_cannot_be_ported_is_named_by_the_check_and_then_waits(blank_db, tmp_path, was_dead):
     db, upgrade = blank_db, Upgrade(blank_db, tmp_path, UNPORTABLE)
     if was_dead:
         db.execute("update supervisor.job set headers = '{}'")
@@ -142,10 +144,19 @@ def test_a_job_that_cannot_be_ported_waits_for_the_old_release(blank_db, tmp_pat
     for kind, reason in UNPORTABLE.items():
         assert reason in job(db, upgrade.ids[kind])["last_error"]
     assert upgrade.calls().count(("key_in_thread", "called on the same code", "")) == 1  # it is no replay
+
+
+def test_the_old_release_finishes_a_job_that_cannot_be_ported_before_the_migration(blank_db, tmp_path):
+    db, upgrade = blank_db, Upgrade(blank_db, tmp_path, UNPORTABLE)
+    assert releases.of("0.11.0").command(db, "migrate").returncode == 0
+    assert upgrade.named_by_check() == set(UNPORTABLE)
+
     db.execute("update supervisor.job set attempts = 1")
     with upgrade.service("old"):
         upgrade.wake()
         upgrade.wait_done(len(UNPORTABLE))
+
+    assert upgrade.named_by_check() == set()
     upgrade.assert_each_effect_has_one_key()
 
 
@@ -167,13 +178,15 @@ def test_a_job_that_this_release_began_is_not_held(blank_db, tmp_path):
     assert sorted(Counter(key for _, note, key in upgrade.calls() if note == "charge").values()) == [2, 2]
 
 
-def test_a_job_that_the_old_release_began_after_the_migration_is_held(blank_db, tmp_path):
+def test_a_job_that_the_old_release_began_on_the_schema_of_0_11_is_held(blank_db, tmp_path):
     db, upgrade = blank_db, Upgrade(blank_db, tmp_path, [])
     db.execute("delete from supervisor.parent")
-    migrate(db.conninfo)
+    assert releases.of("0.11.0").command(db, "migrate").returncode == 0
     with upgrade.service("old"):
         enqueue(db, "key_in_thread", max_attempts=2)
         db.wait_for("select count(*) from supervisor.job where last_error ~ 'reply was lost' and lease is null", 1)
+    db.execute("delete from supervisor.parent")
+    migrate(db.conninfo)
 
     with upgrade.service("same"):
         upgrade.wake()

@@ -83,9 +83,9 @@ def test_the_last_release_keeps_and_finishes_the_waits_of_compensate_after(blank
 
 
 @pytest.mark.timeout(300)
-def test_the_child_saga_of_a_workflow_of_the_last_release_is_reversed_only_after_an_answer(blank_db, old):
-    db = blank_db
-    assert old.command(db, "migrate").returncode == 0
+def test_the_child_saga_of_a_workflow_of_release_0_10_is_reversed_only_after_an_answer(blank_db, old):
+    db, first = blank_db, releases.of("0.10.0")
+    assert first.command(db, "migrate").returncode == 0
     conn = db.connect()
     db.execute("create table effect (id serial, what text); create table outage (what text)")
     waiting = "select count(*) from supervisor.step where name = 'never'"
@@ -95,7 +95,7 @@ def test_the_child_saga_of_a_workflow_of_the_last_release_is_reversed_only_after
         return Service(db, handlers="tests.upgrade.nested_handlers", root=root, roles=OWNER, processes=1)
 
     earlier = db.value("select id from supervisor.enqueue('nested.trip')")
-    with supervisor_of(old.root) as service:
+    with supervisor_of(first.root) as service:
         db.wait_for(waiting, 1, 90)
         service.stop()
     migrate(db.conninfo)

@@ -60,11 +60,11 @@ def test_a_function_that_depends_on_enqueue_does_not_stop_the_upgrade_from_the_l
 
 def test_a_view_on_a_removed_function_is_named_by_the_check_and_by_the_migration(blank_db):
     restore(blank_db, LAST)
-    blank_db.execute("create view public.stuck as select supervisor.beyond_previous(1)")
+    blank_db.execute("create view public.stuck as select supervisor.celery_expected_release()")
     blank_db.execute("create function supervisor.mine() returns int return 1")
     blank_db.execute("create view public.unaffected as select supervisor.mine()")
 
-    assert blocking_objects(blank_db.connect(), "supervisor") == [("view public.stuck", "beyond_previous")]
+    assert blocking_objects(blank_db.connect(), "supervisor") == [("view public.stuck", "celery_expected_release")]
     with pytest.raises(psycopg.errors.DependentObjectsStillExist, match=r"view stuck depends .* Nothing was changed"):
         migrate(blank_db.conninfo)
 

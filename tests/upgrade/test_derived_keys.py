@@ -10,7 +10,7 @@ from tests.support.database import EFFECTS
 from tests.support.logins import OWNER
 from tests.support.service import ROOT, Service
 from tests.upgrade import releases
-from tests.upgrade.rolling import KILLS, kill_in_a_call, prepare_rollback
+from tests.upgrade.rolling import KILLS, kill_in_a_call
 
 HANDLERS = "tests.upgrade.derived_handlers"
 SEEDED = "select count(distinct kind) from supervisor.jobs where headers ? 'supervisor-seed'"
@@ -18,7 +18,7 @@ KEYS = "select split_part(note, '=', 1), count(distinct note), count(*) from eff
 
 
 @pytest.mark.timeout(1800)
-def test_no_effect_has_two_keys_if_the_rollback_follows_the_manual(blank_db, tmp_path):
+def test_no_effect_has_two_keys_in_an_upgrade_and_a_rollback(blank_db, tmp_path):
     db, numbers = blank_db, itertools.count()
     old, new = releases.previous(), releases.Release(ROOT, "this")
     db.execute(EFFECTS)
@@ -37,8 +37,6 @@ def test_no_effect_has_two_keys_if_the_rollback_follows_the_manual(blank_db, tmp
             coming = start(release)
             for service in [leaving, coming] * KILLS:
                 kill_in_a_call(db, service)
-            if release is new:
-                assert db.value(SEEDED) == 0
             assert leaving.stop() in (exit_codes.OK, exit_codes.CUT)
             return coming
 
@@ -48,7 +46,6 @@ def test_no_effect_has_two_keys_if_the_rollback_follows_the_manual(blank_db, tmp
         db.wait_for(SEEDED, 3, 120)
         for _ in range(KILLS):
             kill_in_a_call(db, service)
-        prepare_rollback(db)
         service = replace(service, old)
         db.execute("select supervisor.pause_schedule(name) from supervisor.schedule")
         db.wait_for("select count(*) from supervisor.job", 0, 200)

@@ -1,24 +1,17 @@
 """A database that kept the behaviour of an early release gets the current one, and what it has stored still works."""
 
 import json
-import subprocess
-import sys
 from typing import Any
 
 import psycopg
 import pytest
 
 from supervisor import Cancel, Ended, delete_jobs, get_job, handler, list_jobs, retry_jobs
-from supervisor.core.db.schema.earlier_behaviour import NOTICE
 from supervisor.core.db.schema.migrate import migrate
-from supervisor.core.db.schema.script import script
 from supervisor.core.features.failure_handlers.model import declaration
 from supervisor.core.model.handler import _registry
 from supervisor.testing import drain
-from tests.support.logins import OWNER
-from tests.support.service import Service
-from tests.upgrade import releases
-from tests.upgrade.releases import SCHEMAS, restore
+from tests.upgrade.releases import restore
 
 pytestmark = pytest.mark.pg("18")
 
@@ -39,64 +32,6 @@ def restore_as(db, release):
     """Restore a database of 0.10.0 after `migrate --as-release`."""
     restore(db, "0.10.0")
     db.execute("update supervisor.migration set as_release = case version when 1 then '0.0' else %s end", [release])
-
-
-def seen_by_0_10(db):
-    """The release that the code of 0.10.0 expects, whether 0.6 was skipped, and what its Celery producers are told."""
-    code = """if True:
-        import os, psycopg
-        from supervisor.db.schema.expected_release import read, skipped_0_6
-        with psycopg.connect(os.environ["SUPERVISOR_DATABASE_URL"]) as conn:
-            [for_celery] = conn.execute("select supervisor.celery_expected_release()").fetchone()
-            print(read(conn, "supervisor"), skipped_0_6(conn, "supervisor"), for_celery)
-    """
-    root = releases.of("0.10.0").root
-    env = Service(db, root=root, roles=OWNER).env
-    return subprocess.check_output([sys.executable, "-c", code], cwd=root, env=env, text=True, timeout=60).split()
-
-
-@pytest.mark.parametrize("as_script", [False, True])
-@pytest.mark.parametrize(
-    ("release", "expected", "notices"),
-    [
-        (None, None, 0),
-        ("0.1.0", None, 1),
-        ("0.3.0", None, 1),
-        ("0.4.0", None, 1),
-        ("0.5.0", None, 0),
-        ("0.10.0", None, 0),
-        ("0.10.0", "0.10", 0),
-        ("0.10.0", "0.4", 1),
-    ],
-)
-def test_migrate_says_once_that_the_earlier_behaviour_has_ended(blank_db, release, expected, notices, as_script):
-    if expected is not None:
-        restore_as(blank_db, expected)
-    elif release is not None:
-        restore(blank_db, release)
-    said = []
-
-    if as_script:
-        conn = blank_db.connect()
-        conn.add_notice_handler(lambda notice: said.append(notice.message_primary))
-        conn.execute(script("supervisor", SCHEMAS.get(release, 0)).encode())
-    migrate(blank_db.conninfo, say=said.append)
-    blank_db.execute("update supervisor.migration set functions = 'changed' where functions is not null")
-    assert migrate(blank_db.conninfo, say=said.append).functions_installed
-
-    assert sum(NOTICE in text for text in said) == notices
-
-
-def test_a_new_database_gives_release_0_10_its_newest_behaviour(blank_db):
-    migrate(blank_db.conninfo)
-    assert seen_by_0_10(blank_db) == ["0.5", "False", "0.5"]
-
-
-def test_an_upgrade_leaves_release_0_10_what_it_expected(blank_db):
-    restore_as(blank_db, "0.4")
-    blank_db.execute("update supervisor.migration set skipped_0_6 = true where version = 1")
-    migrate(blank_db.conninfo)
-    assert seen_by_0_10(blank_db) == ["0.4", "True", "0.4"]
 
 
 @pytest.mark.parametrize(

@@ -26,7 +26,7 @@ def test_the_oldest_accepted_release_is_the_last_one():
     assert releases.LAST.startswith("{}.{}.".format(*OLDEST_RELEASE))
 
 
-@pytest.mark.parametrize("release", ["0.1.0", "0.9.0"])
+@pytest.mark.parametrize("release", ["0.1.0", "0.10.0"])
 def test_the_command_names_a_running_supervisor_and_migrates_once_it_has_stopped(blank_db, release):
     db, old, new = blank_db, releases.of(release), releases.Release(ROOT, "this tree")
     assert old.command(db, "migrate").returncode == 0
@@ -52,7 +52,7 @@ def test_only_a_current_heartbeat_of_an_older_release_counts(blank_db, request, 
     db = blank_db
     releases.restore(db, "0.8.0")
     db.execute("delete from supervisor.parent")
-    db.execute(HEARTBEAT, [lease, ["0.9.1", "0.10.0", "0.10.0rc1", "1.2.0", "0+source"]])
+    db.execute(HEARTBEAT, [lease, ["0.10.1", "0.11.0", "0.11.0rc1", "1.2.0", "0+source"]])
     if is_connected:
         request.addfinalizer(db.connect(application_name="pg-supervisor leases").close)
     before = db.rows(FUNCTIONS)
@@ -60,11 +60,11 @@ def test_only_a_current_heartbeat_of_an_older_release_counts(blank_db, request, 
     def upgrade():
         return db.execute(script("supervisor", releases.SCHEMAS["0.8.0"])) if as_script else migrate(db.conninfo)
 
-    with pytest.raises(psycopg.Error if as_script else SettingsInvalid, match=r": of 0.9.1 [^)]+\)\. Nothing was"):
+    with pytest.raises(psycopg.Error if as_script else SettingsInvalid, match=r": of 0.10.1 [^)]+\)\. Nothing was"):
         upgrade()
     assert db.rows(FUNCTIONS) == before
 
-    db.execute("update supervisor.parent set expires_at = now() where version = '0.9.1'")
+    db.execute("update supervisor.parent set expires_at = now() where version = '0.10.1'")
     upgrade()
     assert db.value("select max(version) from supervisor.migration") == known_version()
 

@@ -19,7 +19,7 @@ from tests.support.service import ROOT, Service
 from tests.support.sizes import FULL
 from tests.upgrade import releases
 from tests.upgrade.ledger import CARD, KILLED_IN, Call, Ledger, expected, is_rejected
-from tests.upgrade.rolling import KILLS, kill_in_a_call, prepare_rollback
+from tests.upgrade.rolling import KILLS, kill_in_a_call
 from tests.upgrade.rolling_handlers import CALLS
 from tests.upgrade.traffic import ANYTHING, Traffic
 
@@ -53,8 +53,6 @@ def test_each_effect_happens_once_whichever_release_makes_an_attempt(blank_db, t
             migrated = later[0].command(db, "migrate")
             assert migrated.returncode == 0, migrated.stderr
             for release in later:
-                if release is first:
-                    prepare_rollback(db)
                 coming = start(release)
                 for service in chance.sample([leaving, coming] * KILLS, 2 * KILLS):
                     kill_in_a_call(db, service)
@@ -131,8 +129,6 @@ def test_encrypted_sagas_and_tasks_survive_an_upgrade_a_rollback_and_another_upg
             if release is new:
                 migrated = new.command(db, "migrate")
                 assert migrated.returncode == 0, migrated.stderr
-            else:
-                prepare_rollback(db)
             coming = shop.supervisor(release, deploy)
             for victim in (deploy - 1, deploy) * kills:
                 os.kill(ledger.hold(next(places), victim), signal.SIGKILL)

@@ -1,5 +1,6 @@
 """Nothing of the old release is lost or done twice while both run, and going back works or is refused."""
 
+import json
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -7,7 +8,8 @@ from typing import Any
 import pytest
 
 from supervisor import delete_jobs
-from supervisor.core.db.schema.migrate import known_version
+from supervisor.core.db.schema import roles
+from supervisor.core.db.schema.migrate import known_version, migrate
 from supervisor.core.runtime import exit_codes
 from tests.support.database import EFFECTS, Database
 from tests.support.jobs import end_sleep, enqueue
@@ -283,12 +285,24 @@ def test_an_older_migrate_leaves_a_newer_schema_alone(db: Database, old: release
     new = releases.newer()
     assert new.command(db, "migrate").returncode == 0
     before = everything(db)
-    for words in (("migrate",), ("run", "--migrate")):
-        refused = old.command(db, *words)
-        assert refused.returncode == exit_codes.CONFIG, refused.stderr
-        assert f"version {KNOWN + 1}" in refused.stderr
-        assert "Traceback" not in refused.stderr
-        assert everything(db) == before
+    migrated = old.command(db, "migrate")
+    assert migrated.returncode == 0, migrated.stderr
+    service = start(db, old, arguments=["--migrate"])
+    service.wait_ready()
+    assert service.stop() == exit_codes.OK
+    assert everything(db) == before
+
+
+def test_the_doctor_of_the_published_release_misses_no_right_on_this_schema(
+    blank_db: Database, old: releases.Release
+) -> None:
+    db = blank_db
+    db.server.execute(" ".join(roles.creations(roles.names(db.name).values())))
+    migrate(db.conninfo, role_prefix=db.name)
+
+    findings = json.loads(old.command(db, "doctor", "--json").stdout)["findings"]
+
+    assert [one["level"] for one in findings if one["check"] == "rights"] == ["ok"], findings
 
 
 @pytest.mark.slow

@@ -61,8 +61,6 @@ DEPENDENT_WORK_ERROR: Final = (
     "Otherwise preview repeating it with: supervisor jobs retry %s --dry-run --from '%s'"
 )
 """The error of a workflow that waits for this choice. Python and SQL both fill it in."""
-BEGUN_BY_RELEASE_HEADER: Final = "supervisor-begun-by"
-"""Marks a job whose steps were begun by release 0.2.0. Only a supervisor of 0.10.0 reads it."""
 COMPENSATION_SUFFIX: Final = ".compensate"
 """The kind of a compensation job is that of its workflow, followed by this."""
 HANDLER_MARK: Final = "h"

@@ -95,13 +95,8 @@ RULES: Final = {
     "held": Rule(
         "problem",
         "would wait, because this release cannot continue what an earlier one began",
-        "let these jobs finish before the upgrade, or port the handler "
+        "let release 0.10 finish these jobs before you migrate, or port the handler "
         "(docs/upgrades.md#jobs-that-inferred-replay-began)",
-    ),
-    "thread_key": Rule(
-        "warning",
-        "would get another idempotency key than on release 0.10",
-        "stop the old supervisors before you start the new ones, so that no job has attempts on both",
     ),
     "order": Rule(
         "problem",

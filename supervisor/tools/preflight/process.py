@@ -105,12 +105,7 @@ def _check(request: dict[str, Any], output: IO[str]) -> None:
         logging.disable()
         gc.freeze()  # what is imported would be walked again for each page
         if share.number == 0:
-            _write_message(
-                output,
-                _check_handlers(
-                    fork_obstacles, may_infer=preflight_sql.inferred_replay_until(conn, schema)[1]
-                ).document(),
-            )
+            _write_message(output, _check_handlers(fork_obstacles).document())
             _write_message(output, _check_schedules(preflight_sql.added_schedules(conn, schema, share)).document())
             _write_message(output, check_signatures(preflight_sql.declared_parameters(conn, schema), share).document())
         # Django gives each thread a connection of its own, so its handlers run one at a time, in this thread.
@@ -137,13 +132,11 @@ def _import(modules: Sequence[str], *, can_reconnect: bool) -> list[str]:
     return describe_hazards(sharing.blocking_hazards()) if has_celery() and has_proc() else []
 
 
-def _check_handlers(fork_obstacles: list[str], *, may_infer: bool) -> Findings:
+def _check_handlers(fork_obstacles: list[str]) -> Findings:
     findings = Findings()
     for handler in dict.fromkeys(registry().values()):
         for reason in why_not_strict(handler):
             findings.add("handlers", handler.kind, Incompatibility("unsupported", reason), [])
-        for place in keys_in_threads(handler) if may_infer and not handler.is_workflow else ():
-            findings.add("handlers", handler.kind, Incompatibility("thread_key", place), [])
         for mistake in mistakes_in(handler):
             findings.add("handlers", handler.kind, Incompatibility("workflow", mistake), [])
         for file, line, advice in warnings_in(handler):

@@ -1,7 +1,7 @@
 """Holds a job that inferred replay began, and that the engine cannot replay with the handler's present code.
 
 Any other job would be dead. This one did nothing wrong, so it goes back to the queue with the reason as its error. It
-continues once the handler has been ported, or when a supervisor of release 0.10 claims it.
+continues once the handler has been ported.
 
 Always true: a held job uses no attempt, starts no failure handler, and runs no step.
 
@@ -18,10 +18,7 @@ from supervisor.core.runtime.log import get_logger
 from supervisor.errors import InvalidStep
 
 _RETRY_AFTER_S: Final = 60.0
-_REMEDY: Final = (
-    "The job waits until the handler can continue it, or until a supervisor of release 0.10 finishes it with the old "
-    "code (docs/upgrades.md#jobs-that-inferred-replay-began)"
-)
+_REMEDY: Final = "The job waits until the handler can continue it (docs/upgrades.md#jobs-that-inferred-replay-began)"
 
 _without_steps: Final[dict[tuple[int, float], Outcome]] = {}
 

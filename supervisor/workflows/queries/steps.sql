@@ -11,11 +11,9 @@ select * from {schema}.store_steps(
 
 -- journal_of: the steps that jobs have begun, for each job in their order. See workflows/sql/journal.sql.
 --
--- Params   ids: ascending.
 -- Returns  also a row of the kind `inferred` for each job that a supervisor with inferred replay may have run.
 select id, name, number, place, kind, state, value, failures, origin, seen, again, took_s, left_s, ends, ago_s, last_error, identity
   from {schema}.read_journals(%(ids)s::bigint[])
- where state <> '0.2'  -- only release 0.10 reads that row
  union all
 select x.id, '', 0, 0, 'inferred', '', null, 0, null, null, null, null, null, null, null, null, null
   from unnest(%(ids)s::bigint[]) as i (id)

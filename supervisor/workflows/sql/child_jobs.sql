@@ -197,7 +197,7 @@ begin
 end
 $fn$;
 
--- begin_gather: record the members of a gather. Internal; called by start_gather, and by release 0.10.
+-- begin_gather: record the members of a gather. Internal; called by start_gather.
 --
 -- Params   p_members: in result order; an id repeats if two jobs had the same unique key. p_found: members that already
 --          existed with that key. Own members inherit the tags of p_id.

@@ -120,13 +120,11 @@ $fn$;
 
 -- read_journals: the recorded steps of jobs, in order. A run reads them before its first step.
 --
--- Params   p_ids: ascending, because job rows may be locked.
 -- Returns  the columns of step. An unfinished step also has left_s (seconds until its time is up) and, if its wait is
 --          over, the outcome (ends, value) and its age in seconds (ago_s).
 --          Rows of kind `past` follow, oldest first: the past steps that had idempotency keys, and the gathers whose
 --          child jobs were reversed. Their state is undone or
 --          superseded (by a compensation), or repeated or renewed (by an operator).
---          A final row with the state 0.2 means that release 0.2.0 began the job.
 create or replace function {schema}.read_journals(p_ids bigint[])
 returns table (id bigint, name text, number integer, place integer, kind text, state text, value text, failures integer,
                origin text, seen integer, again text, took_s float8, left_s float8, ends text, ago_s float8, last_error text,
@@ -157,9 +155,6 @@ begin
          where s.job_id = any (p_ids) and (s.kind in ('step', 'transaction') or {failure_handlers.is_reversed_gather(s)})
          order by s.left_at, s.place
     loop
-        return next;
-    end loop;
-    for id, name, number, place, state, origin, identity in select {schema}.begun_by_0_2(p_ids), '', 0, 0, '0.2', null, null loop
         return next;
     end loop;
 end
@@ -260,7 +255,7 @@ begin
     perform {schema}.forget_received(p_id);
     perform {schema}.detach_streams(p_id, false);
     perform {schema}.delete_steps(array[p_id]);
-    update {schema}.job j set payload = p_payload::jsonb, headers = j.headers - {begun_by_header} || p_headers::jsonb where j.id = p_id;
+    update {schema}.job j set payload = p_payload::jsonb, headers = j.headers || p_headers::jsonb where j.id = p_id;
     return true;
 end
 $fn$;

@@ -244,7 +244,6 @@ CASES = [
     case("hand_on_messages", ended="$dead", to="$queued"),
     case("begin_gather", "resume_gather", name="charge", claims=1, members="{$queued}", found="{$queued}"),
     case("start_gather", "job_cause", "caused_jobs", name="charge", members="{$queued}", seeds="{seed}"),
-    case("prepare_rollback", grows=ROWS),  # it reads every unfinished and dead job, once before a rollback
     case("select store_marks(3, '{k}'), read_mark(('3', 'k', now(), '1', '1:1:', now(), null, null), null)"),
     case("select pruning_cursor()"),
     case("select holders_among(3, 'k', '{$queued}')"),

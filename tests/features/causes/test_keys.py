@@ -33,10 +33,6 @@ FIRE = (
     "select e.id from supervisor.schedule s, supervisor.enqueue_ticks(s, array[%s::timestamptz], '{}') e"
     " where s.name = 'bill:7'"
 )
-OLD_SUPERVISOR = (
-    "insert into supervisor.parent (id, name, host, pid, version, state, expires_at)"
-    " values (1, 'old', 'h', 1, '0.10.0', 'running', now() - interval '1 minute')"
-)
 
 
 class Shop:
@@ -264,23 +260,9 @@ def test_a_handler_sees_only_the_documented_headers(shop):
     assert seen == [{"schedule": "bill:7", "tick": "2026-02-01T00:00:00Z"}]
 
 
-@pytest.mark.parametrize("statement", [OLD_SUPERVISOR, "select supervisor.prepare_rollback()"])
-def test_no_keys_are_derived_while_release_0_10_could_run_the_job(db, shop, statement):
+def test_a_rollback_that_release_0_11_has_prepared_does_not_stop_derived_keys(db, shop):
     add_schedule(shop.conn, "first", "charge", cron="0 0 1 * *")
-    db.execute(statement)
+    db.execute("insert into supervisor.past_release values ('rollback', now() + interval '24 hours')")
     with shop.lost():
         lost = billed(shop)
-    assert billed(shop) != lost
-    assert db.value("select type from supervisor.cause") == "schedule"
-
-
-def test_prepare_rollback_lists_the_jobs_that_only_this_release_may_run(db, shop):
-    add_schedule(shop.conn, "bill:7", "charge", {"customer": "broke"}, cron="0 0 1 * *")
-    dead = db.value(FIRE, [TICK])
-    shop.run()
-    queued = db.value(FIRE, [TICK.replace(month=3)])
-    shop.charge.enqueue(shop.conn, "ann")
-    listed = db.rows("select * from supervisor.prepare_rollback()")
-    assert listed == [(dead, "charge", "dead"), (queued, "charge", "queued")]
-    db.execute(FIRE, [TICK.replace(month=4)])
-    assert db.rows("select * from supervisor.prepare_rollback()") == listed
+    assert billed(shop) == lost

@@ -449,7 +449,6 @@ def test_a_discarded_value_is_missed_also_if_the_parent_of_a_dead_worker_finishe
     [(None, 0, 1, "result_for"), (None, 0, 0, "result_for"), ("", 60, 1, "set_result")],
 )
 def test_a_value_that_was_never_stored_has_no_expiry(db: Database, value, for_s, keep, remedy) -> None:
-    """A producer of 0.10.0 ignores the reason. With an expiry, it raises ResultGone instead of returning None."""
     enqueue(db.connect(), 1)
     holder = Holder(db)
     [job] = holder.claim(1).jobs

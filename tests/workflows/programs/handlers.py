@@ -1,7 +1,6 @@
 """The handlers that run a program as a job."""
 
 import os
-from inspect import signature
 from itertools import product
 
 import supervisor
@@ -12,8 +11,6 @@ from tests.workflows.programs.tree import ways_of
 from tests.workflows.programs.world import Boom, World, ledger_of, mix
 
 _OPTIONS = {"result_for": 86_400, "max_attempts": 5, "max_crashes": 1000}
-_STRICT = {"replay": "strict"} if "replay" in signature(handler).parameters else {}
-"""Release 0.10.0 runs these handlers too, and has another default."""
 _OF_HANDLER = ("edited", "undone", "versioned", "workflow", "compensated")
 """The ways that need a handler of their own."""
 VERSION = "TEST_PROGRAMS_VERSION"
@@ -40,10 +37,10 @@ def _kind(colour, ways):
 
 def _declare(ways, declare=handler, **options):
     for colour in ("async", "plain"):
-        declare(_kind(colour, ways), **_OPTIONS, **_STRICT, **options)(getattr(first_edition, f"run_{colour}"))
+        declare(_kind(colour, ways), **_OPTIONS, **options)(getattr(first_edition, f"run_{colour}"))
 
 
-@handler("program.undo", max_crashes=1000, **_STRICT)
+@handler("program.undo", max_crashes=1000)
 def undo_one(job: Job, ended: supervisor.Ended) -> None:
     if "gives up" in (ended.error or "") and ended.status == "dead":
         world = World(job, ledger_of(ended.payload["trial"]), ended.payload)

@@ -36,7 +36,7 @@ select x.id, x.claims + 1, x.kind, x.queue, 0, x.payload::text, x.headers::text,
  where x.id > %(after)s and x.id <= %(last_id)s and (hashint8(x.id) & 1023) %% %(of)s = %(number)s and {_JOB_FILTER}
  order by x.id limit {_PAGE_SIZE}
 """
-_INFERRED_UNTIL: Final = "select until, until > now() from {schema}.past_release where release = '0.10'"
+_INFERRED_UNTIL: Final = "select until from {schema}.past_release where release = '0.10'"
 _INFERRED: Final = f"""
 select x.id from {_ALL_JOBS} x, (select coalesce(%(until)s::timestamptz, 'infinity') as until) p
  where x.id = any (%(ids)s) and x.claims > 0 and {{may_be_inferred}}
@@ -120,16 +120,16 @@ def job_count_and_last_id(conn: Connection, schema: str, selection: JobSelection
     return count, last_id
 
 
-def inferred_replay_until(conn: Connection, schema: str) -> tuple[datetime | None, bool]:
-    """Until when supervisors with inferred replay may have run, and whether they still may. None before the upgrade."""
+def _inferred_replay_until(conn: Connection, schema: str) -> datetime | None:
+    """Until when supervisors with inferred replay may have run. None if the schema is still theirs."""
     rows = _rows(conn, schema, _INFERRED_UNTIL) if _columns(conn, schema, "past_release") else []
-    return rows[0] if rows else (None, True)
+    return rows[0][0] if rows else None
 
 
 def pages(conn: Connection, schema: str, share: Share) -> Iterator[list[StoredJob]]:
     """The jobs of *share*. Each page is read in one short snapshot."""
     columns = _columns(conn, schema, "step")
-    after_id, (until, _) = 0, inferred_replay_until(conn, schema)
+    after_id, until = 0, _inferred_replay_until(conn, schema)
     missing = (f", null::{type_} as {name}" for name, type_ in _LATER_COLUMNS.items() if name not in columns)
     text = _STEPS.format(missing_columns="".join(missing))
     while True:

@@ -49,7 +49,6 @@ _CLIENT_CALLS: Final = {
     "job": ("paused_kinds",),
     "matching": ("paused_kinds", "repeated_steps"),
     "run_schedule": ("backfill_ticks",),  # the same job, for another time
-    "cancel_without_cleanup": ("prepare_rollback",),  # the steps of a rollback
 }
 #: The commands that the dashboard records with `note_submission`, except those that producers or workers have too.
 _FORM_COMMANDS: Final = (

@@ -23,7 +23,6 @@ from supervisor.core.model.outcome import (
 from supervisor.core.model.payload import MAX_DEPTH, MAX_HEADERS_BYTES, MAX_KEY_BYTES, MAX_NAME_BYTES, MAX_PAYLOAD_BYTES
 from supervisor.core.model.progress_timeout import PROGRESS_HEADER
 from supervisor.core.model.steps import (
-    BEGUN_BY_RELEASE_HEADER,
     CALL_WAIT_PREFIX,
     CALLER_HEADER,
     CANCEL_HEADER,
@@ -262,11 +261,10 @@ PLACEHOLDERS: Final = {
     "cancel_header": f"'{CANCEL_HEADER}'",
     "exact_separator": f"chr({ord(EXACT_RESULT_SEPARATOR)})",
     "held_prefix": f"'{HELD_PREFIX}'",
-    # Of a job x that has been claimed: whether inferred replay may have had one of its runs. p.until: see note_release.
+    # Of a job x that has been claimed: whether inferred replay may have had one of its runs. p: its past_release.
     "may_be_inferred": """x.created_at < p.until and not exists (
         select from jsonb_array_elements(x.errors) e
          where e.value ->> 'claims' = '1' and (e.value ->> 'began')::timestamptz > p.until)""",
-    "begun_by_header": f"'{BEGUN_BY_RELEASE_HEADER}'",
     "step_columns": "job_id, name, number, place, kind, state, value, failures, last_error, began_at, ended_at, jobs, "
     "origin, seen, identity, item",
     "short_error": _shorten_error_sql("x.error"),

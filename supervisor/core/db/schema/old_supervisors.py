@@ -11,7 +11,7 @@ Always true: stored data does not stop a migration, so an old backup can be migr
 
 from typing import Final
 
-OLDEST_RELEASE: Final = (0, 10)
+OLDEST_RELEASE: Final = (0, 11)
 """The oldest release whose supervisors can run on this schema."""
 
 REFUSED_SQLSTATE: Final = "PSM03"

@@ -24,7 +24,6 @@ from supervisor.core.db.schema import (
     carried_rights,
     citus,
     door,
-    earlier_behaviour,
     installing,
     late_indexes,
     locking,
@@ -192,7 +191,7 @@ def script(
         lock_wait_s=locking.LOCK_WAIT_S,
         **versions,
     )
-    parts = [begin, carried_rights.record_rights(), earlier_behaviour.WARN_SQL]
+    parts = [begin, carried_rights.record_rights()]
     if since:
         parts += [old_supervisors.refusal_sql(), ownership.check_owner_sql(), locking.acquire_locks()]
     for name, text in statements.scripts("schema/migrations"):

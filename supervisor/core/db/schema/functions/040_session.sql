@@ -15,23 +15,6 @@ language sql as $fn$
      where s.closed_at is null
 $fn$;
 
--- note_release: record until when supervisors with inferred replay may be running, because their own rows get deleted.
--- Internal.
---
--- Only those report a `journal`. A job that they may have run is held if it cannot be replayed.
--- Rights   those of its owner.
-create or replace function {schema}.note_release() returns void
-language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
-declare
-    v_until constant timestamptz := (select max(p.expires_at) from {schema}.parent p where p.detail ? 'journal');
-begin
-    if v_until is not null then
-        update {schema}.past_release r set until = v_until
-         where r.release = (select x.release from {schema}.past_release x where x.release = '0.10' and x.until < v_until for update skip locked);
-    end if;
-end
-$fn$;
-
 -- look: record that a supervisor is checking leases, and extend the leases that expired while nobody was checking.
 --
 -- Supervisors renew three times per lease, so checks are normally less than half a lease apart. A longer gap (which
@@ -67,7 +50,6 @@ begin
              order by x.id for no key update skip locked) adjusted
      where s.id = adjusted.id;
     update {schema}.look set looked_at = v_now;
-    perform {schema}.note_release();
     return v_now;
 end
 $fn$;
@@ -94,7 +76,6 @@ $fn$;
 -- was lost, the next sweep releases them without counting an attempt or a crash.
 create or replace function {schema}.close_session(p_id bigint) returns void
 language sql as $fn$
-    select {schema}.note_release();
     update {schema}.session
        set closed_at = clock_timestamp(), closed_as = 'ended'
      where id = p_id and closed_at is null

@@ -34,7 +34,7 @@ begin
         returning job_id, seed)
     update {schema}.job j set headers = j.headers || jsonb_build_object({seed_header}, j.id || ' ' || a.seed)
       from added a cross join lateral (select x.ctid from {schema}.job x where x.id = a.job_id offset 0) job_row
-     where j.ctid = job_row.ctid and a.seed is not null and (select {schema}.derives_keys());
+     where j.ctid = job_row.ctid and a.seed is not null;
 end
 $fn$;
 

@@ -6,7 +6,7 @@
 --
 -- Header           A worker reads the seed from a header, which also has the job's id. So a copy of the header has no
 --                  effect on another job.
--- What must hold   Release 0.10 ignores the header, so it must never run a job that has one.
+-- Earlier jobs     A job without the header, such as one from before release 0.11, keeps the keys of its id.
 
 -- seed_from: the seed that stands for a text. Internal; inlined.
 create or replace function {schema}.seed_from(p_text text) returns uuid
@@ -41,13 +41,4 @@ create or replace function {schema}.tick_seed(p_name text, p_tick timestamptz) r
 language sql stable as $fn$
     select {schema}.seed_from('schedule ' || m.salt || ' ' || {schema}.time_text(p_tick) || ' ' || p_name)
       from {schema}.migration m where m.version = 1
-$fn$;
-
--- derives_keys: whether new jobs get seeds. Internal.
---
--- A supervisor whose report has expired may only be cut off, so it counts until retention deletes its row.
-create or replace function {schema}.derives_keys() returns boolean
-language sql stable as $fn$
-    select not exists (select from {schema}.parent p where p.version ^@ '0.10.')
-       and not exists (select from {schema}.past_release r where r.release = 'rollback' and r.until > statement_timestamp())
 $fn$;

@@ -185,7 +185,7 @@ $fn$;
 -- saga_effects: the rows of a preview for one entry (previews.sql). Internal.
 --
 -- Params   p_follow_up: the compensation job that may have reversed some of its steps, or null.
--- Returns  only the id of a successful job. The previews of release 0.10 leave such rows out.
+-- Returns  only the id of a successful job.
 create or replace function {schema}.saga_effects(p_entry jsonb, p_follow_up bigint) returns table (id bigint, step text, place integer, effect text)
 language plpgsql stable rows 1 {pinned_joins} as $fn$
 begin
