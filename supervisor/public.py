@@ -2,7 +2,7 @@
 
 They are not in `__init__.py`, because the package of supervisord has a file of that name too, and may overwrite ours.
 
-Elsewhere: how they get into the package (patches/namesake.py).
+Elsewhere: how they get into the package (core/patches/namesake.py).
 """
 
 from supervisor import errors

@@ -1,6 +1,6 @@
 """Pause and resume queues, and set their concurrency and rate limits.
 
-This is the public import path. The implementation is in features/queue_limits/api.py.
+This is the public import path. The implementation is in core/features/queue_limits/api.py.
 """
 
 from supervisor.core.features.queue_limits.api import (

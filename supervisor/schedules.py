@@ -1,6 +1,6 @@
 """Add, list, change, pause and remove schedules at run time, without restarting a supervisor.
 
-This is the public import path. The implementation is in features/cron/api.py and backfill.py.
+This is the public import path. The implementation is in core/features/cron/api.py and backfill.py.
 """
 
 from supervisor.core.features.cron.api import (

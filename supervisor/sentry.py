@@ -10,7 +10,7 @@ Always true: nothing here opens a connection or starts a thread before the first
 before workers are forked. No event has the variables of this package's frames. In a process with keys of encryption
 no event has any variables: a decrypted value may be in each frame.
 
-Elsewhere: which attempts have failed (worker/running/invoke.py); the page for users (docs/hooks.md). Needs
+Elsewhere: which attempts have failed (service/worker/running/invoke.py); the page for users (docs/hooks.md). Needs
 the extra `sentry`.
 """
 

@@ -1,6 +1,6 @@
 """Read a job's event history: what happened to the job, and when.
 
-This is the public import path. The implementation is in control/story.py.
+This is the public import path. The implementation is in core/control/story.py.
 """
 
 from supervisor.core.control.handler_steps import HandlerStep, steps_of

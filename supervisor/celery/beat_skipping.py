@@ -1,6 +1,6 @@
 """Tells `supervisor schedules skip` when the entries of `beat_schedule` are due. The database has only their last runs.
 
-Elsewhere: the scheduler that stores those (beat.py); skipping (features/cron/skipping.py).
+Elsewhere: the scheduler that stores those (beat.py); skipping (core/features/cron/skipping.py).
 """
 
 from datetime import UTC, datetime, timedelta

@@ -3,7 +3,7 @@
 Celery writes both headers for every task, so a caller has set one if it differs from what Celery would have written.
 Only `before_task_publish` has the arguments as they were before serialization, which that comparison needs.
 
-Always true: a hidden value is stored only inside the message, and no view shows that (model/hidden_arguments.py).
+Always true: a hidden value is stored only inside the message, and no view shows that (core/model/hidden_arguments.py).
 """
 
 import ast

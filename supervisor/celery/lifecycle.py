@@ -5,7 +5,7 @@
     the companion process    worker_ready, beat ... worker_shutting_down, worker_shutdown
 
 Workers and the companion are forks of the fork server, so they have what the first signals have set up. Where each
-process imports the application itself (worker/starting/preload.py), each sends the first signals too.
+process imports the application itself (service/worker/starting/preload.py), each sends the first signals too.
 
 Always true: commands and tests that import the handlers send none of these.
 """

@@ -14,7 +14,7 @@ docs/dashboard.md is its manual.
 Always true: the work for a page is limited, however many jobs there are. All text from the database is escaped, and the
 browser runs only the scripts and styles of this package. Only a POST with the form's token changes anything.
 
-Elsewhere: the statements (db/queries/dashboard.py, db/queries/operator.py); the connections
+Elsewhere: the statements (core/db/queries/dashboard.py, core/db/queries/operator.py); the connections
 (db/connections/dashboard_pool.py); the workers' reports of what they run (parent/reporting/running_jobs.py).
 """
 

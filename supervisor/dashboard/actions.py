@@ -1,7 +1,7 @@
 """Carries out an operator's commands for the jobs that a form names by their ids.
 
-Elsewhere: the commands themselves (control/job_commands.py); those for all jobs that match a filter (pages/all_jobs.py)
-or have a failure (failure_actions.py); the rules of every form (submissions.py).
+Elsewhere: the commands themselves (core/control/job_commands.py); those for all jobs that match a filter
+(pages/all_jobs.py) or have a failure (failure_actions.py); the rules of every form (submissions.py).
 """
 
 from collections.abc import Mapping, Sequence

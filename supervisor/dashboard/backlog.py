@@ -1,6 +1,6 @@
 """Says how large a backlog is, whether it grows or shrinks, and when it will be empty.
 
-Elsewhere: the counts (db/queries/depths.py) and their history (db/queries/backlog.py).
+Elsewhere: the counts (core/db/queries/depths.py) and their history (core/db/queries/backlog.py).
 """
 
 from collections.abc import Collection, Mapping, Sequence

@@ -6,8 +6,8 @@
 
 Always true: if the evidence does not single out a cause, none is named.
 
-Elsewhere: how a worker knows its bottleneck (worker/lifecycle/bottleneck.py); its report
-(parent/dispatch/heartbeat.py).
+Elsewhere: how a worker knows its bottleneck (service/worker/lifecycle/bottleneck.py); its report
+(service/parent/dispatch/heartbeat.py).
 """
 
 from collections import Counter

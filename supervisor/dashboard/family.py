@@ -2,7 +2,7 @@
 
 Always true: a tree has a bounded number of rows, and shows failed jobs first. The counts include the jobs left out.
 
-Elsewhere: the markup (templates/job_family.html); the statements (features/failure_handlers/queries.sql).
+Elsewhere: the markup (templates/job_family.html); the statements (core/features/failure_handlers/queries.sql).
 """
 
 from collections import deque

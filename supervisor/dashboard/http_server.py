@@ -8,7 +8,7 @@ Always true: an address that cannot be bound is reported in one line. The dashbo
 wait longer for unfinished pages.
 
 Elsewhere: the application (app.py); how the service starts and restarts the child
-(parent/workers/processes/side_process.py).
+(service/parent/workers/processes/side_process.py).
 """
 
 import asyncio

@@ -6,7 +6,7 @@ nothing.
 Always true: a preview makes the same change and rolls it back, so it is refused for the same reasons. Only a value that
 differs from the current one is overridden, so a deploy can still change the other.
 
-Elsewhere: the form (pages/schedule.py); the commands (features/cron/api.py).
+Elsewhere: the form (pages/schedule.py); the commands (core/features/cron/api.py).
 """
 
 from collections.abc import Mapping

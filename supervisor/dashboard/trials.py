@@ -6,7 +6,7 @@
 Always true: there is one trial per failure at a time. A canary ends with the dashboard's process: the jobs that it has
 not retried stay dead.
 
-Elsewhere: rehearsing (rehearsal/); the rounds of a canary (control/canary.py).
+Elsewhere: rehearsing (tools/rehearsal/); the rounds of a canary (core/control/canary.py).
 """
 
 import asyncio

@@ -3,7 +3,7 @@
 Always true: both sources are off unless they are configured, and neither grants anything. A name is one line of
 printable text, short enough for every column that stores it.
 
-Elsewhere: authentication (access.py); how the name reaches a job's history (db/connections/dashboard_pool.py).
+Elsewhere: authentication (access.py); how the name reaches a job's history (core/db/connections/dashboard_pool.py).
 """
 
 from __future__ import annotations

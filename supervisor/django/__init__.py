@@ -13,8 +13,8 @@
 Always true: importing this package imports nothing of Django, so that it can be listed in INSTALLED_APPS. Names are
 loaded when they are first used.
 
-Elsewhere: enqueueing on Django's connection (adapters/django.py); its connections in workers
-(worker/frameworks/); the page for users (docs/django.md).
+Elsewhere: enqueueing on Django's connection (core/adapters/django.py); its connections in workers
+(service/worker/frameworks/); the page for users (docs/django.md).
 """
 
 from importlib import import_module

@@ -3,7 +3,7 @@
 Only the parent starts it. It logs to the same place as the parent, and has the exit codes of the service: for example
 78 if its settings are wrong.
 
-Elsewhere: what the parent passes to it, and how it notices that the parent is gone (wire/handover.py).
+Elsewhere: what the parent passes to it, and how it notices that the parent is gone (service/wire/handover.py).
 """
 
 import sys

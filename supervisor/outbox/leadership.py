@@ -84,7 +84,7 @@ class Leadership:
         self.wants_notifications = False
         """Whether the relay is idle, and wants publishers to notify it."""
         self.fault = ""
-        """Why the last renewal failed, if that is known (runtime/database_faults.py)."""
+        """Why the last renewal failed, if that is known (core/runtime/database_faults.py)."""
 
     @property
     def has_valid_lease(self) -> bool:

@@ -1,6 +1,6 @@
 """The state of the outbox as gauges of /metrics. Services, and relays or consumers that run alone, show them.
 
-Elsewhere: the state (outbox/queries/operator.py); what the gauges mean (metrics/gauges.py).
+Elsewhere: the state (outbox/queries/operator.py); what the gauges mean (core/metrics/gauges.py).
 """
 
 from supervisor.core.metrics.gauges import GaugeValues

@@ -1,7 +1,7 @@
 """Turns parked events into jobs after all.
 
 During a rolling deploy that adds a topic, old consumers receive some of its events and park them. `Subscriptions`
-replays those. An operator replays any others (cli/inbox.py).
+replays those. An operator replays any others (tools/cli/inbox.py).
 
 Always true: one transaction removes an event and enqueues its job, so it is replayed once. A consumer replays nothing
 that was parked before the subscription began, or whose job would break the order of its key.

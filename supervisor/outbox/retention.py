@@ -2,7 +2,7 @@
 
 Always true: one process does this at a time (outbox/sql/inbox.sql). The others try again a minute later.
 
-Elsewhere: retention of jobs (parent/maintenance/retention.py).
+Elsewhere: retention of jobs (service/parent/maintenance/retention.py).
 """
 
 import asyncio

@@ -5,7 +5,7 @@ its own.
 
 Always true: no thread is added if the application has set its own limit or executor.
 
-Elsewhere: when a call gets a thread of its own (runtime/blocking_calls.py).
+Elsewhere: when a call gets a thread of its own (core/runtime/blocking_calls.py).
 """
 
 import asyncio

@@ -3,7 +3,7 @@
 Always true: if other code of a workflow uses the session during a step's block, both fail. So no write commits with the
 wrong step, and none is lost to the other's rollback.
 
-Elsewhere: a step that uses the session of a block around it (adapters/step_writes.py).
+Elsewhere: a step that uses the session of a block around it (core/adapters/step_writes.py).
 """
 
 import threading

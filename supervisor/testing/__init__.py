@@ -12,7 +12,7 @@
 Always true: payloads are encoded and decoded, and outcomes and retries are decided, by the code of the service. Nothing
 here commits, so the caller's rollback undoes everything.
 
-Elsewhere: how a handler is run (inline/); how `run` predicts the
+Elsewhere: how a handler is run (service/inline/); how `run` predicts the
 record (run.py); the statements (supervisor/core/db/queries/testing.py); the page for users (docs/testing.md).
 """
 

@@ -1,6 +1,6 @@
 """Run one handler without a database, and predict how the service would record the run.
 
-Counts and waits come from model/transitions.py and model/backoff.py. Tests compare both with the database.
+Counts and waits come from core/model/transitions.py and core/model/backoff.py. Tests compare both with the database.
 """
 
 import json

@@ -1,4 +1,4 @@
--- The SQL for the Celery layer that is pasted into core functions (db/schema/functions/seams.sql).
+-- The SQL for the Celery layer that is pasted into core functions (core/db/schema/functions/seams.sql).
 
 
 -- erase(ids): delete the stored states of these tasks. The jobs must still exist.

@@ -11,7 +11,7 @@ Always true: statements go through the caller's library. So it begins its transa
 the statements, and errors have its own classes. An adapter never commits, rolls back or closes anything of the
 caller's. On an autocommit connection, where the caller has no transaction, a block is a transaction of its own.
 
-Elsewhere: the interface (base.py); types of connections (model/connections.py); the statements (db/queries).
+Elsewhere: the interface (base.py); types of connections (core/model/connections.py); the statements (db/queries).
 """
 
 import sys

@@ -9,7 +9,7 @@ them may identify the tenant.
 Always true: this runs in the caller's thread or task, before any statement. If the headers cannot be added, the job is
 rejected, because it would run for the wrong tenant or for none.
 
-Elsewhere: declaring hooks (model/hooks.py); trace contexts, which are best effort (tracing.py).
+Elsewhere: declaring hooks (core/model/hooks.py); trace contexts, which are best effort (tracing.py).
 """
 
 import json

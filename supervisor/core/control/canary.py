@@ -8,7 +8,7 @@ caller's process exits, no more jobs are retried.
 
 Always true: a round starts only when every job of the previous one has finished, has failed, or is waiting in a step.
 
-Elsewhere: the statements (db/queries/job_commands.py); the callers (cli/trial.py, dashboard/trials.py).
+Elsewhere: the statements (core/db/queries/job_commands.py); the callers (tools/cli/trial.py, dashboard/trials.py).
 """
 
 import math

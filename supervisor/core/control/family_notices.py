@@ -1,6 +1,6 @@
 """Tells operators which failure handlers a job waits for, and which work of its descendants has not been reversed.
 
-Elsewhere: the rows (features/failure_handlers/sql/family_notices.sql); the same for previews (consequences.py).
+Elsewhere: the rows (core/features/failure_handlers/sql/family_notices.sql); the same for previews (consequences.py).
 """
 
 from collections.abc import Iterator, Sequence

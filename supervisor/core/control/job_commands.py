@@ -2,7 +2,7 @@
 
 To add a command, write its class here, list it in COMMANDS, and give it a function in jobs.py.
 
-Elsewhere: the base class (commands.py); the Python API (jobs.py); the statements (db/queries/job_commands.py).
+Elsewhere: the base class (commands.py); the Python API (jobs.py); the statements (core/db/queries/job_commands.py).
 """
 
 from collections.abc import Callable, Iterable, Mapping

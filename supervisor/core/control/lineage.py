@@ -2,7 +2,7 @@
 
 Always true: the cost is bounded by MAX_RELATIVES, whatever the size of the family or of the history.
 
-Elsewhere: how causes are recorded (features/causes/).
+Elsewhere: how causes are recorded (core/features/causes/).
 """
 
 from collections import defaultdict

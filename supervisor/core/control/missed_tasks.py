@@ -3,7 +3,7 @@
 `payload_contains` compares the stored payload, in which a task's arguments are under `args` and `kwargs`. `arguments`
 finds those by name, but needs to know the positions of the task's parameters.
 
-Elsewhere: the comparison (has_arguments in db/schema/functions/079_filter.sql).
+Elsewhere: the comparison (has_arguments in core/db/schema/functions/079_filter.sql).
 """
 
 import json

@@ -9,7 +9,7 @@ far it got. Any process can resume from there.
 
 Always true: a command never reaches jobs that were enqueued after its first BatchCursor was made.
 
-Elsewhere: the filter (selection.py); the statements (db/queries/finding.py).
+Elsewhere: the filter (selection.py); the statements (core/db/queries/finding.py).
 """
 
 import time

@@ -3,7 +3,7 @@
 A signal cannot be withdrawn, and only the first with a given name counts, so one that the job no longer waits for is
 rejected. So is a value that would be stored in plaintext among encrypted jobs, or with a key that the workers lack.
 
-Elsewhere: signals and messages of applications (client/signals.py, client/messages.py).
+Elsewhere: signals and messages of applications (core/client/signals.py, core/client/messages.py).
 """
 
 from collections.abc import Mapping, Sequence

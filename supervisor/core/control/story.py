@@ -1,6 +1,6 @@
 """Builds a job's event history from what the database has recorded.
 
-    row of the view `jobs` --tell--> Story(steps, unknown, periods) --> cli/story.py, a page of the dashboard
+    row of the view `jobs` --tell--> Story(steps, unknown, periods) --> tools/cli/story.py, a page of the dashboard
 
 `db.queries.operator.show_job` returns the row, and `tell(row, now)` sends no query. If the row has `steps`, as
 `job_steps` returns them, they are included. Each event (a `Step`) has its time, the time since the previous event, a
@@ -11,8 +11,8 @@ Always true: events are in chronological order, with future ones last. Every eve
 what the database does not keep: releases of unstarted jobs, snoozes, all but the last ten entries, and the start times
 of some earlier runs.
 
-Elsewhere: what is stored (db/schema/functions/060_settle.sql); descriptions of steps (handler_steps.py); where the time
-went (time_spent.py); a job's log lines (docs/dashboard.md#logs).
+Elsewhere: what is stored (core/db/schema/functions/060_settle.sql); descriptions of steps (handler_steps.py); where the
+time went (time_spent.py); a job's log lines (docs/dashboard.md#logs).
 """
 
 from collections.abc import Iterator, Mapping

@@ -4,7 +4,7 @@ The database lowercases only ASCII letters itself, and receives a list of replac
 
 Always true: both sides are folded letter by letter with one table, so the exact text always matches.
 
-Elsewhere: the search (has_text in db/schema/functions/079_filter.sql).
+Elsewhere: the search (has_text in core/db/schema/functions/079_filter.sql).
 """
 
 from collections.abc import Iterable

@@ -8,8 +8,8 @@
 Always true: while a task is behind, it pauses between batches for a quarter of the time that the last one took. So it
 runs as fast as the database allows, but never monopolizes a connection.
 
-Elsewhere: the tasks (parent/maintenance/timers.py and retention.py, outbox/retention.py); how long an item stays aside
-(schema/functions/044_set_aside.sql).
+Elsewhere: the tasks (service/parent/maintenance/timers.py and retention.py, outbox/retention.py); how long an item
+stays aside (schema/functions/044_set_aside.sql).
 """
 
 import time

@@ -5,7 +5,7 @@
 
 Always true: if the database does not have the schema, SchemaMissing is raised, with every library.
 
-Elsewhere: what an operation is (adapters/operation.py); the adapters that run them (supervisor/core/adapters).
+Elsewhere: what an operation is (core/adapters/operation.py); the adapters that run them (supervisor/core/adapters).
 """
 
 import re

@@ -10,8 +10,8 @@
 Metrics that users create in their handlers work in the same way. Each metric is described where it is created, and
 `python -m supervisor.core.metrics` writes docs/metrics.md from these descriptions.
 
-Elsewhere: serving the page (runtime/health_server.py); reading the values from the database
-(parent/reporting/metrics_refresh.py).
+Elsewhere: serving the page (core/runtime/health_server.py); reading the values from the database
+(service/parent/reporting/metrics_refresh.py).
 """
 
 from supervisor.core.metrics.accumulators import BatchedCounter, BatchedHistogram

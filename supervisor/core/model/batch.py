@@ -18,7 +18,7 @@ exception that the handler raises applies to all jobs.
 Always true: an item is validated when it is written and when it is read back, like the arguments of other handlers.
 
 Elsewhere: parameters of other handlers (signature.py); which jobs are called together (running/executor.py); the call
-(worker/running/batch_call.py).
+(service/worker/running/batch_call.py).
 """
 
 import dataclasses

@@ -1,6 +1,6 @@
 """What keeps a worker from running more jobs.
 
-Elsewhere: how a worker finds out (worker/lifecycle/bottleneck.py); what the dashboard makes of it
+Elsewhere: how a worker finds out (service/worker/lifecycle/bottleneck.py); what the dashboard makes of it
 (dashboard/bottlenecks.py).
 """
 

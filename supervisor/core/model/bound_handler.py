@@ -4,8 +4,8 @@
 
 Always true: arguments and options are validated before any statement is sent. Options of `at` override the handler's.
 
-Elsewhere: sending the jobs (client/enqueueing.py). That module is in a higher layer, so it registers itself here with
-`install_enqueuer`.
+Elsewhere: sending the jobs (core/client/enqueueing.py). That module is in a higher layer, so it registers itself here
+with `install_enqueuer`.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class Owner(Protocol):
 
 
 class Enqueuer(Protocol):
-    """Sends validated jobs to the database. client/enqueueing.py implements it."""
+    """Sends validated jobs to the database. core/client/enqueueing.py implements it."""
 
     def check(self, conn: object) -> None: ...
 
@@ -69,7 +69,7 @@ _enqueuer: Enqueuer | None = None
 
 
 def install_enqueuer(enqueuer: Enqueuer) -> None:
-    """Register the implementation of `Handler.enqueue`. Called once by client/enqueueing.py."""
+    """Register the implementation of `Handler.enqueue`. Called once by core/client/enqueueing.py."""
     global _enqueuer
     _enqueuer = enqueuer
 

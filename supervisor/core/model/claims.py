@@ -1,6 +1,6 @@
 """The data types for claiming jobs and reporting their outcomes: lanes, lane marks, claimed jobs, acknowledgements.
 
-Elsewhere: the statements that take and return these (db/queries/worker.py).
+Elsewhere: the statements that take and return these (core/db/queries/worker.py).
 """
 
 from collections.abc import Collection, Mapping, Sequence

@@ -1,7 +1,7 @@
 """The schedules that handlers declare (`Cron`), and the parsing of their timing options.
 
-Elsewhere: computing scheduled times (features/cron/timetable.py); intervals and jitter (features/cron/intervals.py);
-enqueueing the jobs (features/cron/parent.py).
+Elsewhere: computing scheduled times (core/features/cron/timetable.py); intervals and jitter
+(core/features/cron/intervals.py); enqueueing the jobs (core/features/cron/parent.py).
 """
 
 import re

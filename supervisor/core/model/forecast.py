@@ -1,6 +1,6 @@
 """The return type of `forecast`.
 
-Elsewhere: how it is estimated (features/forecast/).
+Elsewhere: how it is estimated (core/features/forecast/).
 """
 
 from datetime import datetime

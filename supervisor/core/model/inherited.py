@@ -9,8 +9,8 @@ The header `supervisor-inherited` lists the inherited headers, in one of three f
 A *marker* is a header that records a fact about one job, and so would be wrong on any other. Applications pass on
 `job.headers`, but a new job does not store the markers among them, so that no release finds them on it.
 
-Elsewhere: adding the headers to new jobs (client/inheriting.py); what each marker does (job_timeout.py,
-task_signature.py, features/failure_handlers/sql/failed_children.sql).
+Elsewhere: adding the headers to new jobs (core/client/inheriting.py); what each marker does (job_timeout.py,
+task_signature.py, core/features/failure_handlers/sql/failed_children.sql).
 """
 
 import json

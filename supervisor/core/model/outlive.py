@@ -1,6 +1,6 @@
 """`outlive`, which lets a handler start subprocesses that keep running after the run or the worker ends.
 
-Elsewhere: terminating all other subprocesses (worker/leftovers/subprocesses.py).
+Elsewhere: terminating all other subprocesses (service/worker/leftovers/subprocesses.py).
 """
 
 from collections.abc import Iterator

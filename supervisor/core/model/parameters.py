@@ -3,7 +3,7 @@
 Always true: the description accepts every value that the handler's own `enqueue` could have written.
 
 Elsewhere: the check in SQL (check_arguments in functions/083_edit_job.sql); comparing two versions of a
-handler (preflight/signatures.py).
+handler (tools/preflight/signatures.py).
 """
 
 import dataclasses

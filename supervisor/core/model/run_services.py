@@ -1,6 +1,6 @@
 """The interfaces to which a `Job` delegates: the services of its run, its steps and its transactions.
 
-Elsewhere: the handler's API (job.py); the worker's implementations (worker/services/job_services.py,
+Elsewhere: the handler's API (job.py); the worker's implementations (service/worker/services/job_services.py,
 workflows/calls/steps.py).
 """
 

@@ -1,6 +1,6 @@
 """The types and limits of streams: the writer for handlers, and the events that readers receive.
 
-Elsewhere: writing (workflows/calls/stream.py); reading (client/streams.py); the page for users (docs/streams.md).
+Elsewhere: writing (workflows/calls/stream.py); reading (core/client/streams.py); the page for users (docs/streams.md).
 """
 
 from dataclasses import dataclass

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 
 class TaskRules(NamedTuple):
-    """The rules for one task. Every run of a task is protected (`Run.protected` in worker/state/run.py).
+    """The rules for one task. Every run of a task is protected (`Run.protected` in service/worker/state/run.py).
 
     Attributes:
         at_most_once: Whether an interrupted task is never run again. No second run can overlap it then, so it

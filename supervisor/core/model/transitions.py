@@ -11,8 +11,8 @@ Always true: TRANSITIONS lists every change of status, and any other event raise
 of the handler, and crashes count deaths of its process. No event increments both. There is no status "scheduled": a job
 with a future run_at is `queued`.
 
-Elsewhere: the same table in SQL (`move_jobs()` in db/schema/functions/060_settle.sql; the tests compare the two); which
-event a handler's exception causes (model/outcome.py); the delay before a retry (model/backoff.py).
+Elsewhere: the same table in SQL (`move_jobs()` in core/db/schema/functions/060_settle.sql; the tests compare the two);
+which event a handler's exception causes (core/model/outcome.py); the delay before a retry (core/model/backoff.py).
 """
 
 from collections.abc import Mapping

@@ -86,7 +86,7 @@ def complete(package: ModuleType) -> None:
     package.__class__ = _LazyPackage
     if not supervisord_dirs:
         if not (is_supervisor_command() and (starts_workers() or is_drain_command())):
-            # These have something to do first (cli/entry.py).
+            # These have something to do first (tools/cli/entry.py).
             _import("supervisor.core.client")
         if "pytest" in sys.modules or "unittest" in sys.modules:  # a mock of `sys.modules` would drop a later import
             _load(package)

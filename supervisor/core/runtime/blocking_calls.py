@@ -5,8 +5,8 @@ Then the queue moves by itself, and more threads would only open more database c
 
 Always true: a job has at most one thread of its own. A call either starts or is withdrawn, never both.
 
-Elsewhere: the threads of steps and hooks (worker/services/shared_threads.py), and of tools
-(pydantic_ai/tool_threads.py); their limit if connections are short (worker/frameworks/django_demand.py).
+Elsewhere: the threads of steps and hooks (service/worker/services/shared_threads.py), and of tools
+(pydantic_ai/tool_threads.py); their limit if connections are short (service/worker/frameworks/django_demand.py).
 """
 
 import contextvars

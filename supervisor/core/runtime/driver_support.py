@@ -1,7 +1,7 @@
 """The error for a release of psycopg that has changed an undocumented name without which no job can run.
 
-Elsewhere: a missing import (cli/error_report.py); trying the path of a claim (db/connections/driver_check.py).
-What only a patch uses has a probe (patches/).
+Elsewhere: a missing import (tools/cli/error_report.py); trying the path of a claim
+(core/db/connections/driver_check.py). What only a patch uses has a probe (core/patches/).
 """
 
 import sys

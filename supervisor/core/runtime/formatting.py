@@ -1,6 +1,6 @@
 """Numbers, durations and texts in a readable form. The command line and the dashboard share these functions.
 
-Elsewhere: tables and colours of the command line (cli/output.py), pages (dashboard/).
+Elsewhere: tables and colours of the command line (tools/cli/output.py), pages (dashboard/).
 """
 
 import itertools

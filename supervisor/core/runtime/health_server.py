@@ -13,7 +13,7 @@ Always true: the server has at most `MAX_CONNECTIONS` clients. It drops a silent
 the oldest to make room for a new one. No response contains a name, an address or any external text, except in
 `start_errors`.
 
-Elsewhere: the metrics (metrics/); what counts as healthy (parent/health.py, outbox/standalone.py).
+Elsewhere: the metrics (core/metrics/); what counts as healthy (service/parent/health.py, outbox/standalone.py).
 """
 
 import errno

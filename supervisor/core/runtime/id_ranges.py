@@ -9,7 +9,7 @@ their end (shard_1, shard_2) get different ranges. Any two other names share one
 Always true: every range ends below 2^53, so JavaScript reads each id exactly. The range of a name never changes:
 databases have stored it.
 
-Elsewhere: giving a database its name (db/schema/naming.py).
+Elsewhere: giving a database its name (core/db/schema/naming.py).
 """
 
 import hashlib

@@ -6,8 +6,8 @@
 Always true: a part that is waiting for its next round is never late, however long it waits. One quick failure does not
 make it late, because the retry may be scheduled much later. Only the event loop writes here; any thread may read.
 
-Elsewhere: what runs a supervisor's parts (parent/periodic.py); which of them affect readiness (parent/health.py,
-outbox/standalone.py).
+Elsewhere: what runs a supervisor's parts (service/parent/periodic.py); which of them affect readiness
+(service/parent/health.py, outbox/standalone.py).
 """
 
 import time

@@ -18,7 +18,7 @@ Always true: no line contains a password that `secrets.mask` recognises. Each li
 and, after `configure`, never blocks, not even in a signal handler.
 
 Elsewhere: the writer thread (log_writer.py); limits on repeated events (log_throttle.py); hiding passwords
-(secrets.py); counters (metrics); the fields of a job (worker/state/run.py).
+(secrets.py); counters (metrics); the fields of a job (service/worker/state/run.py).
 """
 
 import atexit

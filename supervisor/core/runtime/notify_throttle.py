@@ -11,8 +11,8 @@ doubles the interval, up to SLOWEST_POLL_S, so the rest of a pause is cheap once
 in the same flood is longer, up to MAX_PAUSE_S, so a long flood costs writers only a few notifications a second on
 average.
 
-Elsewhere: how enqueueing learns that it need not notify (parent/dispatch/heartbeat.py, functions/020_wake.sql), and
-publishing (outbox/relay.py, outbox/sql/publish.sql); which worker is woken (parent/dispatch/waker.py).
+Elsewhere: how enqueueing learns that it need not notify (service/parent/dispatch/heartbeat.py, functions/020_wake.sql),
+and publishing (outbox/relay.py, outbox/sql/publish.sql); which worker is woken (service/parent/dispatch/waker.py).
 """
 
 import asyncio

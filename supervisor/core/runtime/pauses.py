@@ -1,6 +1,6 @@
 """Pauses in the loops of the supervisor itself: exponential backoff, and a wait that an event can cut short.
 
-Elsewhere: the backoff between the attempts of a job (model/backoff.py).
+Elsewhere: the backoff between the attempts of a job (core/model/backoff.py).
 """
 
 import asyncio

@@ -2,7 +2,7 @@
 
 The kernel ignores signals for which PID 1 has no handler. Without one, a container that is stopped during Python's
 imports, or during a command that installs no handler, would run until the platform kills it. A supervisor later
-replaces this handler with one that drains (parent/shutdown_signals.py).
+replaces this handler with one that drains (service/parent/shutdown_signals.py).
 
 Always true: this affects only PID 1, and only the `supervisor` command. An application that imports this package keeps
 its signal handlers.

@@ -13,7 +13,7 @@ text that leaves the process goes through `mask`.
 Always true: no error raised here contains a part of the address that may belong to a password. In doubt, `mask` hides
 too much rather than too little.
 
-Elsewhere: where the address comes from (settings/); connecting (db).
+Elsewhere: where the address comes from (core/settings/); connecting (db).
 """
 
 import errno

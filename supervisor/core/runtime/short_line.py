@@ -8,7 +8,7 @@ Always true: only the events in ROUTINE and Django's own lines about a task's st
 info. Warnings, errors and anything that a handler logs are always shown. Control characters are escaped.
 
 Elsewhere: the content of a line (log.py); the format with every event and field (console_line.py); the banner
-(parent/reporting/startup_banner.py).
+(service/parent/reporting/startup_banner.py).
 """
 
 from collections.abc import Mapping, MutableMapping

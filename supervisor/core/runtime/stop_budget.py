@@ -14,7 +14,7 @@ Always true: the supervisor enforces these limits itself, so `needed_s` is a tru
 exception is a job that cannot be repeated. The drain waits for it without a limit, and for AFTER_UNREPEATABLE_S more.
 
 Elsewhere: the stop itself (parent/service.py, parent/shutdown_cleanup.py, parent/workers/processes/fleet.py,
-cli/common.py); the grace periods in compose.yaml and deploy/kubernetes, which tests/deploy compares with this.
+tools/cli/common.py); the grace periods in compose.yaml and deploy/kubernetes, which tests/deploy compares with this.
 """
 
 from typing import Final

@@ -6,7 +6,7 @@
 Always true: a token is fetched in a thread of its own, and connections that open together share it. Waiting for it has
 a limit. No token is written to a file or a log.
 
-Elsewhere: which addresses were copied (address_setting.py); connecting (db/connections/server_choice.py).
+Elsewhere: which addresses were copied (address_setting.py); connecting (core/db/connections/server_choice.py).
 """
 
 import asyncio

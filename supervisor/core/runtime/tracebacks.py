@@ -6,8 +6,8 @@ Always true: the start of the text and the frame that raised are kept, and a lin
 
 It works on text, so it also shortens errors that other machines and older workers have stored.
 
-Elsewhere: the text that is stored for an exception (model/outcome.py); the limit on the errors of earlier attempts
-(db/schema/constants.py).
+Elsewhere: the text that is stored for an exception (core/model/outcome.py); the limit on the errors of earlier attempts
+(core/db/schema/constants.py).
 """
 
 import re

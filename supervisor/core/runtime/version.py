@@ -1,6 +1,6 @@
 """The version of this package, and how to compare two versions.
 
-Elsewhere: whether this version can use the schema of another one (db/schema/migrate.py).
+Elsewhere: whether this version can use the schema of another one (core/db/schema/migrate.py).
 """
 
 import re

@@ -16,7 +16,7 @@ and the numbers. Workers get a pickled copy of the settings.
 Always true: settings do not change after they are read, except through `adopt_processes`. No text made here contains a
 secret.
 
-Elsewhere: reading and hiding addresses (runtime/secrets.py).
+Elsewhere: reading and hiding addresses (core/runtime/secrets.py).
 """
 
 from supervisor.core.settings.document import document

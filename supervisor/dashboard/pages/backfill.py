@@ -7,7 +7,7 @@ Parameters of the address: name, and those of the list to go back to (schedules.
 Always true: the button carries the times of its preview, and no other time gets a job. After an edit, the form shows
 another preview.
 
-Elsewhere: the backfill itself (features/cron/backfill.py).
+Elsewhere: the backfill itself (core/features/cron/backfill.py).
 """
 
 import hashlib

@@ -3,7 +3,7 @@
 It changes nothing. A form asks for it with the field `ask`. If a command for one job has no such consequences, there is
 no page, and it runs at once.
 
-Elsewhere: the consequences (control/consequences.py); the commands (actions.py).
+Elsewhere: the consequences (core/control/consequences.py); the commands (actions.py).
 """
 
 from collections.abc import Mapping

@@ -2,7 +2,7 @@
 
 Parameters of the address: from_step (empty: from the start), new_keys.
 
-Elsewhere: which steps run again (control/retry_preview.py); the retry (actions.py).
+Elsewhere: which steps run again (core/control/retry_preview.py); the retry (actions.py).
 """
 
 from collections.abc import Iterable, Mapping

@@ -1,6 +1,6 @@
 """The statements of the inbox: operations for a caller's connection, and functions for the consumer process.
 
-Elsewhere: the public function and its checks (client/inbox.py); the SQL functions (outbox/sql/inbox.sql).
+Elsewhere: the public function and its checks (core/client/inbox.py); the SQL functions (outbox/sql/inbox.sql).
 """
 
 from collections.abc import Sequence

@@ -2,7 +2,7 @@
 
 The command line and the doctor use this module. Metrics use the state. Each statement has a limit on its rows.
 
-Elsewhere: the statements of relays (relay.py); output (cli/outbox.py, doctor/, metrics/).
+Elsewhere: the statements of relays (relay.py); output (tools/cli/outbox.py, tools/doctor/, core/metrics/).
 """
 
 from collections.abc import Sequence

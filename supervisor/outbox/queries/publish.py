@@ -3,7 +3,7 @@
     one    select ... publish(...)              one round trip
     many   select ... publish_many(jsonb)       one statement per part of a bulk
 
-Elsewhere: checks (model/new_event.py); the caller of this module (client/publish.py); sending
+Elsewhere: checks (core/model/new_event.py); the caller of this module (core/client/publish.py); sending
 (supervisor/core/adapters); the SQL functions (outbox/sql/publish.sql).
 """
 

@@ -11,7 +11,7 @@ Always true: the service is a process of its own, in a Unix session of its own. 
 is replaced, Ctrl-C in a terminal reaches the application only, and the service notices the end of its owner however the
 owner dies.
 
-Elsewhere: the program that runs (cli/attached.py).
+Elsewhere: the program that runs (tools/cli/attached.py).
 """
 
 from supervisor.service.attached.application import ApplicationService, supervisor_service

@@ -8,7 +8,7 @@
 Always true: settings and addresses are on no command line and in no environment. Other processes that the owner forks
 do not hold the socket, so they cannot hide its end.
 
-Elsewhere: the other side (cli/attached.py).
+Elsewhere: the other side (tools/cli/attached.py).
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@
 Always true: start hooks that the handler, the middleware and the error hooks do not use are not called. So a test does
 not load a model that it does not need.
 
-Elsewhere: running hooks (worker/hooks/running_hooks.py).
+Elsewhere: running hooks (service/worker/hooks/running_hooks.py).
 """
 
 from collections.abc import Iterable, Iterator

@@ -5,7 +5,7 @@
 
 Always true: a statement that would end the caller's transaction is refused before it is sent.
 
-Elsewhere: the statements (db/queries/commits.py); lending the connection (job_services.py); warnings about what a
+Elsewhere: the statements (core/db/queries/commits.py); lending the connection (job_services.py); warnings about what a
 block leaves behind (session_check.py).
 """
 

@@ -7,7 +7,7 @@
 Always true: a warning rests on an answer of PostgreSQL, not on the text of a statement. If there is no answer, that is
 only logged, because a warning may fail a test. Neither shows the value of a setting.
 
-Elsewhere: the blocks (savepoints.py); the statements (db/queries/left_state.py).
+Elsewhere: the blocks (savepoints.py); the statements (core/db/queries/left_state.py).
 """
 
 import inspect

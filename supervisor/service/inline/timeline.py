@@ -5,7 +5,7 @@ between two jumps, so each job sees the effects of everything that was due befor
 
 Always true: no schedule's row is changed, and a tick whose job is known does not fire again.
 
-Elsewhere: running the jobs (due_jobs.py); the statements (db/queries/testing.py).
+Elsewhere: running the jobs (due_jobs.py); the statements (core/db/queries/testing.py).
 """
 
 import json

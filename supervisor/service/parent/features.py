@@ -2,7 +2,7 @@
 
 The core's groups offer callbacks, and know nothing of who subscribes to them. This file lists the subscribers.
 
-Elsewhere: the same for a worker (worker/services/features.py).
+Elsewhere: the same for a worker (service/worker/services/features.py).
 """
 
 from supervisor.core.db.queries.depths import Depths

@@ -11,7 +11,7 @@ the parent replaces anyway.
 
 Always true: only `start_errors` contains names or external text. An idle supervisor is ready.
 
-Elsewhere: the HTTP server (supervisor/core/runtime/health_server.py); the modules of parent/ set the facts.
+Elsewhere: the HTTP server (supervisor/core/runtime/health_server.py); the modules of service/parent/ set the facts.
 """
 
 import os

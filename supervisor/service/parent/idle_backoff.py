@@ -7,8 +7,8 @@ The remaining queries are only a safety net for lost announcements.
 
 Always true: a sign of work ends every long wait at once.
 
-Elsewhere: its users (parent/maintenance, parent/reporting/metrics_refresh.py). The poll for jobs does not slow down,
-because its interval is a setting (parent/dispatch/poller.py).
+Elsewhere: its users (parent/maintenance, service/parent/reporting/metrics_refresh.py). The poll for jobs does not slow
+down, because its interval is a setting (service/parent/dispatch/poller.py).
 """
 
 import asyncio

@@ -11,8 +11,8 @@ are left to the supervisors that have handlers for them.
 Always true: a kind is foreign only while another supervisor declares it. A kind that nobody declares is not foreign, so
 some worker claims its jobs and reports them. Workers claim nothing before the first query for the foreign kinds.
 
-Elsewhere: which declaration counts (db/schema/functions/025_kinds.sql); cron entries (features/cron/parent.py);
-claims (worker/claiming/claim_order.py).
+Elsewhere: which declaration counts (core/db/schema/functions/025_kinds.sql); cron entries
+(core/features/cron/parent.py); claims (service/worker/claiming/claim_order.py).
 """
 
 import asyncio

@@ -1,6 +1,6 @@
 """The first step of startup: wait for the database, and check that its schema is compatible.
 
-Elsewhere: which schema versions are compatible (db/schema/migrate.py).
+Elsewhere: which schema versions are compatible (core/db/schema/migrate.py).
 """
 
 import asyncio

@@ -8,7 +8,7 @@
 
 Always true: a request cannot be withdrawn. SIGTERM never moves the deadline, however often it arrives.
 
-Elsewhere: which SIGINT is only a copy of the first (runtime/stop_signals.py).
+Elsewhere: which SIGINT is only a copy of the first (core/runtime/stop_signals.py).
 """
 
 import asyncio

@@ -6,8 +6,8 @@
 
 Two files in the supervisor's directory let workers wait for the companion. Each wait has a time limit.
 
-Elsewhere: the process (worker/lifecycle/celery_companion.py); who starts it
-(parent/workers/processes/celery_companion.py).
+Elsewhere: the process (service/worker/lifecycle/celery_companion.py); who starts it
+(service/parent/workers/processes/celery_companion.py).
 """
 
 from typing import Final

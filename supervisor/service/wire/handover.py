@@ -7,7 +7,7 @@
 Always true: nothing is passed on the command line or in the environment, where other users could read the URL. The
 kernel closes the pipe however the parent dies, so the side process always notices.
 
-Elsewhere: starting and stopping it (parent/workers/processes/side_process.py).
+Elsewhere: starting and stopping it (service/parent/workers/processes/side_process.py).
 """
 
 import asyncio

@@ -18,8 +18,8 @@ Always true: when in doubt, a supervisor is presumed alive, and the lease decide
 Process ids prove nothing here, because each container has its own. A worker that cannot lock the file opens no session:
 another supervisor is about to close the sessions of its parent.
 
-Elsewhere: closing the sessions (parent/maintenance/sweeper.py); the file for `supervisor drain`
-(parent/reporting/runfile.py).
+Elsewhere: closing the sessions (service/parent/maintenance/sweeper.py); the file for `supervisor drain`
+(service/parent/reporting/runfile.py).
 """
 
 import contextlib

@@ -7,8 +7,8 @@ Each subprocess carries a number, its *process tag*:
 Always true: neither the caller nor an untagged process is ever signalled. Worker numbers are reused, so the parent
 kills the subprocesses of a dead worker before it starts the replacement.
 
-Elsewhere: how a process carries its tag (runtime/platform/process_tags.py); assigning tags
-(worker/leftovers/subprocesses.py).
+Elsewhere: how a process carries its tag (core/runtime/platform/process_tags.py); assigning tags
+(service/worker/leftovers/subprocesses.py).
 """
 
 import contextlib

@@ -36,7 +36,7 @@ class WorkerConfig:
     database_url: str
     metrics_dir: str
     is_companion: bool = False
-    """Whether it is the companion process (worker/lifecycle/celery_companion.py), which runs no jobs."""
+    """Whether it is the companion process (service/worker/lifecycle/celery_companion.py), which runs no jobs."""
     is_first_start: bool = False
     """Whether no worker has been ready yet, so that the application may still change or refuse the settings."""
     role: Role = Role.REGULAR

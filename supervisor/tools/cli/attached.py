@@ -3,7 +3,7 @@
 It logs to the owner's stderr, and what handlers print goes to the owner's stdout. Its exit codes are those of
 `supervisor run`.
 
-Elsewhere: the owner's side (attached/service_process.py).
+Elsewhere: the owner's side (service/attached/service_process.py).
 """
 
 import asyncio

@@ -8,7 +8,7 @@ the result, and the exit code is not 0, unless --skip-down allows it. No databas
 A frozen database counts as down after SUPERVISOR_CONNECT_TIMEOUT_S, or after that plus SUPERVISOR_STATEMENT_TIMEOUT_S.
 A migration that has begun has no time limit.
 
-Elsewhere: the list (settings/databases.py); the name in a database (db/schema/naming.py).
+Elsewhere: the list (core/settings/databases.py); the name in a database (core/db/schema/naming.py).
 """
 
 import math

@@ -5,7 +5,7 @@
 Always true: all jobs are added or none, and a failure says which. An error about a job names its line. Only the unique
 keys and a few numbers per line are in memory for the whole file.
 
-Elsewhere: the options (enqueue.py); reading (payload_file.py); the order of the parts (client/bulk_parts.py).
+Elsewhere: the options (enqueue.py); reading (payload_file.py); the order of the parts (core/client/bulk_parts.py).
 """
 
 import re

@@ -1,6 +1,6 @@
 """What a command prints when it fails, and its exit code.
 
-    an expected failure    one line on stderr with the remedy, and its exit code (runtime/exit_codes.py)
+    an expected failure    one line on stderr with the remedy, and its exit code (core/runtime/exit_codes.py)
     a bug in this program  its traceback, exit code 70
 
 Always true: no line contains a password or a control character.

@@ -1,6 +1,6 @@
 """`supervisor jobs failures`: print what has gone wrong, each failure once, with its numbers of jobs.
 
-Elsewhere: which errors are one failure (db/queries/failures.py); retrying all jobs of one (job_commands.py).
+Elsewhere: which errors are one failure (core/db/queries/failures.py); retrying all jobs of one (job_commands.py).
 """
 
 from typing import Annotated, Final
@@ -12,7 +12,7 @@ from supervisor.tools.cli import output
 from supervisor.tools.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.tools.cli.options import Json
 
-_STORED_CHARS: Final = 200  # of a failure's message (db/schema/functions/058_failures.sql)
+_STORED_CHARS: Final = 200  # of a failure's message (core/db/schema/functions/058_failures.sql)
 
 
 @with_database_options

@@ -3,7 +3,7 @@
     a .py file changes --the handlers can be imported--> the service drains, and another one starts
                        '-- they cannot --> the log has the traceback, and the service goes on as it is
 
-The service is a process of its own (attached/service_process.py), so it starts with nothing of the old code.
+The service is a process of its own (service/attached/service_process.py), so it starts with nothing of the old code.
 The current directory and the places of the handlers are watched, except virtual environments and hidden directories.
 
 Always true: an error in the handlers never ends this command. It waits for the next change, even at its start.

@@ -2,7 +2,7 @@
 
 Always true: an invalid name, key, status or length of time is refused before the command connects to the database.
 
-Elsewhere: the conditions (control/selection.py).
+Elsewhere: the conditions (core/control/selection.py).
 """
 
 from collections.abc import Callable, Iterator, Mapping

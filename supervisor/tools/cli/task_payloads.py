@@ -29,7 +29,7 @@ _MAX_NAMES_SHOWN: Final = 10
 task_tests: Final[set[Callable[[str], bool]]] = set()
 """Each function tells whether a kind is a task of this project. The database knows only what supervisors declare."""
 task_calls: Final[set[Callable[[str], dict[str, Any] | None]]] = set()
-"""Each function describes the parameters of a task of this project, as `call_of` in model/parameters.py does."""
+"""Each function describes the parameters of a task of this project, as `call_of` in core/model/parameters.py does."""
 
 
 def payload_for(handler: Handler[...], payload: JsonText) -> JsonText:

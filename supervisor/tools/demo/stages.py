@@ -9,7 +9,7 @@
 Always true: a stage waits for a condition, with a deadline. It never sleeps and hopes.
 
 Elsewhere: stage 4 (crashes.py); sizes and waiting (setup.py); the handlers (handlers/lab.py); the queries
-(db/queries/demo.py).
+(core/db/queries/demo.py).
 """
 
 import time

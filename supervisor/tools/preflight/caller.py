@@ -3,7 +3,7 @@
 Always true: jobs that no process has reported on are a problem, never a pass. The handlers are imported with the
 network only after an import without it has failed, and only if that is allowed.
 
-Elsewhere: the command (cli/check.py).
+Elsewhere: the command (tools/cli/check.py).
 """
 
 import json

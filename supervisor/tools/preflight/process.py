@@ -7,7 +7,7 @@ If that import fails, caller.py starts a process that imports first, and then en
 
 Always true: after the import, nothing is changed. The one connection is read-only, and no step is run.
 
-Elsewhere: jobs with steps (replay.py); the refusals (disconnecting.py, rehearsal/).
+Elsewhere: jobs with steps (replay.py); the refusals (disconnecting.py, tools/rehearsal/).
 """
 
 import asyncio

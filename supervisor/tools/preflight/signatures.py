@@ -4,7 +4,7 @@ During a deploy, old producers meet new workers and new producers meet old ones,
 
 Always true: only names are compared, and a declaration that does not say enough leads to no finding.
 
-Elsewhere: the declarations (model/parameters.py).
+Elsewhere: the declarations (core/model/parameters.py).
 """
 
 from collections import defaultdict

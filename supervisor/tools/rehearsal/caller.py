@@ -6,7 +6,7 @@
 Always true: a job that kills the process, or that does not stop in time, is reported as such, and a new process goes on
 with the next one.
 
-Elsewhere: the command (cli/trial.py); the dashboard's button (dashboard/trials.py).
+Elsewhere: the command (tools/cli/trial.py); the dashboard's button (dashboard/trials.py).
 """
 
 import json

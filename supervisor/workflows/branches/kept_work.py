@@ -4,7 +4,7 @@ The database finds that work, and names it in a header. The retry of a workflow 
 already. If it could not, because a `when_dead` handler had not finished, the workflow stops here before any step runs.
 That starts no failure handler and cancels no child job. Other handlers only log a warning.
 
-Elsewhere: finding the work, and asking (features/failure_handlers/sql/dependent_work.sql).
+Elsewhere: finding the work, and asking (core/features/failure_handlers/sql/dependent_work.sql).
 """
 
 import json

@@ -15,7 +15,7 @@ Always true: a result is what the child's handler returned. An unknown result is
 happens before any child is enqueued, so `outcome` never fails.
 
 Elsewhere: enqueueing the children and reading their outcomes (workflows/worker/child_job_store.py); how a job stores
-its result (worker/state/run.py).
+its result (service/worker/state/run.py).
 """
 
 import json

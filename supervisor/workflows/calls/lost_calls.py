@@ -5,7 +5,7 @@ Its step pauses before the first attempt, as for `find_after`. Tests skip the de
 Always true: the pause adds no step, so every release can continue the job. Times are those of the database. A pause
 that a test or an operator has ended counts as elapsed, also for the compensations behind it.
 
-Elsewhere: which calls are lost (model/rollback.py); showing the notes (control/lost_calls.py).
+Elsewhere: which calls are lost (core/model/rollback.py); showing the notes (core/control/lost_calls.py).
 """
 
 import asyncio

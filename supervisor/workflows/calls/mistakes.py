@@ -7,8 +7,8 @@ Always true: a program with a Mistake may work, so that never changes what the r
 mistake once for a kind. The exception is a test whose transaction a thread would bypass, which is stopped before it
 writes.
 
-Elsewhere: the hooks of the ORMs (worker/frameworks/orm_statements.py); mistakes that the source shows
-(inline/mistakes.py).
+Elsewhere: the hooks of the ORMs (service/worker/frameworks/orm_statements.py); mistakes that the source shows
+(service/inline/mistakes.py).
 """
 
 import inspect

@@ -3,7 +3,7 @@
 Always true: an argument that the workflow passes wins. The values are not compared in a replay, and a finished step
 starts no lazy hook.
 
-Elsewhere: declaring hooks (model/hooks.py); calling them (worker/hooks/running_hooks.py).
+Elsewhere: declaring hooks (core/model/hooks.py); calling them (service/worker/hooks/running_hooks.py).
 """
 
 from collections.abc import Callable, Mapping

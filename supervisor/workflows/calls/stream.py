@@ -8,7 +8,7 @@ Always true: changes are stored in order. A finished attempt can write nothing m
 cannot mix its chunks into those of the next attempt.
 
 Elsewhere: parts that are still open when their run ends (workflows/sql/streams.sql); reading streams
-(client/streams.py).
+(core/client/streams.py).
 """
 
 import asyncio
@@ -44,7 +44,7 @@ _ATTEMPT_ENDED: Final = (
 
 
 class StreamPart:
-    """The output of one step attempt to one stream. See `StreamWriter` in model/streams.py."""
+    """The output of one step attempt to one stream. See `StreamWriter` in core/model/streams.py."""
 
     def __init__(self, streams: Streams, call: Call, first_change: StreamChange, refuse: Refuse) -> None:
         self.call = call

@@ -4,7 +4,7 @@
 
 Always true: the original job does not run in between. If it is retried, it waits until its failure handler is done.
 
-Elsewhere: what a retry repeats (features/failure_handlers/sql/compensation.sql).
+Elsewhere: what a retry repeats (core/features/failure_handlers/sql/compensation.sql).
 """
 
 import inspect

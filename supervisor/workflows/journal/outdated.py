@@ -6,7 +6,7 @@ different arguments.
 
 Always true: a step with an item is never outdated, and neither is a gather for a different item.
 
-Elsewhere: the steps that are known to depend on it (features/failure_handlers/sql/compensation.sql).
+Elsewhere: the steps that are known to depend on it (core/features/failure_handlers/sql/compensation.sql).
 """
 
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
--- The SQL for workflows that is pasted into core functions (db/schema/functions/seams.sql).
+-- The SQL for workflows that is pasted into core functions (core/db/schema/functions/seams.sql).
 --
 
 

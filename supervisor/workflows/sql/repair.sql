@@ -220,7 +220,7 @@ $fn$;
 -- retry_workflows: retry_job with the options for workflows. Internal.
 --
 -- Params   p_step, p_new_keys: as in retry_job_from. p_from_start: whether all steps are repeated. p_dependent: keep,
---          repeat, or null to ask (features/failure_handlers/sql/dependent_work.sql).
+--          repeat, or null to ask (core/features/failure_handlers/sql/dependent_work.sql).
 -- Rights   as retry_job.
 create or replace function {schema}.retry_workflows(p_ids bigint[], p_step text, p_from_start boolean, p_new_keys boolean, p_dependent text)
 returns setof bigint

@@ -17,7 +17,7 @@ $fn$;
 -- announce_wait_timer: as announce_timer, for a timer of a wait that is due now. Internal.
 --
 -- A transaction sends one notification however often it calls this. "wait" lets supervisors batch a stream of these
--- timers (parent/maintenance/timers.py).
+-- timers (service/parent/maintenance/timers.py).
 create or replace function {schema}.announce_wait_timer() returns void
 language plpgsql as $fn$
 begin

@@ -25,7 +25,7 @@ $fn$;
 -- tell_readers: notify the clients that are waiting for a job's stream events. Internal.
 --
 -- Readers subscribe in `awaited`, so they are also notified when the job finishes. Their channel names distinguish them
--- from callers that wait for a result (db/queries/streams.py).
+-- from callers that wait for a result (core/db/queries/streams.py).
 create or replace function {schema}.tell_readers(p_id bigint) returns void
 language plpgsql {pinned_scans} as $fn$
 begin

@@ -3,7 +3,7 @@
 An exception that consists only of its message gets its original class. Any other gets a subclass of the same name,
 whose attributes call `refuse`. The text does not distinguish a cause from a context, so both links are set.
 
-Elsewhere: how the text is produced (model/outcome.py); fully recorded exceptions (values/stored_errors.py).
+Elsewhere: how the text is produced (core/model/outcome.py); fully recorded exceptions (values/stored_errors.py).
 """
 
 import ast

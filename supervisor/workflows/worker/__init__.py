@@ -2,6 +2,6 @@
 
 Always true: this is the only folder of the engine that imports the worker.
 
-Elsewhere: when a worker imports the engine (worker/services/workflow_engine.py); the interface of a store
+Elsewhere: when a worker imports the engine (service/worker/services/workflow_engine.py); the interface of a store
 (workflows/host.py).
 """

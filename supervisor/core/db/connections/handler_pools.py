@@ -12,7 +12,7 @@ retry twice a second indefinitely. A pool's background tasks outlive the job tha
 its context variables.
 
 Elsewhere: the start and the end of a loan (lent_connection.py); the pools (async_pool.py, thread_pool.py); their
-sizes (pool_limits.py, pool_sizer.py); what a handler does with a connection (worker/services/transactions.py).
+sizes (pool_limits.py, pool_sizer.py); what a handler does with a connection (service/worker/services/transactions.py).
 """
 
 import asyncio

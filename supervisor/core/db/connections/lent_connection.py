@@ -12,7 +12,7 @@ factories, and no temporary tables, cursors, advisory locks, LISTEN or PREPARE. 
 `rollback()` and their SQL statements are rejected. The handler's connection object sends nothing after its loan.
 With SUPERVISOR_POOLER_CLEANUP off, a pooler's session is neither read nor reset: the handlers must keep it clean.
 
-Elsewhere: the pools (handler_pools.py); the statements (session_state.py, worker/services/transactions.py).
+Elsewhere: the pools (handler_pools.py); the statements (session_state.py, service/worker/services/transactions.py).
 """
 
 import asyncio

@@ -12,7 +12,7 @@ points to another database.
 Always true: `run` returns only by cancellation. A broken connection is never reused. A regular probe detects a
 half-open connection, even if keepalives do not, and a server that no longer accepts writes.
 
-Elsewhere: what a notification means (parent/dispatch/waker.py).
+Elsewhere: what a notification means (service/parent/dispatch/waker.py).
 """
 
 import asyncio

@@ -13,7 +13,7 @@ in session mode cannot be told from a plain proxy, so both are probed. The probe
 Always true: a size is at least the pool's `minimum`. The size only permits connections: a pool opens one when a handler
 waits, and closes it when it has been idle (pool_limits.py). If the server does not answer, no pool grows.
 
-Elsewhere: the statement (`connection_limits` in db/queries/worker.sql); the probe (pooler_probe.py).
+Elsewhere: the statement (`connection_limits` in core/db/queries/worker.sql); the probe (pooler_probe.py).
 """
 
 import asyncio

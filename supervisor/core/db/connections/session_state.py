@@ -7,8 +7,8 @@
 Advisory locks and LISTEN always end with the loan, because they would block others. So does PREPARE, which survives a
 rollback and would make the next job fail.
 
-Elsewhere: when these statements are sent (lent_connection.py, db/queries/commits.py); the SQL functions
-(db/schema/functions/057_reset_session.sql and 057_shared_session.sql).
+Elsewhere: when these statements are sent (lent_connection.py, core/db/queries/commits.py); the SQL functions
+(core/db/schema/functions/057_reset_session.sql and 057_shared_session.sql).
 """
 
 from collections.abc import Iterable, Mapping

@@ -8,7 +8,7 @@ size is a lower bound.
 Always true: the number of rows is fixed, so nothing has to remove old ones. A period without a row had no due jobs, or
 no running supervisor.
 
-Elsewhere: counting (depths.py); when supervisors record (parent/reporting/metrics_refresh.py); trends
+Elsewhere: counting (depths.py); when supervisors record (service/parent/reporting/metrics_refresh.py); trends
 (dashboard/backlog.py).
 """
 

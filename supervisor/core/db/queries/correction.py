@@ -1,6 +1,6 @@
 """The statements that edit a stored job (`correct_job`), as operations for any connection.
 
-Elsewhere: what they do (functions/083_edit_job.sql); their order (control/correction.py).
+Elsewhere: what they do (functions/083_edit_job.sql); their order (core/control/correction.py).
 """
 
 from typing import TYPE_CHECKING, Final

@@ -6,8 +6,8 @@
 Always true: each statement limits the rows that it reads, not only those that it returns. None counts all rows or skips
 rows by an offset.
 
-Elsewhere: connections (operator.py, db/connections/dashboard_pool.py); numbers of jobs per queue (status.py); lists of
-jobs (finding.py).
+Elsewhere: connections (operator.py, core/db/connections/dashboard_pool.py); numbers of jobs per queue (status.py);
+lists of jobs (finding.py).
 """
 
 import json

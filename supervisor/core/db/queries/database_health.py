@@ -6,7 +6,7 @@ Always true: the statements read only statistics and catalogs, so a queue of ten
 one. No result contains query text or job data. Sizes and bloat are estimates from the server's statistics, good enough
 to show growth.
 
-Elsewhere: numbers of jobs (depths.py); connections (db/connections/link.py).
+Elsewhere: numbers of jobs (depths.py); connections (core/db/connections/link.py).
 """
 
 from dataclasses import dataclass

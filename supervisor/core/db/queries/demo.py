@@ -5,7 +5,7 @@
 Always true: a schema that was not made by a demo is never dropped. Two demos never share a schema, because an advisory
 lock protects it as long as the connection lives.
 
-Elsewhere: which answers are expected (demo/stages.py); the handlers that write to lab_call (handlers/lab.py).
+Elsewhere: which answers are expected (tools/demo/stages.py); the handlers that write to lab_call (handlers/lab.py).
 """
 
 from collections.abc import Iterator, Sequence

@@ -3,7 +3,7 @@
 It combines `show_job` and `job_steps` of operator.sql into one statement for many ids. So a job and its steps come from
 the same snapshot, and match what `supervisor jobs show` prints.
 
-Elsewhere: the public types (control/reading.py).
+Elsewhere: the public types (core/control/reading.py).
 """
 
 import json

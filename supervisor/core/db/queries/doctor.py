@@ -7,7 +7,7 @@ Always true: a failed query leaves the connection usable for the next one. No st
 or waits for a lock longer than LOCK_WAIT_MS. So a queue of ten million jobs costs no more than a small one. No result
 contains query text or job data.
 
-Elsewhere: evaluating the results (supervisor/tools/doctor); the privileges (db/schema/rights.py).
+Elsewhere: evaluating the results (supervisor/tools/doctor); the privileges (core/db/schema/rights.py).
 """
 
 import time

@@ -8,7 +8,7 @@ Always true: every count stops at a limit, and so does the number of failures th
 latest jobs are always among those.
 
 Elsewhere: which errors are alike, and how they are stored (functions/058_failures.sql); retrying all jobs of a failure
-(control/jobs.py).
+(core/control/jobs.py).
 """
 
 import re

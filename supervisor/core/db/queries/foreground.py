@@ -2,7 +2,7 @@
 
 Always true: these statements change only that job and the jobs that it has enqueued for a gather.
 
-Elsewhere: claiming a job and storing its outcome (testing.py); the caller (inline/foreground.py).
+Elsewhere: claiming a job and storing its outcome (testing.py); the caller (service/inline/foreground.py).
 """
 
 from typing import Final, NamedTuple

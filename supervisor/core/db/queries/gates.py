@@ -7,7 +7,7 @@ Always true: every count stops at a limit. It also has a timeout, because an old
 indexes, and a count may have to read many of them. After a timeout the result is None, which means unknown rather than
 zero.
 
-Elsewhere: admitting jobs (features/keys/sql/gates.sql); the doctor's queries (doctor.py).
+Elsewhere: admitting jobs (core/features/keys/sql/gates.sql); the doctor's queries (doctor.py).
 """
 
 from typing import Any, Final, NamedTuple

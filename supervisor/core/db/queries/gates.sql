@@ -3,7 +3,7 @@
 -- Params   limit: the most jobs read per gate, and the most steps read per kind.
 -- Returns  a row per gate (parents, order, concurrency, rate): its name, the count, and seconds since the first of
 --          these jobs was due (0: none is due, null: none waits). A row per kind of step (WAIT_STEP_KINDS in
---          model/steps.py): its name, how many jobs wait in such steps, and seconds since the first of them began
+--          core/model/steps.py): its name, how many jobs wait in such steps, and seconds since the first of them began
 --          (null: none waits). A step whose time has come no longer waits. Then a row `notes`: 0, and the
 --          seconds for which the oldest note has been overdue (null: none is). Last in each row: whether the
 --          limit was reached. A job that waits in a step does not count at the gate of its concurrency key or rate key.

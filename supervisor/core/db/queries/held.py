@@ -1,6 +1,6 @@
 """Counts the workflows that wait for other code, for the dashboard, `supervisor doctor` and the metrics.
 
-Elsewhere: when a compensation is held (features/failure_handlers/sql/held.sql).
+Elsewhere: when a compensation is held (core/features/failure_handlers/sql/held.sql).
 """
 
 from typing import Final, NamedTuple

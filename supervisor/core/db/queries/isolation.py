@@ -1,6 +1,6 @@
 """The statements about jobs that run in extra workers, with one typed function for each.
 
-Elsewhere: when they are sent (parent/workers/).
+Elsewhere: when they are sent (service/parent/workers/).
 """
 
 from collections.abc import Iterable, Mapping

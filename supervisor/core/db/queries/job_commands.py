@@ -1,7 +1,7 @@
 """The statements of operators' commands, such as retry and cancel. Each is an operation on one batch of job ids.
 
 Elsewhere: what a command does to a job (functions/080_job_commands.sql); finding jobs by a filter (finding.py); the
-only caller (control/).
+only caller (core/control/).
 """
 
 import json

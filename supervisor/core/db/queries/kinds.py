@@ -1,6 +1,6 @@
 """Stores and reads which kinds the running supervisors handle, and the options that their handlers declare.
 
-Elsewhere: what the statements do (functions/025_kinds.sql); who calls this (parent/kinds.py).
+Elsewhere: what the statements do (functions/025_kinds.sql); who calls this (service/parent/kinds.py).
 """
 
 import json

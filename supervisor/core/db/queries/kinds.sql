@@ -14,7 +14,7 @@ select d.others, d.is_new, v.digest
 
 
 -- catch_up_follow_ups: add the when_dead jobs of the jobs that have ended in the last seconds. See
--- features/failure_handlers/sql/when_dead.sql.
+-- core/features/failure_handlers/sql/when_dead.sql.
 select {schema}.catch_up_follow_ups(%(kinds)s::text[], now() - make_interval(secs => %(seconds)s::float8))
 
 
@@ -35,7 +35,7 @@ select {schema}.is_task(%(kind)s::text)
 select has_table_privilege(to_regclass(format('%%I.handler_parameters', %(name)s::text)), 'select')
 
 
--- declared_call: the parameters of a task, as `call_of` in model/parameters.py describes them.
+-- declared_call: the parameters of a task, as `call_of` in core/model/parameters.py describes them.
 --
 -- Returns  no row or null if the kind is not known as a task.
 -- Index    handler_parameters_pkey.

@@ -2,7 +2,7 @@
 
 Always true: if a run has lost its lease, the caller is told, and nothing is committed.
 
-Elsewhere: the transactions (worker/services/transactions.py); a commit in the same round trip
+Elsewhere: the transactions (service/worker/services/transactions.py); a commit in the same round trip
 (connections/lent_connection.py).
 """
 

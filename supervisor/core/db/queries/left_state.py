@@ -1,6 +1,6 @@
 """Asks PostgreSQL what a handler's block has left in its session.
 
-Elsewhere: the caller (inline/session_check.py); removing that state (commits.py).
+Elsewhere: the caller (service/inline/session_check.py); removing that state (commits.py).
 """
 
 import threading

@@ -1,12 +1,12 @@
 """Operators' database access: the command line's connection, the translation of errors, and a job's details.
 
 The command line opens a sync connection for each command. The dashboard has connections of its own
-(db/connections/dashboard_pool.py).
+(core/db/connections/dashboard_pool.py).
 
 Always true: every statement has a time limit. Every error is a SupervisorError with a text of one line.
 
 Elsewhere: commands (job_commands.py); the state of the whole queue (status.py); lists of jobs (finding.py); the
-statements of workers and parents (worker.py, parent.py); output (cli/, dashboard/).
+statements of workers and parents (worker.py, parent.py); output (tools/cli/, dashboard/).
 """
 
 import json

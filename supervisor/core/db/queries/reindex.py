@@ -7,7 +7,7 @@ Always true: a rebuild has a time limit for each lock and for the whole statemen
 closes the connection, and the server ends the statement within about a second. Nothing is rebuilt through a transaction
 pooler, because the settings of the session would also apply to other clients.
 
-Elsewhere: which index is rebuilt, and when (parent/maintenance/reindex.py); sizes (database_health.py).
+Elsewhere: which index is rebuilt, and when (service/parent/maintenance/reindex.py); sizes (database_health.py).
 """
 
 import re

@@ -1,6 +1,6 @@
 """The statements that remove old rows, with one typed function for each.
 
-Elsewhere: when they are sent (parent/maintenance/retention.py).
+Elsewhere: when they are sent (service/parent/maintenance/retention.py).
 """
 
 import json

@@ -3,7 +3,7 @@
 select {schema}.finish_job(%(session)s, %(id)s, %(claims)s, %(took)s, %(keep)s)
 
 
--- finish_with_results: acknowledge jobs and store their results. See features/results/sql/results.sql.
+-- finish_with_results: acknowledge jobs and store their results. See core/features/results/sql/results.sql.
 --
 -- Params   session. ids, claims, took, results, for_s: arrays of one length. keep.
 -- Returns  the ids that were acknowledged. An id is missing if the job's lease was lost.

@@ -9,7 +9,7 @@ Prometheus sees no increase in a counter that first appears at 1, or that rises 
 Always true: the number of rows depends on the pairs of queue and kind, never on the number of jobs. The buckets are
 those of the metrics, so changing these needs a migration.
 
-Elsewhere: what is added when (parent/reporting/throughput.py); how long rows stay (functions/090_history.sql).
+Elsewhere: what is added when (service/parent/reporting/throughput.py); how long rows stay (functions/090_history.sql).
 """
 
 import json

@@ -3,7 +3,7 @@
 Always true: every count has a limit, so a queue of ten million jobs costs no more than a small one. Plans are pinned,
 so missing or old statistics cannot turn a statement into a table scan.
 
-Elsewhere: counting (depths.py); the connection and its errors, single jobs (operator.py); output (cli/status.py).
+Elsewhere: counting (depths.py); the connection and its errors, single jobs (operator.py); output (tools/cli/status.py).
 """
 
 import sys

@@ -2,7 +2,7 @@
 
 The dashboard, the doctor and the metrics all use this one rule. Nothing is done to a stuck job.
 
-Elsewhere: which jobs run (parent/reporting/running_jobs.py); the run times of each kind (run_stats.py).
+Elsewhere: which jobs run (service/parent/reporting/running_jobs.py); the run times of each kind (run_stats.py).
 """
 
 import json

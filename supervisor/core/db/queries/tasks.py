@@ -1,6 +1,6 @@
 """Operations for Django tasks on a caller's connection.
 
-Always true: payloads and results are decrypted here (runtime/encryption.py).
+Always true: payloads and results are decrypted here (core/runtime/encryption.py).
 """
 
 import json

@@ -148,7 +148,7 @@ _GATES_BY_NUMBER: Final = [_QUOTED_GATES.get(number, "null") for number in range
 
 
 def _shorten_error_sql(error: str) -> str:
-    """SQL for the start and the end of the text *error*, with a mark between them (runtime/tracebacks.py)."""
+    """SQL for the start and the end of the text *error*, with a mark between them (core/runtime/tracebacks.py)."""
     kept_chars = KEPT_START_CHARS
     mark = f"chr(10) || '[... ' || length({error}) - {2 * kept_chars} || ' characters left out ...]' || chr(10)"
     short = f"left({error}, {kept_chars}) || {mark} || right({error}, {kept_chars})"
@@ -230,7 +230,7 @@ PLACEHOLDERS: Final = {
     **{f"after_{name}_gate": ", ".join(_GATE_NUMBERS[index + 1 :]) for index, name in enumerate(GATES)},
     "gates": ", ".join(_GATE_NUMBERS),
     "gate_names": f"array[{', '.join(_GATES_BY_NUMBER)}]",
-    # So statistics cannot turn a hot statement into a table scan (db/README.md).
+    # So statistics cannot turn a hot statement into a table scan (core/db/README.md).
     "pinned_scans": "set plan_cache_mode = force_generic_plan set enable_seqscan = off set enable_bitmapscan = off "
     "set jit = off",
     "pinned_joins": "{pinned_scans} set enable_hashjoin = off set enable_mergejoin = off",

@@ -13,7 +13,7 @@ The order matters only for a function in `language sql`: the functions that it c
 
 Always true: the files are only read. No package of a feature is imported.
 
-Elsewhere: placeholders such as {schema} (db/statements.py); the installation (installing.py).
+Elsewhere: placeholders such as {schema} (core/db/statements.py); the installation (installing.py).
 """
 
 from importlib.resources import files
@@ -75,5 +75,5 @@ def read(folder: str) -> dict[str, str]:
 
 def path_of(folder: str) -> Path:
     """Where *folder* below supervisor/ is installed."""
-    # Avoid the name `supervisor` itself, which may resolve to supervisord's package (patches/namesake.py).
+    # Avoid the name `supervisor` itself, which may resolve to supervisord's package (core/patches/namesake.py).
     return cast(Path, files("supervisor.core")).parent.joinpath(*folder.split("/"))

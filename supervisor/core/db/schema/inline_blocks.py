@@ -3,7 +3,7 @@
 A block lets the core use a feature without naming it, and without the cost of a PL/pgSQL call. It is defined like a
 statement of db/queries: two empty lines, a header that begins with its name, and then its text.
 
-    -- erase(ids): delete the results of these jobs.              in features/results/sql/inline.sql
+    -- erase(ids): delete the results of these jobs.              in core/features/results/sql/inline.sql
     delete from {schema}.result r where r.job_id = any ($ids);
 
     {results.erase(v_ids)}                                        in a function, or in another block

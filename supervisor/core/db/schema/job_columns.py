@@ -14,7 +14,7 @@ The SQL has the lists as placeholders. `{g.buried_columns}` is the same list wit
     {new_columns}      the columns that a producer sets; new_job() in functions/031_enqueue_many.sql reads them
 
 Elsewhere: lists of options (option_lists.py); the functions that move rows (functions/050_work.sql,
-055_finish_in_transaction.sql, 060_settle.sql, 080_job_commands.sql; features/results/sql/results.sql); the view
+055_finish_in_transaction.sql, 060_settle.sql, 080_job_commands.sql; core/features/results/sql/results.sql); the view
 (functions/015_jobs.sql).
 """
 

@@ -1,4 +1,4 @@
-"""Generates the lists of job options in the SQL for enqueueing, from the table in model/options.py.
+"""Generates the lists of job options in the SQL for enqueueing, from the table in core/model/options.py.
 
 A placeholder names a group and a form, as in `{extra_record}`. `{x.extra_names}` reads the options from the row `x`.
 

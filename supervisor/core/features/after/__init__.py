@@ -4,5 +4,5 @@ The database does all of it, so this feature has only sql/. Start with sql/prere
 
 Always true: a job waits for its prerequisites before it waits for any of its keys.
 
-Elsewhere: how a job is blocked and admitted (features/keys/sql/gates.sql); enqueueing (client/enqueueing.py).
+Elsewhere: how a job is blocked and admitted (core/features/keys/sql/gates.sql); enqueueing (core/client/enqueueing.py).
 """

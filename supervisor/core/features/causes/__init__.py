@@ -10,5 +10,5 @@ A seed depends on no id or time of the new job. So a restored database that crea
 Always true: two jobs that both exist never have the same seed, and a job keeps the keys that it was stored with. A job
 without a cause has no row.
 
-Elsewhere: how a running job names itself to `enqueue` (client/inheriting.py).
+Elsewhere: how a running job names itself to `enqueue` (core/client/inheriting.py).
 """

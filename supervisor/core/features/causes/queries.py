@@ -1,6 +1,6 @@
 """Reads the cause of a job, and the causes of its nearest descendants.
 
-Elsewhere: the words for them (control/lineage.py).
+Elsewhere: the words for them (core/control/lineage.py).
 """
 
 from collections.abc import Sequence

@@ -1,6 +1,6 @@
 """Schedules: jobs that are enqueued by a cron expression or at an interval. A *tick* is one scheduled time.
 
-    1. A handler declares a schedule, or an application adds one.                model/cron.py, api.py
+    1. A handler declares a schedule, or an application adds one.                core/model/cron.py, api.py
     2. Each supervisor computes the next tick of the schedules.                  timetable.py, intervals.py
     3. When a tick is due, one of the supervisors enqueues its job.              parent.py, sql/
 
@@ -10,5 +10,5 @@ backfill.py enqueues runs for past ticks. api.py and backfill.py are public as `
 Always true: one statement enqueues the job and advances the schedule, so a tick fires at most once. There is no leader,
 and only the database's clock decides whether a tick is due.
 
-Elsewhere: the guide (docs/cron.md); the commands (cli/schedules.py).
+Elsewhere: the guide (docs/cron.md); the commands (tools/cli/schedules.py).
 """

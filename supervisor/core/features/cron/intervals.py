@@ -1,6 +1,6 @@
 """Validates and converts a schedule's interval, which is stored as text such as "every 90m", and its jitter.
 
-Elsewhere: the same rules in SQL (timing_of in features/cron/sql/timing.sql); ticks (timetable.py).
+Elsewhere: the same rules in SQL (timing_of in core/features/cron/sql/timing.sql); ticks (timetable.py).
 """
 
 import re

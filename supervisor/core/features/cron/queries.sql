@@ -2,7 +2,7 @@
 --
 -- Params   prefix: only entries whose names begin with this; null: all. most: the most entries; null: all.
 -- Returns  the columns of Schedule (features/cron/queries.py). The last one is the database's clock. Points in time are
---          returned as texts; `parse_timestamp` in db/sending.py explains why.
+--          returned as texts; `parse_timestamp` in core/db/sending.py explains why.
 select s.name, s.kind, coalesce(s.set_cron, s.cron), coalesce(s.set_tz, s.tz), coalesce(s.set_missed, s.missed),
        s.queue, s.cron, s.tz, s.missed, to_json(s.set_at) #>> '{}', s.set_by, to_json(s.paused_at) #>> '{}', s.paused_by,
        to_json(s.retired_at) #>> '{}', to_json(s.next_at) #>> '{}', s.problem, s.fired, s.skipped,
@@ -82,7 +82,7 @@ select count(*) filter (where s.retired_at is null and s.paused_at is null and s
 
 
 -- fire_schedules: add the jobs for due ticks of entries and set their next ticks, once in the whole cluster. See
--- features/cron/sql/schedules.sql.
+-- core/features/cron/sql/schedules.sql.
 --
 -- Params   due: a JSON array of objects with name, revision, at, ticks, skipped, following.
 -- Returns  the name of each entry that was fired, with the columns of fire_ticks.
@@ -102,7 +102,7 @@ select coalesce(h.options, '{}') || s.options
 
 
 -- unfilled_schedules: list encrypted entries whose keys are not filled as their handler declares them now. See
--- keys_to_fill in features/cron/sql/schedules.sql.
+-- keys_to_fill in core/features/cron/sql/schedules.sql.
 --
 -- Params   name: only this entry; null: all. after: only entries with a later name.
 select s.name, s.revision, s.payload::text, k.declared
@@ -140,7 +140,7 @@ select count(*) filter (where p.is_new)
 
 
 -- add_schedule: call that function with a time zone that Python has checked, and that the server need not know. See
--- check_timing in features/cron/sql/timing.sql.
+-- check_timing in core/features/cron/sql/timing.sql.
 select {schema}.add_schedule(
            %(name)s::text, %(kind)s::text, %(cron)s::text, %(payload)s::jsonb,
            set_config('pg_supervisor.checked_tz', %(tz)s::text, true), %(missed)s::integer, %(options)s::jsonb,
@@ -158,7 +158,7 @@ select {schema}.set_schedule(
 --
 -- A paused entry has none, because it resumes from its next tick. A retired one catches up if its handler returns.
 -- Params   until: that time. prefix: only entries whose names begin with this.
--- Returns  the columns of PendingSchedule (features/cron/queries.py).
+-- Returns  the columns of PendingSchedule (core/features/cron/queries.py).
 select s.name, s.kind, s.revision, coalesce(s.set_cron, s.cron), coalesce(s.set_tz, s.tz), s.next_at, s.plan_from
   from {schema}.schedule s
  where s.paused_at is null and starts_with(s.name, %(prefix)s::text)

@@ -6,7 +6,7 @@
     five fields   minute hour day-of-month month day-of-week
     six fields    a second before them
     also          names (MON, JAN), ranges, lists, */15, L and LW (last day, last weekday), 1#2, 5L
-    in crontabs   @daily and similar words, CRON_TZ=Europe/Paris before the fields, ? for * (model/cron.py)
+    in crontabs   @daily and similar words, CRON_TZ=Europe/Paris before the fields, ? for * (core/model/cron.py)
 
 A schedule restricted to certain hours (`30 2 * * *`) follows the wall clock, and each of its times occurs once a day. A
 time that the spring change skips fires at the change itself (in Paris, 02:30 fires at 03:00), and several such ticks

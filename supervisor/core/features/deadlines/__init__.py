@@ -5,6 +5,6 @@ The database sets a timer for each deadline and acts on it, so this feature has 
 Always true: a job that is claimed after its deadline does not run. The claim flags it, and the executor reports it as
 expired.
 
-Elsewhere: running the timers (parent/maintenance/timers.py). The timeout of one run is not a deadline
-(worker/running/executor.py, parent/workers/watchdogs/timeout_watchdog.py).
+Elsewhere: running the timers (service/parent/maintenance/timers.py). The timeout of one run is not a deadline
+(service/worker/running/executor.py, service/parent/workers/watchdogs/timeout_watchdog.py).
 """

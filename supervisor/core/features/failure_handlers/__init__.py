@@ -9,6 +9,6 @@ In stored names, `follow_up` means the job of `when_dead`, and `alert` that of `
 Always true: a `when_dead` job is enqueued in the transaction that makes a job dead or cancelled. Nothing in the failed
 job's data can make the enqueue fail.
 
-Elsewhere: the guide (docs/sagas.md); the handler's argument `Ended` (model/ended.py); running compensations
+Elsewhere: the guide (docs/sagas.md); the handler's argument `Ended` (core/model/ended.py); running compensations
 (workflows/calls/undo.py).
 """

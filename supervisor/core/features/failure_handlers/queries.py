@@ -1,6 +1,6 @@
 """The SQL statements for failure handlers (`when_dead`) and compensation.
 
-Elsewhere: what the statements do (features/failure_handlers/sql/when_dead.sql).
+Elsewhere: what the statements do (core/features/failure_handlers/sql/when_dead.sql).
 """
 
 import json

@@ -7,5 +7,5 @@
 
 Always true: this feature only reads. Neither enqueues nor claims do anything for it.
 
-Elsewhere: the type `Forecast` (model/forecast.py).
+Elsewhere: the type `Forecast` (core/model/forecast.py).
 """

@@ -8,7 +8,7 @@ These jobs share the 64 KiB, but each gets at least 4 KiB.
 Always true: lines are numbered consecutively, so a gap shows how many were omitted. The text is ASCII, so it can be
 stored in any database encoding. `add` takes no lock, because threads and signal handlers log too.
 
-Elsewhere: masking passwords (runtime/log.py); storing (worker.py).
+Elsewhere: masking passwords (core/runtime/log.py); storing (worker.py).
 """
 
 import itertools

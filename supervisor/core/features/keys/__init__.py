@@ -6,7 +6,7 @@ Start with sql/gates.sql. A *gate* is a condition that blocks a queued job. In s
 
 Always true: a blocked job is parked where claims do not read it, so jobs without keys pay nothing for this feature.
 
-Elsewhere: arguments in braces in a key (model/keys.py); unique keys (db/schema/functions/029_unique_keys.sql,
-sql/successors.sql); the timers that recheck a gate (parent/maintenance/timers.py); counting blocked jobs
-(db/queries/gates.py).
+Elsewhere: arguments in braces in a key (core/model/keys.py); unique keys (core/db/schema/functions/029_unique_keys.sql,
+sql/successors.sql); the timers that recheck a gate (service/parent/maintenance/timers.py); counting blocked jobs
+(core/db/queries/gates.py).
 """

@@ -8,7 +8,7 @@ cause of another exception (`raise ... from error`). All other errors are ordina
 
 Always true: resolving a job's dependency names never raises. A job with an unreadable payload has no dependencies.
 
-Elsewhere: the exception Unavailable (model/outcome.py); what happens after an outage (sql/circuit_breaker.sql).
+Elsewhere: the exception Unavailable (core/model/outcome.py); what happens after an outage (sql/circuit_breaker.sql).
 """
 
 import errno

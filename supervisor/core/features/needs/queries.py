@@ -1,6 +1,6 @@
 """The SQL statements for needs: reports from workers, and queries for operators.
 
-Elsewhere: the functions (features/needs/sql/circuit_breaker.sql); the public module (supervisor/needs.py).
+Elsewhere: the functions (core/features/needs/sql/circuit_breaker.sql); the public module (supervisor/needs.py).
 """
 
 from collections.abc import Mapping

@@ -1,4 +1,4 @@
--- needs: list what jobs lack or have lacked lately. See features/needs/sql/circuit_breaker.sql. Points in time are
+-- needs: list what jobs lack or have lacked lately. See core/features/needs/sql/circuit_breaker.sql. Points in time are
 -- returned as texts.
 select n.name, n.state, to_json(n.since) #>> '{}', to_json(n.until) #>> '{}', n.closed_by, n.waiting, n.error,
        greatest(0, extract(epoch from clock_timestamp() - n.since))::float8
@@ -9,7 +9,7 @@ select n.name, n.state, to_json(n.since) #>> '{}', to_json(n.until) #>> '{}', n.
 select w.need from {schema}.need_job w where w.job_id = %(id)s and coalesce(w.waits, false) and not w.need ^@ {paused_prefix}
 
 
--- close_need: hold the jobs that need something. See features/needs/sql/circuit_breaker.sql.
+-- close_need: hold the jobs that need something. See core/features/needs/sql/circuit_breaker.sql.
 select {schema}.close_need(%(name)s, make_interval(secs => %(for_s)s::float8), coalesce(%(by)s::text, session_user))
 
 

@@ -10,5 +10,5 @@ Operators use api.py, which is public as `supervisor.kinds`.
 Always true: the first step alone enforces a pause, also for workers of earlier releases. Parking keeps the backlog out
 of the way of other jobs, and out of the counts of due jobs.
 
-Elsewhere: parked jobs (features/needs); the commands (cli/paused_kinds.py).
+Elsewhere: parked jobs (features/needs); the commands (tools/cli/paused_kinds.py).
 """

@@ -9,5 +9,5 @@ api.py is public as `supervisor.queues`.
 
 Always true: the database enforces the settings in each claim. A worker that has not heard of a limit cannot exceed it.
 
-Elsewhere: the guide (docs/queues.md); limits for each key (features/keys/); the commands (cli/queues.py).
+Elsewhere: the guide (docs/queues.md); limits for each key (core/features/keys/); the commands (tools/cli/queues.py).
 """

@@ -7,7 +7,7 @@
 Always true: each claim enforces the settings itself (sql/settings.sql), so a stale cache cannot cause a limit to be
 exceeded. If a notification is lost, the next tick picks up the change.
 
-Elsewhere: what its callbacks do (parent/dispatch/dispatch.py).
+Elsewhere: what its callbacks do (service/parent/dispatch/dispatch.py).
 """
 
 import time

@@ -3,7 +3,7 @@
     set_queue --> not counted: nothing is claimed --> await_claims, running_of ..., count_queue --> claims resume
 
 Elsewhere: what the settings mean (sql/settings.sql); changing them (api.py); when the jobs are counted (parent.py,
-cli/queues.py).
+tools/cli/queues.py).
 """
 
 from datetime import datetime

@@ -3,7 +3,7 @@
 -- Returns  name, paused_at, paused_by, max_running, limited_at, counted, running (null: no max_running), rate_limit,
 --          rate_period in seconds, for how many seconds it has been paused, how many jobs its rate allows to start now
 --          (null: no rate), max_per_worker. Points in time are returned as texts; `parse_timestamp`
---          in db/sending.py explains why.
+--          in core/db/sending.py explains why.
 -- Locks    none.
 -- Index    place_pkey and job_pkey, once per permit in use; pace_pkey.
 select q.name, to_json(q.paused_at) #>> '{}', q.paused_by, q.max_running, to_json(q.limited_at) #>> '{}', q.counted,
@@ -22,13 +22,13 @@ select q.name, to_json(q.paused_at) #>> '{}', q.paused_by, q.max_running, to_jso
 select distinct l.queue from {schema}.lane l order by l.queue
 
 
--- running_of: find the running jobs in the next part of a queue's rows. See features/queue_limits/sql/permits.sql.
+-- running_of: find the running jobs in the next part of a queue's rows. See core/features/queue_limits/sql/permits.sql.
 select ids, tokens, priority, at, id from {schema}.running_of(%(queue)s, %(priority)s, %(at)s, %(id)s, %(most)s)
 
 
--- await_claims: wait until every claim that is under way has ended. See features/queue_limits/sql/permits.sql.
+-- await_claims: wait until every claim that is under way has ended. See core/features/queue_limits/sql/permits.sql.
 select {schema}.await_claims()
 
 
--- count_queue: store which jobs already ran when a queue got its limit. See features/queue_limits/sql/permits.sql.
+-- count_queue: store which jobs already ran when a queue got its limit. See core/features/queue_limits/sql/permits.sql.
 select {schema}.count_queue(%(queue)s, %(limited_at)s, %(ids)s::bigint[], %(tokens)s::bigint[])

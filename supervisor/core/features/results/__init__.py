@@ -6,6 +6,6 @@
 
 Always true: a caller that stops waiting does not affect the job.
 
-Elsewhere: the guide (docs/handlers.md#results); encoding a return value (model/return_values.py); the acknowledgement
-(worker/results/result_writer.py).
+Elsewhere: the guide (docs/handlers.md#results); encoding a return value (core/model/return_values.py); the
+acknowledgement (service/worker/results/result_writer.py).
 """

@@ -14,8 +14,8 @@ Always true: reading a stack does not disturb the job, and no decision about a j
 Elsewhere:
 
 * Showing a stack: the command (cli/stack.py), which is also an MCP tool, and the dashboard (dashboard/pages/job.py).
-* Inspecting Python's frames: patches/stacks.py. The workflow engine and `supervisor try` use that module too.
+* Inspecting Python's frames: core/patches/stacks.py. The workflow engine and `supervisor try` use that module too.
 * Telling the runs of a worker apart in a dump: the executor calls each handler through a numbered function, and writes
-  the number to the scoreboard (wire/scoreboard.py).
-* Creating the `stack_socket` of each worker: parent/workers/processes/spawning.py.
+  the number to the scoreboard (service/wire/scoreboard.py).
+* Creating the `stack_socket` of each worker: service/parent/workers/processes/spawning.py.
 """

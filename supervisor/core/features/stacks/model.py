@@ -3,7 +3,7 @@
 Always true: a stack contains files, line numbers, function names and source text, but never the value of a variable.
 
 Elsewhere: reading stacks (collect.py, worker_socket.py); requesting them (api.py); grouping failures by location
-(db/schema/functions/058_failures.sql).
+(core/db/schema/functions/058_failures.sql).
 """
 
 import linecache

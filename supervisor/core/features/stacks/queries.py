@@ -1,6 +1,6 @@
 """The statements that request the stack of a running job, and that store and read the answer.
 
-Elsewhere: the table (features/stacks/sql/stack_requests.sql).
+Elsewhere: the table (core/features/stacks/sql/stack_requests.sql).
 """
 
 from datetime import datetime

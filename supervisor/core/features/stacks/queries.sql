@@ -1,4 +1,4 @@
--- ask_stack: ask where a running job is. See features/stacks/sql/stack_requests.sql.
+-- ask_stack: ask where a running job is. See core/features/stacks/sql/stack_requests.sql.
 select 1 from {schema}.ask_stack(%(id)s::bigint)
 
 

@@ -8,7 +8,7 @@
 Always true: the signal is a last resort, because faulthandler reads frames without a lock. It is sent to the answering
 thread, so it does not interrupt a job's system calls. Every wait has a timeout.
 
-Elsewhere: the worker's side and the protocol (worker.py); call numbers (patches/stacks.py).
+Elsewhere: the worker's side and the protocol (worker.py); call numbers (core/patches/stacks.py).
 """
 
 import asyncio

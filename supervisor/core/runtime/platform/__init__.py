@@ -23,7 +23,7 @@ under gVisor, means that the fact is unknown, and the fallback applies. No other
 Every module here can be imported on Windows.
 
 Elsewhere: limitations for users (docs/reference/platforms.md); workers without a fork
-(parent/workers/processes/spare.py).
+(service/parent/workers/processes/spare.py).
 """
 
 import functools

@@ -5,7 +5,7 @@
 
 Always true: unreadable files are skipped, so a system without cgroups appears to have no limits.
 
-Elsewhere: avoiding the kernel's OOM killer (parent/workers/watchdogs/memory_pressure.py).
+Elsewhere: avoiding the kernel's OOM killer (service/parent/workers/watchdogs/memory_pressure.py).
 """
 
 import math

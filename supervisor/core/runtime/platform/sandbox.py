@@ -2,7 +2,7 @@
 
 Neither can be undone. Both also apply to threads and processes that are started later.
 
-Elsewhere: the caller, and its fallback for other systems (rehearsal/).
+Elsewhere: the caller, and its fallback for other systems (tools/rehearsal/).
 """
 
 import ctypes

@@ -9,8 +9,8 @@ and requeues the worker's other jobs without a charge. No worker is killed if th
 meantime. A job that has missed its deadline is stopped in the same way, except that its worker is not killed while
 another job of the same batch may continue, because the handler call was not asked to stop.
 
-Elsewhere: the command itself (functions/080_job_commands.sql); how a handler is stopped (worker/state/run.py); the
-recovery (parent/workers/recovery/crash_policy.py).
+Elsewhere: the command itself (functions/080_job_commands.sql); how a handler is stopped (service/worker/state/run.py);
+the recovery (service/parent/workers/recovery/crash_policy.py).
 """
 
 import asyncio
@@ -175,7 +175,7 @@ class Cancellations:
 
 
 def _may_kill(worker: WorkerProcess, target: _CancelledRun) -> bool:
-    """Return False while the worker also has other protected runs (worker/state/run.py)."""
+    """Return False while the worker also has other protected runs (service/worker/state/run.py)."""
     entries = _started_entries(worker, [target[:2]])
     return not entries or worker.may_kill_for(entries, "cancel")
 

@@ -1,12 +1,12 @@
 """Writes this supervisor's heartbeat row: its state, its workers, and whether it wants notifications.
 
 A supervisor wants notifications if a worker was idle within about the last half minute, and notifications are not being
-throttled (runtime/notify_throttle.py). If no supervisor wants them, enqueueing sends none. A job committed
+throttled (core/runtime/notify_throttle.py). If no supervisor wants them, enqueueing sends none. A job committed
 just before notifications were turned on sent none, so the poller runs right after that write.
 
 Always true: recovery never reads this row. Only enqueueing, status reports and peers.py do.
 
-Elsewhere: the row (`parent_beat` in db/queries/parent.sql); its use in enqueueing (functions/020_wake.sql).
+Elsewhere: the row (`parent_beat` in core/db/queries/parent.sql); its use in enqueueing (functions/020_wake.sql).
 """
 
 import asyncio

@@ -1,6 +1,6 @@
 """Tracks whether notifications arrive, and reports that in the log, the metrics and the health endpoints.
 
-Elsewhere: the connection (db/connections/listener.py); what a notification means (notifications.py).
+Elsewhere: the connection (core/db/connections/listener.py); what a notification means (notifications.py).
 """
 
 import time

@@ -2,20 +2,20 @@
 
     the LISTEN connection --> route --job-------> waker, which wakes one worker; a single job may be deferred first
                                     --cancel----> cancellations
-                                    --settings--> parent/features.py
-                                    --kinds-----> parent/kinds.py, which reads the kinds of other supervisors
-                                    --gate------> parent/maintenance/timers.py
-                                    --look------> parent/reporting/running_jobs.py
-                                    --stack-----> parent/features.py
+                                    --settings--> service/parent/features.py
+                                    --kinds-----> service/parent/kinds.py, which reads the kinds of other supervisors
+                                    --gate------> service/parent/maintenance/timers.py
+                                    --look------> service/parent/reporting/running_jobs.py
+                                    --stack-----> service/parent/features.py
                                     --slots-----> heartbeat, which learns the slots of the workers
-                                    --quarantine> parent/workers/isolation/shared_quarantine.py
+                                    --quarantine> service/parent/workers/isolation/shared_quarantine.py
 
 Always true: a malformed notification is counted and ignored, because any client of the database can send one.
 
 Notifications are throttled because commits that notify block each other. A job enqueued after the previous notification
 arrived cannot have been blocked by it, so it does not count towards the throttle.
 
-Elsewhere: the connection (db/connections/listener.py); who sends them (db/schema/functions/020_wake.sql).
+Elsewhere: the connection (core/db/connections/listener.py); who sends them (core/db/schema/functions/020_wake.sql).
 """
 
 import asyncio

@@ -7,8 +7,8 @@ sends its workers a mark at the first job that is not foreign.
 Always true: the higher marks match the current foreign kinds. A job that appears below one is found by the next scan,
 which starts at the published mark again. These scans take at most 2% of the time.
 
-Elsewhere: which kinds are foreign (parent/kinds.py); published marks (parent/maintenance/sweeper.py); marks of workers
-(worker/claiming/claim_order.py).
+Elsewhere: which kinds are foreign (service/parent/kinds.py); published marks (service/parent/maintenance/sweeper.py);
+marks of workers (service/worker/claiming/claim_order.py).
 """
 
 import time

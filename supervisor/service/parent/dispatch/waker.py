@@ -14,7 +14,7 @@ wake that finds no hungry worker is kept until there is one. The heap is bounded
 not fit. If jobs were committed behind the lane marks, each woken worker is told how far back to read (a *set-back*),
 until one of those workers runs out of jobs.
 
-Elsewhere: the content of notifications (notifications.py); lane marks (worker/claiming/claim_order.py).
+Elsewhere: the content of notifications (notifications.py); lane marks (service/worker/claiming/claim_order.py).
 """
 
 import asyncio

@@ -2,7 +2,7 @@
 
 Always true: filters find the same jobs without these indexes, only more slowly.
 
-Elsewhere: the indexes (db/schema/functions/090_history.sql); what reads them (079_filter.sql).
+Elsewhere: the indexes (core/db/schema/functions/090_history.sql); what reads them (079_filter.sql).
 """
 
 import asyncio

@@ -6,7 +6,7 @@
     timers              admits blocked jobs, and enforces deadlines
     vacuum, reindex     remove bloat from tables and indexes
 
-Elsewhere: dispatch also uses the lanes that each sweeper tick reads (parent/dispatch/dispatch.py, learn).
+Elsewhere: dispatch also uses the lanes that each sweeper tick reads (service/parent/dispatch/dispatch.py, learn).
 """
 
 import asyncio

@@ -18,7 +18,7 @@ Always true: a drain cancels a rebuild instead of waiting for it. At most one re
 of our own tables are touched, and only leftovers that are named after one of them.
 
 Elsewhere: the leader's work (reindex_round.py); when an index may be rebuilt (reindex_policy.py); the statements
-(db/queries/reindex.py); the bloat estimate (db/queries/database_health.sql).
+(core/db/queries/reindex.py); the bloat estimate (core/db/queries/database_health.sql).
 """
 
 import asyncio

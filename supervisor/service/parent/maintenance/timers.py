@@ -12,7 +12,7 @@ If a signal arrives during a check or just after it, more are likely to follow, 
 Their workflows then resume together and share their round trips. A notification about any other timer ends that pause.
 
 Always true: a failed or interrupted check loses nothing, because one statement deletes a timer and applies its effect.
-Checks run in batches (db/maintenance_task.py), so neither a burst nor a failing timer stalls the others.
+Checks run in batches (core/db/maintenance_task.py), so neither a burst nor a failing timer stalls the others.
 
 The table is read from the beginning, unless dead rows kept by an old snapshot make that slow. Then a check starts
 shortly before the end of the previous one, and full reads take a bounded share of the time. So a timer can be missed

@@ -11,7 +11,7 @@ Always true: the connection is closed after each vacuum. If this role may not va
 autovacuum. An idle supervisor checks only once a day. If two supervisors vacuum at once, the second does nothing.
 
 Elsewhere: the statements (db/queries/parent.py); rebuilding indexes, which a vacuum does not make smaller (reindex.py);
-metrics and checks for dead rows (parent/reporting/metrics_refresh.py, doctor/checks/vacuum.py).
+metrics and checks for dead rows (service/parent/reporting/metrics_refresh.py, tools/doctor/checks/vacuum.py).
 """
 
 import asyncio

@@ -3,8 +3,8 @@
 Queues that appear in neither the handlers nor the settings are combined as "other", with the sum of their counts and
 the maximum of their ages. A value that the database could not provide is omitted, not reported as zero.
 
-Elsewhere: the queries (db/queries/database_health.py); the gauges' definitions (metrics/gauges.py); the outbox's gauges
-(outbox/outbox_metrics.py).
+Elsewhere: the queries (core/db/queries/database_health.py); the gauges' definitions (core/metrics/gauges.py); the
+outbox's gauges (outbox/outbox_metrics.py).
 """
 
 from collections.abc import Collection, Iterable, Sequence

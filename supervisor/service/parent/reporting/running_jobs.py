@@ -7,8 +7,8 @@ The data comes from the scoreboards, so it costs the workers nothing and shows w
 
 Always true: no decision depends on this report. A failed write affects no job, and the next iteration retries.
 
-Elsewhere: the notification (`look` in db/queries/dashboard.sql, parent/dispatch/notifications.py); the page that shows
-this (dashboard/worker_reports.py).
+Elsewhere: the notification (`look` in core/db/queries/dashboard.sql, service/parent/dispatch/notifications.py); the
+page that shows this (dashboard/worker_reports.py).
 """
 
 import asyncio

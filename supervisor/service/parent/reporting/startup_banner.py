@@ -2,7 +2,7 @@
 
 The other formats have these facts in the fields of `supervisor.starting` and `worker.ready`.
 
-Elsewhere: how the lines look, and the address of a dashboard that runs (runtime/short_line.py).
+Elsewhere: how the lines look, and the address of a dashboard that runs (core/runtime/short_line.py).
 """
 
 from collections.abc import Sequence

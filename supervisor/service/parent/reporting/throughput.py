@@ -12,7 +12,7 @@ minute, which loses time resolution but no counts.
 Two things can be missing: the last few seconds of a supervisor that was killed, and the runs that its orphaned workers
 still finished.
 
-Elsewhere: the counters (metrics/page.py); the statements (db/queries/parent.py, run_stats.py); when this runs
+Elsewhere: the counters (core/metrics/page.py); the statements (core/db/queries/parent.py, run_stats.py); when this runs
 (metrics_refresh.py).
 """
 

@@ -8,7 +8,7 @@
 
 Always true: it sends no request to any process. It only reads the scoreboards and the parent's own state.
 
-Elsewhere: tasks that query the database record their own health (parent/periodic.py).
+Elsewhere: tasks that query the database record their own health (service/parent/periodic.py).
 """
 
 import asyncio

@@ -6,7 +6,7 @@ tenants and kinds. Only a worker with a batch handler imports this module.
 Always true: each search reads a bounded number of rows. While the searches for a kind find nothing, they take
 about a tenth of the time at most.
 
-Elsewhere: which jobs share a call (model/inherited.py); the statement (functions/052_fill_batches.sql).
+Elsewhere: which jobs share a call (core/model/inherited.py); the statement (functions/052_fill_batches.sql).
 """
 
 import time

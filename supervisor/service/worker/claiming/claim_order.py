@@ -28,7 +28,7 @@ query, because a mark is as old as the first job waiting behind it.
 
 Always true: the last claim left no job below a mark that was both unclaimed and unlocked.
 
-Elsewhere: publishing and sweeping (parent/maintenance/sweeper.py); the statement (functions/050_work.sql).
+Elsewhere: publishing and sweeping (service/parent/maintenance/sweeper.py); the statement (functions/050_work.sql).
 """
 
 import random

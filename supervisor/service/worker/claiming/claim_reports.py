@@ -3,7 +3,7 @@
 Always true: every Wake is answered by the next report, without delay. Other reports of successful claims are frequent,
 so they are throttled.
 
-Elsewhere: the claims (claim_loop.py); what the parent does with a report (parent/dispatch/waker.py).
+Elsewhere: the claims (claim_loop.py); what the parent does with a report (service/parent/dispatch/waker.py).
 """
 
 import asyncio

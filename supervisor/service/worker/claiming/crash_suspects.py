@@ -6,8 +6,8 @@ Without extra workers, the worker instead waits until it is empty, and runs the 
 
 Always true: while a suspect runs, nothing else runs in its process. So if that process dies, the suspect is the cause.
 
-Elsewhere: which worker is asked, and when (parent/workers/isolation/crash_suspects.py); the lanes of suspects
-(db/schema/functions/060_settle.sql).
+Elsewhere: which worker is asked, and when (service/parent/workers/isolation/crash_suspects.py); the lanes of suspects
+(core/db/schema/functions/060_settle.sql).
 """
 
 from supervisor.service.wire.messages import Isolated

@@ -10,7 +10,7 @@ opening the session, taking over the job, acknowledging it, and closing the sess
 Always true: any other statement opens the link's own connection, which is then used for all. So does any failure, which
 is why no late answer can be taken for that of another statement, and a dead or frozen parent only delays the run.
 
-Elsewhere: the parent's side (parent/workers/isolation/statement_forwarder.py).
+Elsewhere: the parent's side (service/parent/workers/isolation/statement_forwarder.py).
 """
 
 import asyncio

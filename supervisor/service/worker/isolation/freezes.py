@@ -8,7 +8,7 @@ blocked the worker itself. A thread checks who is at work while the event loop m
 
 Always true: the thread starts with the first run that has a timeout, and sleeps while the worker has no job.
 
-Elsewhere: a worker that stays frozen (parent/workers/watchdogs/timeout_watchdog.py).
+Elsewhere: a worker that stays frozen (service/parent/workers/watchdogs/timeout_watchdog.py).
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 """Notes the temporary files and the threads that the runs of an isolated process leave behind.
 
-Elsewhere: what the parent does about them (parent/workers/isolation/isolated_aftermath.py); whether the process may
-run another job (fitness.py).
+Elsewhere: what the parent does about them (service/parent/workers/isolation/isolated_aftermath.py); whether the process
+may run another job (fitness.py).
 """
 
 import threading

@@ -5,7 +5,7 @@
 Always true: CallEnded comes after the outcomes are stored. The regular worker then claims, so it sees the permits that
 these jobs have freed, and the times of their retries.
 
-Elsewhere: the side that lends the slots (hand_overs.py); the statement (db/schema/functions/052_take_over.sql).
+Elsewhere: the side that lends the slots (hand_overs.py); the statement (core/db/schema/functions/052_take_over.sql).
 """
 
 from collections import deque

@@ -1,6 +1,6 @@
 """The companion process, which runs Celery's beat and `worker_ready`. It imports the handlers, but runs no jobs.
 
-    main thread      the integration's function (runtime/this_worker.py), then the functions of `atexit`
+    main thread      the integration's function (core/runtime/this_worker.py), then the functions of `atexit`
     another thread   listens to the parent, and reports to it
 
 Always true: if the parent dies, this process exits within a few seconds, whatever its main thread is doing.

@@ -4,8 +4,8 @@ The worker has no jobs yet, so synchronous hooks may block the event loop.
 
 Always true: a drain interrupts the hooks, even one that blocks the loop.
 
-Elsewhere: their order and values (worker/hooks/running_hooks.py); their timeout
-(parent/workers/watchdogs/stuck_workers.py).
+Elsewhere: their order and values (service/worker/hooks/running_hooks.py); their timeout
+(service/parent/workers/watchdogs/stuck_workers.py).
 """
 
 import asyncio

@@ -13,7 +13,7 @@ process has counted. After its death, the parent compares that number with the f
 (parent/workers/recovery/crash_policy.py). Wait times and round trips are only samples, and the last second of them may
 be lost.
 
-Elsewhere: the metrics (metrics/counters.py).
+Elsewhere: the metrics (core/metrics/counters.py).
 """
 
 import time

@@ -4,7 +4,7 @@ Always true: a start is on the scoreboard before the handler is called. Each run
 other runs and the worker cannot see.
 
 Elsewhere: which job starts next (executor.py); the call itself (invoke.py); noticing its end (call_ends.py); killing a
-worker whose handler ignores its timeout (parent/workers/watchdogs/timeout_watchdog.py).
+worker whose handler ignores its timeout (service/parent/workers/watchdogs/timeout_watchdog.py).
 """
 
 import asyncio
@@ -85,7 +85,7 @@ class HandlerCalls:
         self.threads = Threads(self._loop, release_connections, IDLE_S)
         self._main_thread = main_thread or self.threads
         self.threads.after_ends = self._main_thread.after_ends = finish
-        # A call number identifies a handler's call in stack traces (patches/stacks.py).
+        # A call number identifies a handler's call in stack traces (core/patches/stacks.py).
         self._free_call_numbers = list(reversed(range(board.entries)))
         self._async_copy = NumberedCopies(HandlerCalls._run_async)
         self._sync_copy = NumberedCopies(_run_plain)

@@ -10,7 +10,7 @@ Always true: such a job starts only after the database has confirmed its record.
 it can be released at any time. Records use the worker's own connection, and never wait for those of handlers.
 The claim loop sends a record only with or after the pending outcomes, so a lost machine costs at most one job per slot.
 
-Elsewhere: the SQL, and the claims that need no further record (db/schema/functions/043_starts.sql).
+Elsewhere: the SQL, and the claims that need no further record (core/db/schema/functions/043_starts.sql).
 """
 
 import time

@@ -2,7 +2,7 @@
 
 This module imports the workflow engine, so a worker imports it only through workflow_engine.py.
 
-Elsewhere: the interface (model/job.py); transactions (transactions.py); steps (workflows/).
+Elsewhere: the interface (core/model/job.py); transactions (transactions.py); steps (workflows/).
 """
 
 import time

@@ -1,6 +1,6 @@
 """Adopts the application's logging in a worker, and warns if its levels contradict SUPERVISOR_LOG_LEVEL.
 
-Elsewhere: the loggers (runtime/application_log.py).
+Elsewhere: the loggers (core/runtime/application_log.py).
 """
 
 import logging

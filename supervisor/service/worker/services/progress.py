@@ -6,7 +6,7 @@ Always true: reporting progress never waits. The database stores a value only wh
 statement is under way at a time. If it fails because the database is unreachable, its values are sent again, unless a
 newer value has come or the run has ended.
 
-Elsewhere: which values are allowed (model/job.py); the statement (functions/056_progress.sql).
+Elsewhere: which values are allowed (core/model/job.py); the statement (functions/056_progress.sql).
 """
 
 import asyncio

@@ -8,7 +8,7 @@ Always true: if the run has lost its lease, the final statement detects it, and 
 Waits for a connection or a statement end at the run's deadline, so the process need not be killed. A wait for one of
 the worker's connections extends that deadline (timeouts.py).
 
-Elsewhere: the pools (db/connections/handler_pools.py); steps (workflows/calls/transaction.py).
+Elsewhere: the pools (core/db/connections/handler_pools.py); steps (workflows/calls/transaction.py).
 """
 
 import math

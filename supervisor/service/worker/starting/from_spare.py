@@ -1,6 +1,6 @@
 """The entry point of a spare process, which waits to become a worker.
 
-Elsewhere: why there are spares, and who starts them (parent/workers/processes/spare.py).
+Elsewhere: why there are spares, and who starts them (service/parent/workers/processes/spare.py).
 """
 
 import importlib

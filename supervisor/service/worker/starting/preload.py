@@ -17,7 +17,7 @@ before its fork, unless a Celery application expects that.
 
 Elsewhere: what cannot be shared (fork_hazards.py), and Celery's exceptions (sharing.py); replacing the fork server
 (parent/workers/processes/fork_server.py); files that have changed since the start (changed_code.py); when the workflow
-engine is imported (worker/services/workflow_engine.py).
+engine is imported (service/worker/services/workflow_engine.py).
 """
 
 import contextlib

@@ -8,7 +8,7 @@ Always true: no other worker can claim a job that waits here, even an idle one. 
 that would wait too long are released.
 
 Elsewhere: starting jobs (executor.py); when to claim (claim_loop.py); the upper limits, PREFETCH and PREFETCH_SHORT
-(settings/fields.py).
+(core/settings/fields.py).
 """
 
 import time

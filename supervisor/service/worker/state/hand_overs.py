@@ -5,7 +5,7 @@
 Always true: a job that was pending never starts here under the same token. An extra worker takes it, or it is released.
 
 Elsewhere: when a job's turn comes (executor.py); the other side (taken_calls.py); finding an extra worker
-(parent/workers/isolation/extra_workers.py).
+(service/parent/workers/isolation/extra_workers.py).
 """
 
 import time

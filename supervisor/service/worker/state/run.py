@@ -140,7 +140,7 @@ class Run:
         self.entry = entry
         """The index of its entry on the scoreboard."""
         self.call_number = -1
-        """Identifies the handler's call in stack traces (patches/stacks.py)."""
+        """Identifies the handler's call in stack traces (core/patches/stacks.py)."""
         self.handler: Handler[...] | None = None
         self.context: Job | None = None
         self.task: asyncio.Task[None] | None = None

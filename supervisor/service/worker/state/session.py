@@ -9,7 +9,7 @@ so the parent can close the session if this worker dies. If the reply to an open
 retried with the same id, so no stray session is left holding jobs. Both the startup code and the claim loop may call
 `open`, but only one session is opened.
 
-Elsewhere: renewing it while the parent lives (parent/workers/recovery/leases.py).
+Elsewhere: renewing it while the parent lives (service/parent/workers/recovery/leases.py).
 """
 
 import asyncio

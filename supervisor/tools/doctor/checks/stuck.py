@@ -1,4 +1,4 @@
-"""The checks for jobs that are stuck: while they run (db/queries/stuck.py has the rule), or since an upgrade."""
+"""The checks for jobs that are stuck: while they run (core/db/queries/stuck.py has the rule), or since an upgrade."""
 
 from collections.abc import Iterable
 from typing import Final

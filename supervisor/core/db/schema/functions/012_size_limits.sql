@@ -1,5 +1,5 @@
 -- Size and depth limits for callers that use the SQL functions directly. The Python client makes the same checks before
--- it sends a statement (model/payload.py), and docs/reference/limits.md lists them.
+-- it sends a statement (core/model/payload.py), and docs/reference/limits.md lists them.
 --
 -- What must hold   These checks never reject what Python accepted, because that would abort the caller's transaction.
 --                  They apply to new values only. A database from release 0.2.0 may hold larger ones.

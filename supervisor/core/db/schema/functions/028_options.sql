@@ -1,5 +1,5 @@
 -- Job options: merging in the handler's defaults, and validating a new job. Each function named `*problem` returns an
--- error text, or null if all is valid. The Python client applies the same rules (model/options.py).
+-- error text, or null if all is valid. The Python client applies the same rules (core/model/options.py).
 
 -- as_declared: add the handler's declared options to one job of a bulk enqueue, unless the job sets them. Internal.
 --

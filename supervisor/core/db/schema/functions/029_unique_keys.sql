@@ -11,7 +11,7 @@
 -- created = null. `keep` skips in every case, and the client raises. For a bulk enqueue, it sends
 -- {"mode": the value, "callers": the ids of the running jobs that make the call, "jobs": the jobs}.
 --
--- Elsewhere: how a successor waits for the key (features/keys/sql/successors.sql).
+-- Elsewhere: how a successor waits for the key (core/features/keys/sql/successors.sql).
 
 -- hold_of: the job that holds a key through unique_hold. No row if there is none. Internal.
 --

@@ -1,4 +1,4 @@
--- Enqueueing a single job. model/options.py defines the types and the order of the options.
+-- Enqueueing a single job. core/model/options.py defines the types and the order of the options.
 
 -- enqueue: enqueue one job in the caller's transaction. See docs/enqueue.md for a guide to the options.
 --

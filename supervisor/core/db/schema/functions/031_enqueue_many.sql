@@ -5,7 +5,7 @@
 --   jobs with a unique_key        the same, through add_all_keyed; one at a time if that cannot resolve a conflict
 --
 -- Placeholders such as extra_record and column_option_names expand to lists of job options
--- (db/schema/option_lists.py).
+-- (core/db/schema/option_lists.py).
 
 -- new_job: the initial column values for one element of a bulk enqueue. Internal; inlined, so the input is read once.
 create or replace function {schema}.new_job(p_job jsonb, p_now timestamptz) returns table (
@@ -24,7 +24,7 @@ create or replace function {schema}.new_job(p_job jsonb, p_now timestamptz) retu
                                               then {schema}.window_end(p_now, x.batch_window) end) as due_by) d
 $fn$;
 
--- names_gate: whether an element has options that can block it at a gate (features/keys/sql/gates.sql). Internal.
+-- names_gate: whether an element has options that can block it at a gate (core/features/keys/sql/gates.sql). Internal.
 create or replace function {schema}.names_gate(p_job jsonb) returns boolean
 language sql immutable as $fn$
     select p_job ->> 'ordering_key' is not null or p_job ->> 'concurrency_key' is not null or p_job ->> 'rate_key' is not null

@@ -1,4 +1,4 @@
--- Support for a bulk enqueue with unique keys that is too large for one statement (client/bulk_parts.py).
+-- Support for a bulk enqueue with unique keys that is too large for one statement (core/client/bulk_parts.py).
 --
 -- The client sends such jobs in the order of their keys. To keep the order in which they run, it first reserves their
 -- ids and a common creation time, and then calls enqueue_many with {"part": jobs, "ids": [...], "at": time}.

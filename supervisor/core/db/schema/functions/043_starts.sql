@@ -1,7 +1,7 @@
 -- Recorded starts: for the kinds in session.recorded_kinds, job.had_slot tells exactly whether a job may have started.
 --
 -- It is set by a claim of a single job for a free slot, by take_over, or else by record_starts just before the start
--- (worker/running/start_recorder.py).
+-- (service/worker/running/start_recorder.py).
 
 -- declare_recorded_kinds: promise to record each start of these kinds. Call it before the session holds a job.
 create or replace function {schema}.declare_recorded_kinds(p_session bigint, p_kinds text[]) returns void

@@ -7,7 +7,7 @@
 
 -- claims_key: the key of the advisory lock that claims share. Internal.
 --
--- Taking it exclusively waits for all claims in progress (features/queue_limits/sql/permits.sql).
+-- Taking it exclusively waits for all claims in progress (core/features/queue_limits/sql/permits.sql).
 create or replace function {schema}.claims_key() returns bigint
 language sql immutable as $fn$
     select hashtextextended('pg-supervisor claims ' || {schema_literal}, 0)
@@ -75,7 +75,7 @@ $fn$;
 --              now        the database's clock when the lanes were read, in epoch seconds; later rows were not seen
 --              marks      "lanes", "at", "ids": the new mark of each lane that yielded a job (job rows repeat it for
 --                         older releases)
---          If queues have settings (features/queue_limits/sql/settings.sql), there are four more fields:
+--          If queues have settings (core/features/queue_limits/sql/settings.sql), there are four more fields:
 --              unread     the lanes that were not read to their end, even if "short" is true
 --              limited    the queues in this call that have a concurrency or rate limit
 --              blocked    due jobs are waiting for a permit, so claim again soon

@@ -1,4 +1,4 @@
--- Claiming the rest of a batch, whose first jobs an ordinary claim has taken (worker/claiming/batch_filler.py).
+-- Claiming the rest of a batch, whose first jobs an ordinary claim has taken (service/worker/claiming/batch_filler.py).
 
 -- batch_candidates: lock the next due jobs of a lane that can share a call with the claimed job p_id. Internal.
 --

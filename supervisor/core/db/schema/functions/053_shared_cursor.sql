@@ -6,7 +6,7 @@
 --
 -- A cursor is only a hint: all queues share eight sequences, and they are not rolled back. If one does not fit, the
 -- claim starts at the worker's mark. If a claim rolls back after others have skipped its jobs, those jobs are below a
--- mark and are recovered like any others there (worker/claiming/claim_order.py).
+-- mark and are recovered like any others there (service/worker/claiming/claim_order.py).
 
 -- front_of: the sequence that holds the cursor of a queue. Internal.
 create or replace function {schema}.front_of(p_queue text) returns regclass

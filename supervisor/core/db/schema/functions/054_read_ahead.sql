@@ -1,4 +1,4 @@
--- Reading due jobs without claiming them, while some kinds cannot start (worker/claiming/read_ahead.py).
+-- Reading due jobs without claiming them, while some kinds cannot start (service/worker/claiming/read_ahead.py).
 
 -- read_ahead: find the first due jobs of some lanes, except those of skipped kinds.
 --

@@ -1,4 +1,4 @@
--- Resetting a pooled connection after a handler's transaction has committed (db/connections/session_state.py).
+-- Resetting a pooled connection after a handler's transaction has committed (core/db/connections/session_state.py).
 
 -- reset_session: remove everything that a handler can leave in its session.
 --

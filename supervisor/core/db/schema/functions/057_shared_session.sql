@@ -1,4 +1,4 @@
--- Returning a pooler's session as a handler's transaction has found it (db/connections/session_state.py).
+-- Returning a pooler's session as a handler's transaction has found it (core/db/connections/session_state.py).
 --
 --     session_settings --> the handler's statements --> prepare_commit --> COMMIT --> restore_session
 --

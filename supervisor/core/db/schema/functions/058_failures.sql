@@ -5,7 +5,7 @@
 --
 -- Errors belong to one group if their type, message and code location match. In the message, each word with a digit
 -- becomes "#", so ids, times and addresses make no difference. Only the first HTTP status stays, because it decides whether
--- a retry is right. db/queries/failures.py has the same patterns.
+-- a retry is right. core/db/queries/failures.py has the same patterns.
 -- Params   p_error: a text as workers store it: "Type: message", then the traceback. Other texts have no type.
 -- Returns  failure: the group's id. type: "" if there is none. place: the file and function of the innermost traceback
 --          frame outside installed packages; "" without a traceback.

@@ -105,7 +105,7 @@ $fn$;
 --          p_ids: the caller has locked the rows and has checked that it may change them.
 --          p_events: any of RUN_ENDS except done. A queued job can only expire. p_errors: the error texts to store.
 --          p_reasons: why the job is dead, or the name of its unavailable dependency. A prefix says that the run
---          diverged from its recorded steps (model/outcome.py), which its entry in the event history then records.
+--          diverged from its recorded steps (core/model/outcome.py), which its entry in the event history then records.
 --          Another says that the handler itself has reported the dependency as unavailable.
 --          p_delays_s: an explicit delay, or null. For a waiting workflow, it is the longest time until it is due.
 --          p_bases_s, p_caps_s: the backoff. p_limit_s: for how many seconds a job of an unknown kind is requeued.
@@ -311,7 +311,7 @@ $fn$;
 -- Returns  one row per changed job: id, new status, and seconds until it is due (null unless it is queued for a known
 --          time). If an id is missing, the job's lease was lost and nothing was written for it.
 -- Locks    the rows that are leased to the session, in the order of ids. The lock is `for update`, because some rows
---          are deleted (db/README.md explains why).
+--          are deleted (core/db/README.md explains why).
 -- Index    job_pkey.
 create or replace function {schema}.settle(
     p_session bigint, p_ids bigint[], p_claims bigint[], p_events text[], p_errors text[], p_reasons text[],

@@ -32,7 +32,7 @@ $fn$;
 
 -- has_arguments: whether a task has the wanted arguments, by name. Each value is compared as `@>` does. Internal.
 --
--- Params   p_search: from control/selection.py. `json` has the wanted arguments. `tasks` has the parameters of the
+-- Params   p_search: from core/control/selection.py. `json` has the wanted arguments. `tasks` has the parameters of the
 --          tasks that the caller has imported (model/task_parameters.py), for kinds that no supervisor has declared.
 -- Returns  null for a task that may match: a wanted value is among its positional arguments, whose names are unknown,
 --          or the payload does not show its arguments (celery/message.py).
@@ -104,7 +104,7 @@ language sql immutable as $fn$
              else x.payload @> ({p_filter} #>> '{payload_contains, json}')::jsonb
                   or {p_filter} -> 'payload_contains' ? 'texts'
                      and {schema}.has_text(x.payload::text, {p_filter} -> 'payload_contains') end)
-        -- `only` selects the tasks that a filter leaves out (control/missed_tasks.py).
+        -- `only` selects the tasks that a filter leaves out (core/control/missed_tasks.py).
         and (not {p_filter} ? 'arguments' or case
              when x.payload ->> 'encrypted' like 'gAAAAA%' and x.payload ? 'key_id' then false
              when x.payload @> ({p_filter} #>> '{arguments, json}')::jsonb then not {p_filter} -> 'arguments' ? 'only'
@@ -199,7 +199,7 @@ $fn$;
 -- cursor, the edge, from which the next call continues.
 -- Params   p_filter: an object. status: the statuses that match, which also select the tables. at: the epoch second at
 --          which an operator was asked to confirm; jobs that reached their status later do not match. The other keys
---          are the conditions of control/selection.py, with durations in seconds. Commands also use is_gathered (a
+--          are the conditions of core/control/selection.py, with durations in seconds. Commands also use is_gathered (a
 --          workflow waits for the job), holds_order (dead, and keeping its ordering_key), no_follow_ups (see
 --          follows_up), no_rejected, no_committed, no_replaced (see was_replaced) and with_held (of the dead jobs,
 --          only those that can be cancelled).

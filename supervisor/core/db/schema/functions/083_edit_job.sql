@@ -2,7 +2,7 @@
 --
 --   job_to_correct --> the new payload --> store_correction --> check_arguments, refill_keys, retry_job
 --
--- correct_job builds the new payload. For an encrypted one, control/correction.py does, in the same transaction.
+-- correct_job builds the new payload. For an encrypted one, core/control/correction.py does, in the same transaction.
 --
 -- What must hold   The job's row is locked from the moment its payload is read, so no claim or other edit can
 --                  intervene. The event history records the names of changed arguments, but never their values.

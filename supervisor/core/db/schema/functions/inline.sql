@@ -1,4 +1,4 @@
--- Blocks that any function may use (db/schema/inline_blocks.py).
+-- Blocks that any function may use (core/db/schema/inline_blocks.py).
 --
 -- Most add timers (046_timers.sql), and are the only inserts into gate_note. Each is an `insert ... select`
 -- without its end, so a `from` clause may follow to add many timers. type: one of GATES or NON_GATE_TIMERS (constants.py).

@@ -1,6 +1,6 @@
 -- The seams: the places where the core uses its optional features, and the order in which the features run there.
 --
--- A seam is a block of SQL that is pasted into a core function at installation (db/schema/inline_blocks.py), so it
+-- A seam is a block of SQL that is pasted into a core function at installation (core/db/schema/inline_blocks.py), so it
 -- costs no call. The core writes {seam.name(arguments)}. Longer SQL of a feature is in the inline.sql of its folder.
 --
 --   handlers          kinds_declared
@@ -36,7 +36,7 @@ perform {schema}.declare_follow_ups($when_dead);
 case when $after is not null then {schema}.parents_problem($after) end
 
 
--- enqueued_by(ids, caller): a running job has enqueued these jobs. caller: as in CALLER_HEADER (model/steps.py).
+-- enqueued_by(ids, caller): a running job has enqueued these jobs. caller: as in CALLER_HEADER (core/model/steps.py).
 perform {schema}.record_enqueue($ids, $caller);
 
 

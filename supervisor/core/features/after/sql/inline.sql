@@ -1,4 +1,4 @@
--- The SQL for prerequisites that is pasted into core functions (db/schema/functions/seams.sql).
+-- The SQL for prerequisites that is pasted into core functions (core/db/schema/functions/seams.sql).
 
 
 -- validate_many(): check the prerequisites of a bulk enqueue.

@@ -1,5 +1,5 @@
 -- The gate for prerequisite jobs (after). A link in job_after connects a prerequisite (the parent) to the job that
--- waits for it (the child). features/keys/sql/gates.sql explains the other terms and the rules of all gates.
+-- waits for it (the child). core/features/keys/sql/gates.sql explains the other terms and the rules of all gates.
 --
 -- job_after.failed is what the child does if the parent fails: hold, cancel or run. The value `gather` instead marks a
 -- link to a workflow that waits in job.gather.
@@ -39,7 +39,7 @@ begin
         perform {schema}.skip_delayed_cleanups(p_child, p_parents);
     end if;
     -- A job that has run waits for a key again if it is replaced. The failed workflow itself never borrows its key.
-    -- Not key_of, because the custom roles of workers may not call it (db/schema/carried_rights.py).
+    -- Not key_of, because the custom roles of workers may not call it (core/db/schema/carried_rights.py).
     perform {schema}.take_lent_key(p_child, k.key) from {schema}.job j
      cross join lateral (select coalesce(j.unique_key, (select u.unique_key from {schema}.unique_hold u where u.job_id = p_child))
                                 collate "C") k (key)
@@ -143,7 +143,7 @@ $fn$;
 -- Parents  The gate treats a missing prerequisite as successful. A waiting job is therefore cancelled here if its
 --          prerequisite had not succeeded, unless it has after_failed = run.
 -- Gathers  Without its link, a child job counts as gone rather than done, and the gather fails once the others finish.
--- Locks    the jobs that wait at the gate, as for any change of their links (features/keys/sql/gates.sql).
+-- Locks    the jobs that wait at the gate, as for any change of their links (core/features/keys/sql/gates.sql).
 create or replace function {schema}.release_waiting(p_ids bigint[], p_not_done bigint[]) returns void
 language plpgsql {pinned_joins} as $fn$
 declare

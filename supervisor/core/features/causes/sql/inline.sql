@@ -1,4 +1,4 @@
--- The SQL for causes that is pasted into other functions (db/schema/functions/seams.sql).
+-- The SQL for causes that is pasted into other functions (core/db/schema/functions/seams.sql).
 
 
 -- erase(ids): delete the causes of these jobs.

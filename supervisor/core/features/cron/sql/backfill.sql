@@ -3,7 +3,7 @@
 -- What must hold   A tick whose job is still known gets no second job. The schedule's row lock serializes backfills and
 --                  fire_ticks, so this also holds for a command that is sent twice.
 --                  A preview and the backfill itself are the same function.
--- Elsewhere        which ticks a range has (features/cron/backfill.py); schedules with a unique key (turns.sql).
+-- Elsewhere        which ticks a range has (core/features/cron/backfill.py); schedules with a unique key (turns.sql).
 
 -- history_horizon: the time before which a schedule's successful runs may have left the history. Internal.
 --

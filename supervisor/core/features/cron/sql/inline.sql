@@ -1,4 +1,4 @@
--- The SQL for schedules that is pasted into core functions (db/schema/functions/seams.sql).
+-- The SQL for schedules that is pasted into core functions (core/db/schema/functions/seams.sql).
 
 
 -- erase(ids): delete the turns of a backfill's runs that are gone.

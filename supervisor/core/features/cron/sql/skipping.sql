@@ -3,7 +3,7 @@
 -- What must hold   A row changes only if it is still as the caller has read it. So a command that is sent twice, or that
 --                  races with a supervisor, cannot move a schedule back to a tick that has fired.
 -- Rights           those of their owner, as for the other commands of operators.
--- Elsewhere        what is due (features/cron/skipping.py).
+-- Elsewhere        what is due (core/features/cron/skipping.py).
 
 -- skip_ticks: move schedules past their ticks up to a time, without enqueueing jobs. Internal.
 --

@@ -6,7 +6,7 @@
 --                  It waits for the earlier ticks with that key, however they end, and then for the key's holders.
 --                  A regular run is not skipped because of a backfill's run. It becomes that run's successor, and so
 --                  goes before the rest of the backfill.
--- Elsewhere        successors (features/keys/sql/successors.sql).
+-- Elsewhere        successors (core/features/keys/sql/successors.sql).
 
 -- without_unique_key: the options of a completed job without its unique key, for enqueue_ticks. Internal.
 create or replace function {schema}.without_unique_key(p_job jsonb) returns jsonb

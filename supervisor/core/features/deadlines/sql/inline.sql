@@ -1,4 +1,4 @@
--- The SQL for deadlines that is pasted into core functions (db/schema/functions/seams.sql).
+-- The SQL for deadlines that is pasted into core functions (core/db/schema/functions/seams.sql).
 
 
 -- add_many(): set the deadlines of the jobs that the set-based inserts created.

@@ -1,4 +1,4 @@
--- The argument of a when_dead or on_failure handler (`Ended` in model/ended.py), and the headers that it inherits.
+-- The argument of a when_dead or on_failure handler (`Ended` in core/model/ended.py), and the headers that it inherits.
 --
 -- In the rows of job_after for a gather, `parent` is the child job, `child` is the waiting workflow, and `failed` only
 -- marks the row as that of a gather.
@@ -83,7 +83,7 @@ begin
 end
 $fn$;
 
--- ended_steps: a failed workflow's steps, for its when_dead job (`Ended` in model/ended.py). Internal.
+-- ended_steps: a failed workflow's steps, for its when_dead job (`Ended` in core/model/ended.py). Internal.
 --
 -- Origins  are included for step_undone. A done step with the forgotten origin was repeated by a step that has its key.
 -- Ends     stopped_s is for `compensate_after`. A step that has recorded no end was over when its workflow ended.
@@ -91,7 +91,7 @@ $fn$;
 create or replace function {schema}.ended_steps(p_id bigint, p_room bigint) returns jsonb
 language plpgsql stable as $fn$
 declare
-    -- The job of `compensate=` reads from each identity whether its step had a compensation (model/rollback.py).
+    -- The job of `compensate=` reads from each identity whether its step had a compensation (core/model/rollback.py).
     v_is_compensation constant boolean := exists (select from {schema}.follow_up f where f.job -> 'job' ->> 'kind' like '%.compensate'
                                                      and f.kind = {schema}.kind_of_ended(p_id));
 begin
@@ -123,7 +123,7 @@ begin
 end
 $fn$;
 
--- as_ended: the argument of a when_dead or on_failure handler (`Ended` in model/ended.py). Internal.
+-- as_ended: the argument of a when_dead or on_failure handler (`Ended` in core/model/ended.py). Internal.
 create or replace function {schema}.as_ended(p_job {schema}.dead_letter) returns jsonb
 language sql stable as $fn$
     select {schema}.ended_steps(p_job.id, {max_ended_bytes} - octet_length(p_job.payload::text)) || jsonb_build_object(

@@ -3,7 +3,7 @@
 --   a child saga succeeds --keep_sagas--> job_after.member --describe_sagas--> the compensation job's payload
 --
 -- An "ended" is a workflow's arguments and steps, as its compensation job gets them (argument.sql). An "entry" describes
--- one child saga (ChildSaga in model/child_sagas.py). The entries of all depths form one list.
+-- one child saga (ChildSaga in core/model/child_sagas.py). The entries of all depths form one list.
 --
 -- What must hold   A child's steps stay as long as its link, and then pass on with the entry of its workflow.
 --                  Nothing in a child's data can make its acknowledgement fail. Steps that do not fit are left out, and

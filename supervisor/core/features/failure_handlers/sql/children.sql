@@ -45,7 +45,7 @@ begin
 end
 $fn$;
 
--- child_record: a child job for its workflow's compensation (ChildRecord in model/child_job.py). Internal.
+-- child_record: a child job for its workflow's compensation (ChildRecord in core/model/child_job.py). Internal.
 create or replace function {schema}.child_record(p_kind text, p_created_at timestamptz, p_headers jsonb, p_payload jsonb) returns jsonb
 language sql stable as $fn$
     select jsonb_build_object('kind', p_kind, 'created_s', extract(epoch from p_created_at), 'restarts', p_headers -> {round_header},

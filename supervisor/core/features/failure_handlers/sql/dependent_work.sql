@@ -13,7 +13,7 @@
 
 -- pending_compensations: the steps that the compensation job p_follow_up has yet to reverse. Internal.
 --
--- It reads the job's own argument and steps, as `_steps_to_compensate` in model/rollback.py does.
+-- It reads the job's own argument and steps, as `_steps_to_compensate` in core/model/rollback.py does.
 -- Returns  finished is null for a gather that has no compensation, but child sagas (child_sagas.sql).
 create or replace function {schema}.pending_compensations(p_follow_up bigint)
 returns table (name text, number integer, finished boolean)

@@ -1,4 +1,4 @@
--- What the job of `compensate=` learns about child jobs, and which of them stay in doubt (model/rollback.py).
+-- What the job of `compensate=` learns about child jobs, and which of them stay in doubt (core/model/rollback.py).
 --
 --   begin_gather --record_children--> job_after.member --describe_children--> the compensation job's payload
 --   that job has a step for each failed child that it deals with --step_undone: mark_resolved--> the child's header

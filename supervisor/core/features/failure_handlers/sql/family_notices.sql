@@ -1,5 +1,5 @@
 -- What operators are told about cleanups (descendants.sql) and about child jobs in doubt (failed_children.sql).
--- control/consequences.py and control/family_notices.py have the words.
+-- core/control/consequences.py and core/control/family_notices.py have the words.
 --
 -- What must hold   Nothing here changes anything.
 

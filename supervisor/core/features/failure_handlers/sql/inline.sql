@@ -1,4 +1,4 @@
--- The SQL for failure handlers that is pasted into core functions (db/schema/functions/seams.sql).
+-- The SQL for failure handlers that is pasted into core functions (core/db/schema/functions/seams.sql).
 
 
 -- keeps_dead(id): whether an unfinished job reserves keys on behalf of this dead or cancelled job.

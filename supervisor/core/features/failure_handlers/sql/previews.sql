@@ -1,5 +1,5 @@
 -- What an operator's command would do to the steps of workflows. Each function returns a row per job, step and effect,
--- and control/consequences.py has the words for each effect.
+-- and core/control/consequences.py has the words for each effect.
 --
 -- The place of a step is its position in the order in which the job began its steps. A step of kind `jobs` is a gather.
 -- In job_after, `child` waits for `parent`, so a workflow is the `child` of the jobs that it gathers.

@@ -5,7 +5,7 @@
 --
 -- What must hold   Nothing in the failed job's data can make this enqueue fail, or that job could never finish.
 --                  A job that has begun steps does not run again until its when_dead job has succeeded or is deleted.
--- Headers          The failed job and its when_dead job each have the other's id in a header (model/steps.py).
+-- Headers          The failed job and its when_dead job each have the other's id in a header (core/model/steps.py).
 
 -- declare_follow_ups: store the failure handlers of each kind. Internal; called by declare_kinds.
 --

@@ -10,7 +10,7 @@
 --                  --else----> a timer
 --
 -- This file moves jobs between gates. The rules of each gate are in ordering_and_concurrency.sql, rate_limit.sql and
--- features/after/sql/prerequisites.sql. bounds.sql says where the scans of a key begin.
+-- core/features/after/sql/prerequisites.sql. bounds.sql says where the scans of a key begin.
 --
 -- What must hold   An enqueue locks no key and reads no other blocked job, because a producer's transaction may be
 --                  long.
@@ -21,7 +21,7 @@
 --                  sees the key as held both before and after that commit.
 --                  A transaction must lock a job's row before it changes the job's row in gated or removes one of its
 --                  links in job_after. A transaction that admits jobs skips locked rows and adds a timer.
---                  A job that may be deleted is locked `for update` (db/README.md explains why).
+--                  A job that may be deleted is locked `for update` (core/db/README.md explains why).
 -- Timers           Whenever a blocked job could proceed, there is a timer for it, or an uncommitted end of a run.
 -- Rights           those of the caller, unless a function says otherwise.
 

@@ -1,4 +1,4 @@
--- The SQL for keys and gates that is pasted into core functions (db/schema/functions/seams.sql).
+-- The SQL for keys and gates that is pasted into core functions (core/db/schema/functions/seams.sql).
 
 
 -- prepare_job(): compute a new job's row for `gated`, and its position by its fair_key.

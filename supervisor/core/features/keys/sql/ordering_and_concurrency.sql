@@ -6,7 +6,7 @@
 --          If no job is waiting for one of those, an enqueue may be uncommitted, so a timer schedules another check.
 -- Order    by id, among committed jobs. A key is held by a job that is admitted, is at a later gate, or is dead with
 --          on_dead = hold. A failed job's pending child jobs or failure handler hold it too
---          (features/failure_handlers/sql/reserved_keys.sql).
+--          (core/features/failure_handlers/sql/reserved_keys.sql).
 -- Returns  the admitted ids, as advance does (so do the other pass_* functions). If the next job's row is locked, no
 --          job may overtake it, and a timer schedules another check.
 -- Index    gated_order_held and gated_order_waiting. The other gates have similar indexes.

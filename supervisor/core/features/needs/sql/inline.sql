@@ -1,4 +1,4 @@
--- The SQL for dependencies that is pasted into core functions (db/schema/functions/seams.sql).
+-- The SQL for dependencies that is pasted into core functions (core/db/schema/functions/seams.sql).
 
 
 -- forget_job(id): a job no longer waits for a dependency.

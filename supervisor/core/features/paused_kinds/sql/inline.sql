@@ -1,4 +1,4 @@
--- The SQL for paused kinds that is pasted into core functions (db/schema/functions/seams.sql).
+-- The SQL for paused kinds that is pasted into core functions (core/db/schema/functions/seams.sql).
 
 
 -- skip_in_claim(): add the paused kinds to those that this claim skips.

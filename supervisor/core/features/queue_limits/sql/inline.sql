@@ -1,4 +1,4 @@
--- How a claim obeys the settings of its queues. These blocks are pasted into work (db/schema/functions/seams.sql).
+-- How a claim obeys the settings of its queues. These blocks are pasted into work (core/db/schema/functions/seams.sql).
 --
 --   read_settings --> for each run of lanes: limit_claim --> work claims up to v_room jobs --> record_claim
 --

@@ -1,4 +1,4 @@
--- The SQL for results that is pasted into core functions (db/schema/functions/seams.sql).
+-- The SQL for results that is pasted into core functions (core/db/schema/functions/seams.sql).
 
 
 -- ids_with_data(ids): those of these jobs that have a result.

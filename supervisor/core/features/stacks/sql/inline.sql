@@ -1,4 +1,4 @@
--- The SQL for stack traces that is pasted into core functions (db/schema/functions/seams.sql).
+-- The SQL for stack traces that is pasted into core functions (core/db/schema/functions/seams.sql).
 
 
 -- erase(ids): delete the stack traces of these jobs.

@@ -13,7 +13,7 @@ down too, every suspect that runs here is charged. So while any is at risk, only
 Always true: suspects leave one slot of each worker to ordinary jobs, unless it has only one, or another suspect would
 have to wait for long ones (budgets.py).
 
-Elsewhere: what a worker does (worker/claiming/crash_suspects.py); the extra workers (extra_workers.py).
+Elsewhere: what a worker does (service/worker/claiming/crash_suspects.py); the extra workers (extra_workers.py).
 """
 
 import asyncio

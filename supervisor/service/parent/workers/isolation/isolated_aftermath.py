@@ -2,7 +2,7 @@
 
 Always true: each warning is logged once for a hook or a kind.
 
-Elsewhere: which files are temporary (wire/temporary_files.py).
+Elsewhere: which files are temporary (service/wire/temporary_files.py).
 """
 
 import asyncio

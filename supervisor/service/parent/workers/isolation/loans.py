@@ -3,7 +3,7 @@
 Always true: a loan belongs to a worker's number, and not to its process. A replacement learns of the loans before its
 first claim, so the supervisor never runs more jobs than its regular workers have slots.
 
-Elsewhere: a worker's own count (worker/state/hand_overs.py); where the calls run (extra_workers.py).
+Elsewhere: a worker's own count (service/worker/state/hand_overs.py); where the calls run (extra_workers.py).
 """
 
 from collections.abc import Iterable

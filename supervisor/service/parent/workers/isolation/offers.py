@@ -3,7 +3,7 @@
 The workers with the most free slots get the room. But any worker may be woken for a new job. So once the room of a kind
 has gone unused for a moment, each worker may claim one of its jobs.
 
-Elsewhere: how much room there is (extra_workers.py); keeping a claim within it (worker/state/offered_room.py).
+Elsewhere: how much room there is (extra_workers.py); keeping a claim within it (service/worker/state/offered_room.py).
 """
 
 import asyncio

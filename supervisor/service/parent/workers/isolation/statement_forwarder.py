@@ -3,7 +3,7 @@
 Always true: each statement is sent at most once, and not if its worker has exited meanwhile. The parent's own tasks
 never wait for these connections, which are open only while isolated jobs run.
 
-Elsewhere: the worker's side, which also handles all errors (worker/isolation/forwarding_link.py).
+Elsewhere: the worker's side, which also handles all errors (service/worker/isolation/forwarding_link.py).
 """
 
 import asyncio

@@ -5,7 +5,7 @@
 
 Always true: there is at most one companion. Its failures never affect the workers.
 
-Elsewhere: the process itself (worker/lifecycle/celery_companion.py); the messages (wire/companion.py).
+Elsewhere: the process itself (service/worker/lifecycle/celery_companion.py); the messages (service/wire/companion.py).
 """
 
 import asyncio

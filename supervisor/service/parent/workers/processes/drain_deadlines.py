@@ -5,7 +5,7 @@
 
 Always true: only `hurry` lets a shutdown interrupt an unrepeatable job.
 
-Elsewhere: the worker's side (worker/lifecycle/drain.py); the loop that calls this (fleet.py).
+Elsewhere: the worker's side (service/worker/lifecycle/drain.py); the loop that calls this (fleet.py).
 """
 
 import time

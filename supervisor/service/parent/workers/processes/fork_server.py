@@ -14,8 +14,8 @@ server is replaced by one that imports only our own code, and each worker import
 
 Always true: the parent notices a worker's death even if the fork server is gone, but may then not learn the exit code.
 
-Elsewhere: what is imported (worker/starting/); what a worker does (worker/lifecycle/main.py); time limits
-(spawning.py); systems on which a fork is not safe (spare.py).
+Elsewhere: what is imported (service/worker/starting/); what a worker does (service/worker/lifecycle/main.py); time
+limits (spawning.py); systems on which a fork is not safe (spare.py).
 """
 
 import contextlib

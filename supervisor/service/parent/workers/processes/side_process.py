@@ -6,7 +6,7 @@
 
 It is a separate program (`python -m pg_supervisor.dashboard`, `-m pg_supervisor.outbox relay`), not a fork. So the
 parent loads none of its code, and it loads no handlers. It reads its settings from standard input, and treats EOF there
-as the parent's exit (wire/handover.py).
+as the parent's exit (service/wire/handover.py).
 
 Always true: its failures never affect the workers. It holds no lease and no job.
 

@@ -3,7 +3,7 @@
 Always true: a start runs in a thread with a timeout, so a stopped or swapped-out process cannot block the parent's
 event loop.
 
-Elsewhere: signalling a process that may have exited, and detecting its exit (runtime/platform/process_handle.py).
+Elsewhere: signalling a process that may have exited, and detecting its exit (core/runtime/platform/process_handle.py).
 """
 
 import abc

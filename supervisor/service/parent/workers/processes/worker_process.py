@@ -167,7 +167,7 @@ class WorkerProcess:
 
     @property
     def has_protected_run(self) -> bool:
-        """Whether it has a protected run (worker/state/run.py). Only a shutdown then cuts its drain short."""
+        """Whether it has a protected run (service/worker/state/run.py). Only a shutdown then cuts its drain short."""
         return bool(self._protected_entries())
 
     def _protected_entries(self) -> list[ScoreboardEntry]:

@@ -35,8 +35,8 @@ long workflows need not run alone because one worker was killed.
 Always true: at most one job is charged per crash. If the parent killed the worker, only the call that caused the kill
 can be charged. Every write carries the session and the token, so it has no effect if the job's lease was lost.
 
-Elsewhere: the scoreboard (wire/scoreboard.py); what each event costs the job (`move` in functions/060_settle.sql); the
-jobs of a lost machine, which leaves no scoreboard (functions/070_sweep.sql).
+Elsewhere: the scoreboard (service/wire/scoreboard.py); what each event costs the job (`move` in
+functions/060_settle.sql); the jobs of a lost machine, which leaves no scoreboard (functions/070_sweep.sql).
 """
 
 from collections.abc import Iterable, Mapping, Sequence

@@ -17,7 +17,7 @@ attempts fail or hang.
 Always true: lease_until on a scoreboard is never later than the lease in the database, because it counts from before
 the statement was sent.
 
-Elsewhere: reaping sessions that others failed to renew (parent/maintenance/sweeper.py).
+Elsewhere: reaping sessions that others failed to renew (service/parent/maintenance/sweeper.py).
 """
 
 import asyncio

@@ -5,7 +5,7 @@
         --> release the jobs that are still not started, and those that the worker does not know yet
 
 Always true: a job is released only if its worker can no longer start it. The worker first records the start of a job,
-and then checks whether the job was withdrawn (wire/scoreboard_layout.py).
+and then checks whether the job was withdrawn (service/wire/scoreboard_layout.py).
 
 The reply to a claim may be unread in the worker's socket. Its jobs are on no scoreboard, so they are read from the
 database. The worker also releases them when it reads that reply later. The order does not matter: each release carries

@@ -10,8 +10,8 @@ Subprocesses of a worker's handlers count as part of the worker, and are killed 
 Always true: only one worker is killed at a time, and only if that frees enough memory. The less memory is left, the
 more often it is checked. With plenty left, the interval is 250 ms.
 
-Elsewhere: the files (runtime/platform/cgroup.py); which job is charged (crash_policy.py); replacing workers in time
-(recycling.py).
+Elsewhere: the files (core/runtime/platform/cgroup.py); which job is charged (crash_policy.py); replacing workers in
+time (recycling.py).
 """
 
 import asyncio

@@ -1,6 +1,6 @@
 """Recycles (drains and replaces) workers that exceed a limit on jobs, age or memory.
 
-    it has reached a limit, and its last job has ended (worker/state/recycling.py) --.
+    it has reached a limit, and its last job has ended (service/worker/state/recycling.py) --.
     it is too old, or has grown too much --------------------------------------+--> drain --> gone
                                                                                       '-- still there after the drain
                                                                                           timeout --> killed
@@ -20,7 +20,7 @@ Always true: recycling never interrupts a protected run (worker/state/run.py). T
 one has ended, and other workers are recycled in the meantime.
 
 A job that outlives every worker would restart forever. So its third consecutive interruption uses an attempt, as does
-each further one (`move_jobs` in db/schema/functions/060_settle.sql).
+each further one (`move_jobs` in core/db/schema/functions/060_settle.sql).
 
 Elsewhere: how the next worker starts (fleet.py); limits that make no sense (recycling_warnings.py).
 """

@@ -2,7 +2,7 @@
 
 `timeout` asks a handler to stop. `kill_after` seconds later its process is killed, even if the handler is in C code.
 First the job's stack trace is requested and its scoreboard entry is marked, so that recovery charges only this job. The
-kill is deferred while the worker has other protected runs (worker/state/run.py).
+kill is deferred while the worker has other protected runs (service/worker/state/run.py).
 
 If the worker is *frozen*, so that even its event loop does not run, any of its jobs may have kept the others from
 finishing in time. With several calls, none is then charged, and all jobs become suspects. The exception is a job that
