@@ -2,7 +2,7 @@
 # PYTHON=/path/to/python3.15 picks the interpreter .venv is made with.
 
 .DEFAULT_GOAL := help
-.PHONY: help help-all demo run test verify test-all check lowest portable chaos mixer bench docs site words lock release clean deploy-tools
+.PHONY: help help-all demo run test test-area verify test-all check lowest portable chaos mixer bench docs site words lock release clean deploy-tools
 export PYTHON
 # The tests start thousands of processes, and each would compile the sources again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -20,9 +20,10 @@ Try it
 Change it
   make check          run ruff, mypy, pyright and the import contracts
   make test           run the tests for a commit (about 5 minutes)
+  make test-area      run the tests of AREA=celery, dashboard, outbox, agents or mcp
   make verify         run everything for a release (hours); it resumes after an interruption
 
-Pass arguments in ARGS:   make test ARGS='-k drain'   make verify ARGS=--help
+Pass arguments in ARGS:   make test ARGS='-k drain'   make verify ARGS=--plan
 `make help-all` lists the other targets.
 endef
 
@@ -87,6 +88,10 @@ run:
 test:
 	@sh scripts/venv.sh dev
 	@.venv/bin/python -m pytest -n 4 --dist loadfile --no-loadscope-reorder --one-version --new-schema -m 'not release' $$(cut -d'#' -f1 tests/quick.txt) $(ARGS)
+
+test-area:
+	@sh scripts/venv.sh dev
+	@files=$$(.venv/bin/python -m tests.verify.areas $(AREA)) && .venv/bin/python -m pytest -n 4 --dist loadfile --no-loadscope-reorder --one-version --new-schema -m 'not other_versions and not deployment' $$files $(ARGS)
 
 verify:
 	@sh scripts/venv.sh dev

@@ -15,6 +15,7 @@ def main() -> None:
     parser.add_argument("--only", nargs="+", default=(), choices=[part.name for part in PARTS], help="run these parts")
     parser.add_argument("--skipped", action="store_true", help="also run the tests that were skipped earlier")
     parser.add_argument("--summary", action="store_true", help="only show the record")
+    parser.add_argument("--plan", action="store_true", help="only show the parts and the test files that would run")
     options = parser.parse_args()
     if not has_history():
         sys.exit(
@@ -26,6 +27,9 @@ def main() -> None:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             if options.summary:
                 runner.keep_earlier_results()
+            elif options.plan:
+                if not runner.print_plan(options.only, skipped_too=options.skipped):
+                    sys.exit("Some tests could not be collected.")
             elif not runner.run(options.only, skipped_too=options.skipped):
                 sys.exit(f"Some parts have failed. The logs of failed tests are in {runner.record.directory}.")
     except BlockingIOError:
@@ -36,7 +40,8 @@ def main() -> None:
     except KeyboardInterrupt:
         sys.exit("Interrupted. Run make verify again to resume.")
     finally:
-        print(f"\n{runner.summary()}", flush=True)
+        if not options.plan:
+            print(f"\n{runner.summary()}", flush=True)
 
 
 if __name__ == "__main__":

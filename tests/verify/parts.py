@@ -10,7 +10,7 @@ from typing import Final
 class Command:
     """A part that passes or fails as a whole. It is skipped unless one of the programs in *needs* is installed.
 
-    After a small change (changes.py), it keeps its result unless it *is_always_repeated*.
+    After a small change (changes.py), it runs again only if it uses a changed area or *is_always_repeated*.
     """
 
     name: str

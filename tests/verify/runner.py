@@ -47,9 +47,7 @@ class Runner:
 
     def run(self, only: Collection[str] = (), *, skipped_too: bool = False) -> bool:
         """Run all parts, or *only* these. Return whether none of them has failed."""
-        self.keep_earlier_results()
-        pending = [part for part in self._parts if (not only or part.name in only) and self._is_due(part, skipped_too)]
-        pending.sort(key=lambda part: (0, isinstance(part, Suite)) if self.record.last_failures(part.name) else (1, 0))
+        pending = self._pending(only, skipped_too)
         self.record.complete.unlink(missing_ok=True)
         failed_again = {part: self._run_last_failures(part) for part in pending if isinstance(part, Suite)}
         for number, part in enumerate(pending, 1):
@@ -62,6 +60,17 @@ class Runner:
             self.record.complete.write_text(self.summary())
         return all(self.record.of(part.name).outcome() != "failed" for part in pending)
 
+    def print_plan(self, only: Collection[str] = (), *, skipped_too: bool = False) -> bool:
+        """Print what `run` would do, and run no test. Return whether the tests could be collected."""
+        files = [self.record.of(part.name).file for part in self._parts]
+        new = [file for file in files if not file.exists()]
+        try:
+            codes = {self._print_plan_of(part) for part in self._pending(only, skipped_too)}
+        finally:
+            for file in new:  # or the next tree would start from these results, which lack the repeated tests
+                file.unlink(missing_ok=True)
+        return codes <= {pytest.ExitCode.OK, pytest.ExitCode.NO_TESTS_COLLECTED}
+
     def summary(self) -> str:
         lines = [f"make verify, tree {self.record.tree[:12]}"]
         for part in self._parts:
@@ -72,6 +81,20 @@ class Runner:
             lines += [f"      {line}" for line in _remarks(record)]
         lines += ["Not included:", *(f"  make {target:13}{reason}" for target, reason in LONG_RUNS.items())]
         return "\n".join(lines)
+
+    def _pending(self, only: Collection[str], skipped_too: bool) -> list[Part]:
+        """The parts to run, beginning with those that have failed."""
+        self.keep_earlier_results()
+        pending = [part for part in self._parts if (not only or part.name in only) and self._is_due(part, skipped_too)]
+        pending.sort(key=lambda part: (0, isinstance(part, Suite)) if self.record.last_failures(part.name) else (1, 0))
+        return pending
+
+    def _print_plan_of(self, part: Part) -> int:
+        if isinstance(part, Suite) and (done := self.record.of(part.name).latest("passed")):
+            print(f"==== {part.name}: the number of tests to run in each file", flush=True)
+            return self._pytest(part, ("--collect-only", "-q", *part.paths), 1, done=done)
+        print(f"==== {part.name}: {part.command if isinstance(part, Command) else 'all tests'}", flush=True)
+        return pytest.ExitCode.OK
 
     def _is_due(self, part: Part, skipped_too: bool) -> bool:
         record = self.record.of(part.name)
@@ -122,7 +145,7 @@ class Runner:
         return Result(WHOLE_PART, "passed" if is_good and not failed_again else "failed")
 
     def _pytest(
-        self, suite: Suite, paths: Sequence[str], processes: int, only: Collection[str] = (), done: Collection[str] = ()
+        self, suite: Suite, words: Sequence[str], processes: int, only: Collection[str] = (), done: Collection[str] = ()
     ) -> int:
         plan, record = self.record.directory / "plan.json", self.record.of(suite.name).file
         plan.write_text(json.dumps({"suite": suite.name, "record": str(record), "only": [*only], "done": [*done]}))
@@ -131,7 +154,7 @@ class Runner:
         if processes > 1:
             command.append(f"-n{processes}")
             command += ["--maxschedchunk=1"] if suite.split_files else ["--dist=loadfile", "--no-loadscope-reorder"]
-        return subprocess.call([*command, *paths], cwd=self._root, env=self._env)
+        return subprocess.call([*command, *words], cwd=self._root, env=self._env)
 
 
 def _remarks(record: PartRecord) -> Iterator[str]:

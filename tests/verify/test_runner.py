@@ -7,11 +7,14 @@ import sys
 
 import pytest
 
+from tests.support.selection import entries
 from tests.support.service import ROOT
 from tests.support.tools import require
-from tests.verify.changes import small_changes
+from tests.verify.areas import AREAS, own_tests
+from tests.verify.changes import small_changes, what_to_repeat
 from tests.verify.parts import LONG_RUNS, PARTS, Command, Suite, suite_of
 from tests.verify.record import tree_hash
+from tests.verify.users import Sources, recipes
 
 TESTS = """
 import os, pathlib, signal, pytest
@@ -38,8 +41,10 @@ parts = [
     Command("last", "sh -c 'echo last >> build/ran; ! test -e build/fail-last'"),
     Command("java", "false", ("no-such-program",)),
 ]
+if "make" in sys.argv:
+    parts += [Command(name, f"make {name}") for name in ("brokers", "portable")]
 runner = Runner(pathlib.Path.cwd(), parts)
-passed = runner.run(skipped_too="skipped" in sys.argv)
+passed = (runner.print_plan if "plan" in sys.argv else runner.run)(skipped_too="skipped" in sys.argv)
 print(runner.summary())
 sys.exit(not passed)
 """
@@ -53,6 +58,8 @@ class Project:
         shutil.copytree(ROOT / "tests/verify", root / "tests/verify", ignore=ignored)
         (root / "build").mkdir()
         (root / "tests/__init__.py").touch()
+        (root / "tests/support").mkdir()
+        shutil.copy(ROOT / "tests/support/selection.py", root / "tests/support")
         (root / "tests/test_it.py").write_text(TESTS)
         shutil.copy(ROOT / ".gitignore", root)
         self.git("init")
@@ -156,6 +163,64 @@ def test_a_small_change_repeats_the_checks_and_its_own_tests_and_any_other_repea
     assert project.verify() == (0, "checks bench pages a b c new last")
 
 
+def test_a_change_in_an_area_repeats_its_tests_its_users_and_the_quick_tests(project):
+    project.edit("tests/quick.txt", "tests/test_quick.py\n")
+    project.edit(
+        "Makefile", "brokers:\n\techo brokers >> build/ran # with a relay\nportable:\n\techo portable >> build/ran\n"
+    )
+    project.edit("tests/support/site.py", "COMMAND = 'supervisor dashboard'\n")
+    project.edit("tests/test_user.py", "from tests.support import site\n")
+    add_test(project, "tests/test_user.py", "user")
+    add_test(project, "tests/test_quick.py", "quick")
+    for area, name in (("dashboard", "page"), ("outbox", "event"), ("celery", "task")):
+        add_test(project, f"tests/{area}/test_{name}.py", name)
+    everything = (0, "checks task page event a b c quick user last brokers portable")
+    assert project.verify("make") == everything
+
+    project.edit("supervisor/celery/beat.py")
+    assert project.verify("make", "plan") == (0, "")
+    (project.root / "supervisor/celery/beat.py").unlink()  # a plan leaves no trace
+
+    project.edit("supervisor/dashboard/app.py")
+    assert project.verify("make", "plan") == (0, "")
+    assert re.findall(r"(?m)^==== (\w+)", project.output) == ["checks", "tests", "java"]
+    assert re.findall(r"(?m)^tests/(\S+)\.py: 1$", project.output) == ["dashboard/test_page", "test_quick", "test_user"]
+    assert project.verify("make") == (0, "checks page quick user")
+
+    project.edit("supervisor/outbox/relay.py")
+    assert project.verify("make") == (0, "checks event quick brokers")
+
+    project.edit("supervisor/outbox/sql/publish.sql")
+    assert project.verify("make") == everything
+
+
+@pytest.fixture(scope="module")
+def sources():
+    return Sources(ROOT)
+
+
+@pytest.mark.parametrize(
+    ("file", "users"),
+    [
+        ("supervisor/dashboard/app.py", ("django/test_tokens", "features/causes/test_family", "deploy/test_compose")),
+        ("supervisor/outbox/relay.py", ("dashboard/test_outbox", "upgrade/test_events", "debezium/test_engine")),
+        ("supervisor/celery/beat.py", ("contract/test_guarantees", "costs/test_budgets", "forms/test_forms")),
+        ("supervisor/pydantic_ai/workflow.py", ("upgrade/test_agents", "dashboard/test_chat", "workflows/test_docs")),
+        ("supervisor/tools/cli/mcp_tools.py", ("django/test_front_end_parity",)),
+    ],
+)
+def test_a_change_in_one_of_our_areas_leaves_out_the_others_and_the_core(sources, file, users):
+    repeated = what_to_repeat(sources, [file])
+    [changed] = [area for area in AREAS if area.contains(file)]
+    assert {*own_tests(ROOT, changed), *(f"tests/{user}.py" for user in users), *entries("quick.txt")} <= {*repeated}
+
+    of_each_area = ("celery/test_kills", "dashboard/test_charts", "outbox/test_kafka", "workflows/test_run_agent")
+    others = [f"tests/{name}.py" for name in (*of_each_area, "faults/test_outages", "process/test_leases")]
+    assert [test for test in others if not (ROOT / test).exists()] == []
+    assert [test for test in others if test.startswith(repeated) and not changed.contains(test)] == []
+    assert "make demo" not in repeated
+
+
 def test_what_has_failed_stays_due_after_a_small_change(project):
     assert project.verify("fail-b", "fail-last") == (1, EVERYTHING)
 
@@ -175,9 +240,11 @@ def test_what_has_failed_stays_due_after_a_small_change(project):
         *((file, False) for file in ("supervisor/a.py", "supervisor/README.md", "constraints.txt", "Makefile")),
         *((file, False) for file in ("tests/db/conftest.py", "tests/db/shared.py", "tests/support/test_a.py")),
         *((file, False) for file in ("bench/tools/ports.py", "docs/examples/a.py", "docs/reference/roles.md")),
+        *((file, True) for file in ("supervisor/dashboard/static/live.js", "tests/celery/shop.py")),
+        *((file, False) for file in ("supervisor/celery/sql/inline.sql", "supervisor/outbox/queries/publish.py")),
     ],
 )
-def test_only_pages_test_files_and_benchmarks_make_a_small_change(project, file, is_small):
+def test_only_pages_test_files_benchmarks_and_areas_make_a_small_change(project, file, is_small):
     before = tree_hash(project.root)
     project.edit(file, "| a row |\n")
     assert small_changes(project.root, before, tree_hash(project.root)) == ((file,) if is_small else None)
@@ -199,10 +266,10 @@ def test_each_test_file_belongs_to_make_verify_or_to_a_long_run():
     files = {str(file.relative_to(ROOT)) for file in ROOT.glob("tests/**/*.py") if has_tests(file.read_text())}
     listing = subprocess.check_output([sys.executable, "-m", "pytest", "--collect-only", "-qq"], cwd=ROOT, text=True)
     collected = set(re.findall(r"^(tests/\S+): \d+$", listing, re.MULTILINE))
-    recipes = dict(re.findall(r"^([\w-]+):.*\n((?:\t.*\n)+)", (ROOT / "Makefile").read_text(), re.MULTILINE))
+    commands = recipes(ROOT)
     targets = [target for part in PARTS if isinstance(part, Command) for target in part.command.split()[1:]]
 
-    assert files - collected - {word for target in (*targets, *LONG_RUNS) for word in recipes[target].split()} == set()
+    assert files - collected - {word for target in (*targets, *LONG_RUNS) for word in commands[target].split()} == set()
 
     suites = {part.name: part.paths or "tests/" for part in PARTS if isinstance(part, Suite)}
     for markers in ([], ["slow"], ["deployment"], ["other_versions"]):
