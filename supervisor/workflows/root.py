@@ -103,6 +103,7 @@ class Root:
                     with awaiting_journal(self._run):
                         await self._read_first(coroutine.close)
                 value = await follow(root, coroutine)
+                self._run.handler_returned()
                 if self._run.handler is not None and self._run.handler.expects_steps:
                     self._host.exit_if_forked(None)
                     try:  # noqa: SIM105 - `suppress` costs three calls for each job
@@ -156,6 +157,8 @@ class Root:
                     with awaiting_journal(self._run):
                         self._host.steps.finish(self._read_first())
                 value = call()
+                if not (is_awaitable := inspect.isawaitable(value)):
+                    self._run.handler_returned()
             except BaseException as error:
                 if isinstance(error, Exception):
                     self._open_if_recorded()
@@ -164,7 +167,7 @@ class Root:
                 if (final_error := self._end_in_thread(self._steps, error)) is error:
                     raise
             else:
-                if is_awaitable := inspect.isawaitable(value):
+                if is_awaitable:
                     return self.awaited(value if inspect.iscoroutine(value) else _awaiting(value))
                 if self._steps is None or ending.needs_no_cleanup(self._steps):
                     return value

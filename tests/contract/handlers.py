@@ -12,16 +12,16 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from supervisor import Batch, Job, handler, on_worker_start, workflow
+from tests.contract.stopped import WRITE, follow_row, follow_row_async
 from tests.contract.table import WAYS
 
 WAY = WAYS[os.environ["CONTRACT_WAY"]]
 FOLDER = Path(os.environ["CONTRACT_FOLDER"])
-OPTIONS = {**WAY.options, "kill_after": 0.5}
+OPTIONS = {**WAY.options, "kill_after": float(os.environ.get("CONTRACT_KILL_AFTER", "0.5"))}
 if "isolated" in OPTIONS and os.environ["CONTRACT_MEMORY_LIMIT"]:
     OPTIONS["max_memory_mb"] = 100
 if "CONTRACT_RESULT_FOR" in os.environ:
     OPTIONS["result_for"] = float(os.environ["CONTRACT_RESULT_FOR"]) or None
-WRITE = "insert into written values (1)"
 VALUES = {"value": "a value", "commit_value": "a value", "nul": "a\0b\\u0000"}
 sys.path.append(str(FOLDER / "vendor"))
 
@@ -102,7 +102,16 @@ def perform(items, is_cancelled=bool, value="nothing", transaction=None, **optio
     return end(action)
 
 
+def begins_row(job, name, action):
+    """Whether this is the first run of a row of stopped.py. A later run only notes its action."""
+    if job.token > 1:
+        note("again", name, action)
+    return job.token == 1 and action.startswith("row:")
+
+
 async def perform_async(job: Job, name, action, value):
+    if begins_row(job, name, action):
+        return await follow_row_async(job, name, action, note)
     for seconds in pauses([Item(name, action)], value=value):
         await asyncio.sleep(seconds)
     if action.startswith("commit"):
@@ -123,6 +132,8 @@ def end(action):
 
 
 def perform_for(job: Job, name, action, value):
+    if begins_row(job, name, action):
+        return follow_row([job], name, action, job.transaction, note)
     return perform([Item(name, action)], lambda: job.cancelled, value, job.transaction)
 
 
@@ -182,6 +193,8 @@ elif WAY.batch > 1:
 
     @handler("subject", **OPTIONS)
     def subject(items: Batch[Item], value: str = model.provided):
+        if begins_row(items.jobs[0], items[0].name, items[0].action):
+            return follow_row(items.jobs, items[0].name, items[0].action, items.transaction, note)
         result = perform(items, lambda: all(job.cancelled for job in items.jobs), value, items.transaction)
         return [result] * len(items)
 

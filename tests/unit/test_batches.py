@@ -131,7 +131,7 @@ def test_a_run_in_a_test_is_a_call_for_one_job() -> None:
     def stepping(items: Batch[Entry]) -> None:
         items.jobs[0].sleep("a while", 60)
 
-    assert "a batch handler cannot use steps" in run(stepping, {"id": 1}).error
+    assert "a batch handler cannot use steps or job.restart" in run(stepping, {"id": 1}).error
     assert run_job(stepping.new_job({"id": 1}), cancel=True).status == "cancelled"
 
 

@@ -36,7 +36,8 @@ from supervisor.service.inline.job_services import ConnectionStore, InlineStore
 from supervisor.service.inline.mistakes import mistakes_in, warnings_in
 from supervisor.service.inline.session_check import SessionCheck, warn_of_session_state
 from supervisor.service.worker.hooks.running_hooks import RunningHooks, SyncCaller, call_on_loop, in_one_context
-from supervisor.service.worker.running.invoke import failure_of, job_of, outcome_of_error, reject_generator
+from supervisor.service.worker.running.invoke import job_of, reject_generator
+from supervisor.service.worker.running.run_outcome import failure_of, outcome_of_error
 from supervisor.service.worker.services.job_services import WorkerRunServices
 from supervisor.service.worker.services.shared_services import SharedServices
 from supervisor.service.worker.state.run import Run
@@ -218,7 +219,7 @@ class InlineRun:
                 self._shared.steps.finish(self._shared.late_hooks.stop())
         reject_generator(handler, value)
         return _single_result(
-            handler, self._shared.steps.await_for_thread(value) if inspect.isawaitable(value) else value
+            self.run, self._shared.steps.await_for_thread(value) if inspect.isawaitable(value) else value
         )
 
     def _record_error(self, error: BaseException) -> Outcome:
@@ -276,7 +277,7 @@ class InlineRun:
         async def call() -> Any:
             run.leave_unless_replayable()
             arguments = handler.bind(run.job.payload, run.context, self._shared.hooks.start_values)
-            return _single_result(handler, await run.call(handler, arguments))
+            return _single_result(run, await run.call(handler, arguments))
 
         async def timed(hooks: RunningHooks) -> None:
             thread_calls.inline_run.set(run)
@@ -324,9 +325,10 @@ def _one_thread() -> Iterator[SyncCaller]:
         pool.shutdown(wait=False)
 
 
-def _single_result(handler: Handler[...], value: Any) -> Any:
-    """What *handler* has returned for the only job of its call."""
-    if handler.batch is None:
+def _single_result(run: Run, value: Any) -> Any:
+    """What the handler has returned for the only job of its call. Raises CancelledError if it was interrupted."""
+    run.handler_returned()
+    if run.batch_runs is None:
         return value
     [result] = split_batch_result(value, 1)
     if isinstance(result, BaseException):

@@ -18,13 +18,15 @@ import time
 from typing import TYPE_CHECKING, Final
 
 from supervisor.core.model.outcome import Cancel, Outcome, decisive_error
-from supervisor.core.model.steps import ROUND_HEADER, Afresh, is_wait, restart_count_of
+from supervisor.core.model.run_policy import Verdict
+from supervisor.core.model.steps import Afresh, is_wait
 from supervisor.core.model.transitions import JobEvent
 from supervisor.core.runtime.causes import any_cause, is_caused_by, with_causes
 from supervisor.core.runtime.log import get_logger
 from supervisor.errors import InvalidStep
 from supervisor.workflows.branches.conductor import Closed, Conductor
 from supervisor.workflows.branches.tree import has_step_after_error, upwards
+from supervisor.workflows.calls.restart import Restart
 from supervisor.workflows.journal.call import CANCELLED, READ_IN_STEP, Call, Timer, Unsure
 from supervisor.workflows.journal.origin import FORGOTTEN
 
@@ -44,7 +46,7 @@ def needs_no_cleanup(steps: WorkerSteps) -> bool:
         return False
     if steps.unread_error() is not None:
         return False
-    return steps.restart_payload is None and steps.unawaited.error(at_the_end=True) is None
+    return steps.requested_restart is None and steps.unawaited.error(at_the_end=True) is None
 
 
 async def end(steps: WorkerSteps, error: BaseException | None) -> BaseException | None:
@@ -52,8 +54,8 @@ async def end(steps: WorkerSteps, error: BaseException | None) -> BaseException 
     conductor, run = steps.conductor, steps.run
     tree = conductor.tree
     tree.root.ended = True
-    restarts = steps.restart_payload is not None and (error is None or is_wait(error))
-    if error is None or restarts:
+    restart = steps.requested_restart if error is None or is_wait(error) else None
+    if error is None or restart is not None:
         conductor.closing = True
         if (missing_await := steps.unawaited.error()) is not None:
             conductor.halt(missing_await)
@@ -71,13 +73,15 @@ async def end(steps: WorkerSteps, error: BaseException | None) -> BaseException 
         and not is_wait(unread_error)
     ):
         final_error = error = conductor.halted = unread_error
+    if restart is not None and restart.survives_stop and _is_halted_by_stop(conductor):
+        final_error = Closed()
     if run.stop_reason is not None and not isinstance(final_error, Closed):
         run.suspend_outcome = None
         final_error = error if error is not None and not is_wait(error) else asyncio.CancelledError()
     elif isinstance(final_error, Closed):
         final_error = steps.unawaited.error(at_the_end=True)
-        if final_error is None and restarts:
-            final_error = await _restart(steps)
+        if final_error is None and restart is not None:
+            final_error = await _restart(steps, restart)
     elif final_error is not None and not is_wait(final_error):
         run.diverged = _has_diverged(conductor, final_error)
         await _mark_steps_for_retry(steps, final_error, by_handler=final_error is error)
@@ -88,6 +92,10 @@ async def end(steps: WorkerSteps, error: BaseException | None) -> BaseException 
         del conductor.unwinding
     tree.root.ended = False
     return final_error
+
+
+def _is_halted_by_stop(conductor: Conductor) -> bool:
+    return conductor.run.stop_reason is not None and isinstance(conductor.halted, asyncio.CancelledError)
 
 
 def _gave_up_early(conductor: Conductor) -> bool:
@@ -147,17 +155,17 @@ def _needs_polling(conductor: Conductor) -> bool:
     )
 
 
-async def _restart(steps: WorkerSteps) -> BaseException:
+async def _restart(steps: WorkerSteps, restart: Restart) -> BaseException:
+    """Store *restart* if it takes effect, and return the exception that ends the run."""
     run = steps.run
-    assert steps.restart_payload is not None
+    if run.verdict(restart.ending) is not Verdict.RESTARTS:
+        return asyncio.CancelledError()
     for call in steps.unnoticed_messages():  # put them back for the restarted job
         call.step = call.stored._replace(state="woken", seen=CANCELLED)
         steps.conductor.notes.add(call)
     try:
         await steps.conductor.notes.flush()
-        await steps.host.steps.start_afresh(
-            run, steps.restart_payload, {ROUND_HEADER: restart_count_of(run.job.headers) + 1}
-        )
+        await steps.host.steps.start_afresh(run, restart.payload, restart.headers)
     except BaseException as error:
         return error
     run.suspend_outcome = Outcome(JobEvent.WAITING)

@@ -242,6 +242,7 @@ $fn$;
 
 -- start_afresh: discard a running job's steps and give it new arguments, so that its next run starts from scratch.
 --
+-- A job that is being cancelled stays as it is, so that its steps are compensated.
 -- Params   p_session, p_id, p_claims: the run. p_payload: JSON text. p_headers: headers to set.
 -- Returns  whether the run still holds its job. The call is idempotent.
 create or replace function {schema}.start_afresh(p_session bigint, p_id bigint, p_claims bigint, p_payload text, p_headers text)
@@ -250,6 +251,9 @@ language plpgsql {pinned_scans} as $fn$
 begin
     if {schema}.lock_runs(p_session, array[p_id], array[p_claims], array[true]) is null then
         return false;
+    end if;
+    if exists (select from {schema}.job j where j.id = p_id and j.cancel_at is not null) then
+        return true;
     end if;
     perform {schema}.cancel_gathered(p_id);
     perform {schema}.forget_received(p_id);

@@ -199,4 +199,6 @@ class CallEnds:
 
 def _is_unfinished(run: Run) -> bool:
     """Whether *run* has failed, has snoozed or was stopped. If its own transaction has ended the job, nothing waits."""
-    return not run.finished and run.outcome is not None and run.outcome.event not in (JobEvent.DONE, JobEvent.WAITING)
+    if run.finished or run.outcome is None or run.outcome.event == JobEvent.DONE:
+        return False
+    return run.outcome.event != JobEvent.WAITING or run.stop_reason is not None  # a stopped run may have restarted

@@ -101,7 +101,8 @@ class WorkerRunServices:
         """The steps of this run."""
         if self._run.batch_runs is not None:
             raise RuntimeError(
-                "a batch handler cannot use steps: its jobs run together, so they cannot wait individually"
+                "a batch handler cannot use steps or job.restart: its jobs run together, so they cannot wait "
+                "individually"
             )
         steps = self._steps = self._steps or self.root.steps
         return steps

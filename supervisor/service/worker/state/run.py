@@ -12,10 +12,9 @@ Always true:
 * A run that has lost its lease writes nothing more.
 * A run that finished its job in the handler's own transaction is not acknowledged again. If its result was not known
   by then, the result is *owed* until the handler returns, and nobody reads it in the meantime.
-* A run has succeeded only if its handler has returned without having seen a request to stop.
 
-Elsewhere: starting and stopping (executor.py); storing outcomes (result_writer.py); the methods of `Job`
-(job_services.py).
+Elsewhere: how a run ends (core/model/run_policy.py); starting and stopping (executor.py); storing outcomes
+(result_writer.py); the methods of `Job` (job_services.py).
 """
 
 import asyncio
@@ -34,7 +33,7 @@ from supervisor.core.model.claims import Ack, ClaimedJob
 from supervisor.core.model.handler import Handler, Job
 from supervisor.core.model.hooks import hooks
 from supervisor.core.model.inherited import batch_key
-from supervisor.core.model.outcome import COMMITTED, REJECTED, Outcome
+from supervisor.core.model.outcome import COMMITTED, Outcome
 from supervisor.core.model.progress_timeout import PROGRESS_HEADER, progress_timeout_of
 from supervisor.core.model.return_values import (
     MAX_RESULT_BYTES,
@@ -44,6 +43,7 @@ from supervisor.core.model.return_values import (
     returns_nothing,
     without_nul,
 )
+from supervisor.core.model.run_policy import Ending, StopReason, Verdict, decide
 from supervisor.core.model.steps import CHILD_RESULT_RETENTION_S, EXACT_RESULT_SEPARATOR, PARENT_HEADER, Waiting
 from supervisor.core.model.task_rules import TaskRules
 from supervisor.core.model.transitions import JobEvent
@@ -87,11 +87,13 @@ class Run:
         "awaits_journal",
         "batch_runs",
         "call_number",
+        "cancelled_task",
         "conn",
         "context",
         "deadline",
         "diverged",
         "ended",
+        "ending",
         "entry",
         "exact_result",
         "finished",
@@ -100,6 +102,7 @@ class Run:
         "handled_failed_step",
         "handler",
         "has_done_callback",
+        "has_returned",
         "has_seen_stop",
         "has_seen_stop_outside_steps",
         "has_step_timed_out",
@@ -204,16 +207,17 @@ class Run:
         The code that runs steps creates it at the first step, and sets `replayed` if the job has recorded steps. It
         records each call of a step's function, of its `find`, and of a transaction block.
         """
-        self.stop_reason: str | None = None
-        """Why it was asked to stop: timeout, drain, recycle, cancel or lease; None if it was not.
-
-        A timeout that is not its fault is `frozen` (isolation/freezes.py).
-        `batch` means that its handler stopped because of another job (running/batch_call.py).
-        """
+        self.stop_reason: StopReason | None = None
+        self.cancelled_task: asyncio.Task[Any] | None = None
+        """The task that was cancelled to stop it. In a batch, the first run holds it."""
+        self.has_returned = False
+        """Whether the handler has returned. A request to stop no longer concerns it, even if middleware sees that."""
+        self.ending = Ending.RAISED
+        """How the handler has ended, if the run did not succeed."""
         self.reached_at = math.inf
         """When the handler first read this job's `cancelled` (monotonic). 0 if it has finished this job on its own."""
         self.has_seen_stop = False
-        """Whether the application's code has read that request from its `Job`. A return is then no success."""
+        """Whether the application's code has read the request to stop from its `Job`."""
         self.has_seen_stop_outside_steps = False
         """Whether such a read belongs to no known step. It may come from a thread of any running step."""
         self.has_step_timed_out = False
@@ -336,12 +340,12 @@ class Run:
     def returned(self, value: object) -> Outcome:
         """Return the outcome for a handler that returned *value*, and keep the value if results are stored.
 
-        Raises InvalidResult, or CancelledError from `raise_if_interrupted`.
+        Raises InvalidResult, or CancelledError from `handler_returned`.
         """
         if self.suspend_outcome is not None:
             return self.suspend_outcome
         if self.stop_reason is not None:
-            self.raise_if_interrupted()
+            self.handler_returned()
         handler = self.handler
         if (handler is not None and handler.returns is None and self.job.headers == "{}") or self.returns is None:
             # The first condition is a fast path. Only the worker knows `keep_payload`, hence `done_with_result()`.
@@ -367,16 +371,39 @@ class Run:
                 return Outcome.done()
         return Outcome.done_with_result()
 
-    def raise_if_interrupted(self) -> None:
-        """Raise CancelledError if a handler that has returned may have left its work incomplete."""
-        if self.has_seen_stop:
-            raise asyncio.CancelledError(f"job {self.job.id} must stop, and its handler has seen job.cancelled")
-        self.raise_if_subprocesses_killed()
+    def handler_returned(self) -> None:
+        """Note that the handler has just returned. Raise CancelledError if it may have left its work incomplete."""
+        if self.has_returned:
+            return
+        self.has_returned = True
+        if self.stop_reason is not None and self.verdict(Ending.RETURNED) is not Verdict.SUCCEEDED:
+            raise asyncio.CancelledError(f"job {self.job.id} must stop, and its handler returned after it was told so")
+
+    def verdict(self, ending: Ending) -> Verdict:
+        """What becomes of the job if its handler ends in this way now."""
+        return decide(self.stop_reason, ending, was_told=self.was_told, has_committed=self.finished)
+
+    @property
+    def was_told(self) -> bool:
+        """Whether the handler was told to stop, and has not called `Task.uncancel()` to say that it finished anyway."""
+        if self.stop_reason is None:
+            return False
+        if self._has_lost_subprocesses:
+            return True
+        if self.batch_runs is None:
+            return self.has_seen_stop if self.cancelled_task is None else self.cancelled_task.cancelling() > 0
+        # The handler may have skipped this job before its task was cancelled, or have finished it by then.
+        task = self.batch_runs[0].cancelled_task
+        return self.has_seen_stop or (task is not None and task.cancelling() > 0 and self.reached_at != 0)
+
+    @property
+    def _has_lost_subprocesses(self) -> bool:
+        programs = (self if self.batch_runs is None else self.batch_runs[0]).programs
+        return programs is not None and bool(programs.terminated_pids) and not self.finished
 
     def raise_if_subprocesses_killed(self) -> None:
         """Raise CancelledError if the run's subprocesses were terminated, because its work may be incomplete."""
-        programs = (self if self.batch_runs is None else self.batch_runs[0]).programs
-        if programs is not None and programs.terminated_pids and not self.finished:
+        if self.stop_reason is not None and self._has_lost_subprocesses:
             raise asyncio.CancelledError(f"job {self.job.id} must stop, and its subprocesses were terminated")
 
     def stop_if_hit_by_sigterm(self, error: BaseException | None) -> bool:
@@ -418,7 +445,9 @@ class Run:
     def revoked_success(self) -> Outcome | None:
         """The outcome that makes the job dead although the handler's transaction has finished it, or None."""
         outcome = self.outcome
-        if not self.finished or outcome is None or outcome.event == JobEvent.DONE or outcome.reason == REJECTED:
+        if not self.finished or outcome is None or outcome.event == JobEvent.DONE:
+            return None
+        if self.verdict(self.ending) is not Verdict.DEAD_AFTER_COMMIT:
             return None
         if outcome.reason == "step":
             return replace(outcome, reason=COMMITTED)
@@ -455,7 +484,7 @@ class Run:
 
         self.timer = loop.call_later(min(max(0.0, wake_at - time.monotonic()), _MAX_TIMER_S), on_timer)
 
-    def stop(self, reason: str) -> bool:
+    def stop(self, reason: StopReason) -> bool:
         """Ask the handler to stop. Return False if it has already finished or already been asked.
 
         An async handler is cancelled, and a synchronous handler sees `job.cancelled`. A batch is cancelled only when
@@ -475,13 +504,15 @@ class Run:
         first_run = self if self.batch_runs is None else self.batch_runs[0]
         if not self.all_stopped:
             return True
-        if first_run.task is not None:
-            first_run.task.cancel()
-        elif first_run.awaited_task is not None:
-            first_run.awaited_task.cancel()
+        first_run.cancel_task()
         if first_run.programs is not None:
             first_run.programs.terminate(self)
         return True
+
+    def cancel_task(self) -> None:
+        """Cancel the task of an async handler, or the one that a synchronous handler's thread is waiting for."""
+        if (task := self.task or self.awaited_task) is not None and task.cancel():
+            self.cancelled_task = task
 
     @property
     def all_stopped(self) -> bool:
