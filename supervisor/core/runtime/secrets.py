@@ -24,6 +24,8 @@ from dataclasses import dataclass, field
 from typing import Final
 from urllib.parse import quote, unquote
 
+lazy from supervisor.core.runtime.environment_secrets import secrets_in
+
 SECRET_KEYWORDS: Final = frozenset(
     {"password", "sslpassword", "oauth_client_secret", "scram_client_key", "scram_server_key"}
 )
@@ -236,6 +238,7 @@ def _parse_pairs(text: str) -> CheckedAddress:
 _MAX_FILE_CHARS: Final = 4 * 2**20
 _COMMON_WORDS: Final = ("postgres", "postgresql", "password", "passwd", "secret", "supervisor")
 _known: set[str] = set()  # the secrets that `mask` hides wherever they appear
+_of_environment: set[str] = set()
 
 
 def file_text(path: str | os.PathLike[str]) -> str:
@@ -257,6 +260,12 @@ def remember(address: CheckedAddress) -> None:
     _known.update(_maskable_forms(address))
 
 
+def remember_environment() -> None:
+    """Make `mask` hide the secrets in the environment. Call this again after code that may have added variables."""
+    for secret in secrets_in(os.environ):
+        _of_environment.update(_forms_of(secret), [quote(secret, errors="replace")])
+
+
 def forget(address: CheckedAddress, *, keep: CheckedAddress) -> None:
     """Undo `remember` for an old token, except for the secrets that *keep* has too."""
     _known.difference_update(_maskable_forms(address) - _maskable_forms(keep))
@@ -267,9 +276,13 @@ def _maskable_forms(address: CheckedAddress) -> set[str]:
     for secret in address.secrets:
         # A password that is also a common word protects nothing, and hiding it would blank half of every line.
         if len(secret) >= 6 and secret not in {address.user, address.dbname, *_COMMON_WORDS}:
-            quoted = secret.replace("\\", "\\\\").replace("'", "\\'")
-            forms.update({secret, quote(secret, safe=""), quoted, repr(secret)[1:-1], repr(quoted)[1:-1]})
+            forms |= _forms_of(secret)
     return forms
+
+
+def _forms_of(secret: str) -> set[str]:
+    quoted = secret.replace("\\", "\\\\").replace("'", "\\'")
+    return {secret, quote(secret, safe="", errors="replace"), quoted, repr(secret)[1:-1], repr(quoted)[1:-1]}
 
 
 class Source:
@@ -349,7 +362,7 @@ def may_hold_password(text: str) -> bool:
     """False if `mask_error` would change no part of *text*. This is cheaper than masking each part."""
     if "://" in text or "@" in text or "?" in text:
         return True
-    return _names_password(text) or any(map(text.__contains__, tuple(_known)))
+    return _names_password(text) or any(map(text.__contains__, (*_known, *_of_environment)))
 
 
 def _names_password(text: str) -> bool:
@@ -357,10 +370,10 @@ def _names_password(text: str) -> bool:
     return "passw" in lowered or "pwd" in lowered or "secret" in lowered or "scram_" in lowered
 
 
-def mask(text: str) -> str:
-    """*text* with every password hidden: those that `remember` knows, and those in URLs and key=value options."""
+def mask(text: str, *, with_environment: bool = True) -> str:
+    """*text* with every secret hidden: the remembered ones, and the passwords in URLs and key=value options."""
     # The known ones come first: a pattern may hide only a part of one, and the rest would then not be recognised.
-    for secret in sorted(_known, key=len, reverse=True):
+    for secret in sorted(_known | _of_environment if with_environment else _known, key=len, reverse=True):
         text = text.replace(secret, HIDDEN)
     if "://" in text and (starts := [match.end() for match in _ANY_URL.finditer(text)]):
         pieces, last = [], 0

@@ -4,6 +4,7 @@ None, booleans, small integers and strings are written directly. Everything else
 A value becomes a stand-in if its type has no tag, if it is too large, or if it may be a credential.
 
 Always true: a recognized credential is written only if the error message, which is stored anyway, already quotes it.
+The secrets of the environment do not count, so that a replay can read an attribute that has one, such as a URL.
 Decoding runs no application code.
 
 Elsewhere: errors (stored_errors.py); what stand-ins do (stand_ins.py); classes (stored_classes.py).
@@ -138,7 +139,7 @@ class ValueWriter:
             return value
         if cls in (str, bytes):
             text = value if cls is str else value.decode(errors="replace")
-            if (masked := mask(text)) != text and not self._is_in_message(text):
+            if (masked := mask(text, with_environment=False)) != text and not self._is_in_message(text):
                 return self.encode_redacted(value, repr(masked[:200]))
             if cls is str:
                 return value
@@ -205,7 +206,7 @@ class ValueWriter:
         elif facts.name == "PGresult":  # psycopg's `diag` reads it
             facts.calls = [("error_field", (code,), value.error_field(code)) for code in _DIAGNOSTIC_FIELDS]
         elif facts.name == "URL":
-            if "?" not in (text := str(value)) and mask(text) == text:  # a query may hold a key
+            if "?" not in (text := str(value)) and mask(text, with_environment=False) == text:  # a query may hold a key
                 facts.text = text
         else:
             public = {name: item for name, item in state_of(value).items() if not name.startswith("_")}
