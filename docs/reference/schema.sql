@@ -520,6 +520,7 @@ create table need_job (
     not_before       timestamptz,
     first_at         timestamptz,
     works_for_others boolean not null default false,
+    is_own_delay     boolean not null default false,
     primary key (job_id)
 );
 create index need_job_failed on need_job (need, began_at) where waits and tries > 0;

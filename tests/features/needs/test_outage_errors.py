@@ -17,7 +17,7 @@ import httpx
 import pytest
 
 from supervisor import Retry, Unavailable
-from supervisor.core.features.needs.model import indicates_outage
+from supervisor.core.features.needs.model import indicates_outage, retry_after_s
 from supervisor.core.model.outcome import MAX_DELAY_S
 from tests.support.tools import missing
 
@@ -121,6 +121,15 @@ def away(client: Client, port: int, timeout_s: float = PATIENT_S) -> bool:
 def test_answers_of_http(client: Client, answer: bytes, expected: bool) -> None:
     with server(answer) as port:
         assert away(client, port) is expected
+
+
+@each_client
+@pytest.mark.parametrize(("status", "expected"), [(429, 120), (404, None)])
+def test_retry_after_is_read_from_a_temporary_failure(client: Client, status: int, expected: int | None) -> None:
+    answer = http(status).replace(b"Connection", b"retry-after: 120\r\nConnection")
+    with server(answer) as port, pytest.raises(Exception) as raised:
+        client(f"http://127.0.0.1:{port}", PATIENT_S)
+    assert retry_after_s(raised.value) == expected
 
 
 @each_client

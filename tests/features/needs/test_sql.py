@@ -168,7 +168,7 @@ def test_operators_close_a_dependency_for_a_time_and_open_it(db: Database) -> No
 def test_a_cancelled_job_leaves_nothing_and_retry_after_closes_at_once(db: Database) -> None:
     holder = Holder(db)
     [job_id] = enqueue(holder.conn)
-    holder.settle(holder.claim().jobs, "unavailable", reason="mail", delay_s=60.0)
+    holder.settle(holder.claim().jobs, "unavailable", reason=REPORTED, delay_s=60.0)
     look(db)
     assert state(db) == "closed"
     assert cancel_jobs(db.connect(), job_id).cancelled == 1

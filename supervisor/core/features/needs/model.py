@@ -19,7 +19,7 @@ from collections.abc import Callable, Container, Iterable
 from string import Formatter
 from typing import Any, Final
 
-from supervisor.core.model.outcome import MAX_NEED_BYTES, need_name
+from supervisor.core.model.outcome import MAX_NEED_BYTES, need_name, parse_retry_after
 from supervisor.core.model.payload import check_name
 from supervisor.core.runtime import encryption
 from supervisor.core.runtime.causes import cause_in_attribute, with_causes
@@ -130,12 +130,32 @@ def indicates_outage(error: BaseException | None) -> bool:
     """Whether *error* indicates that an external service is unreachable or temporarily unavailable."""
     if error is None:
         return False
-    # urllib keeps the cause in `reason`.
-    causes = with_causes(error, cause_in_attribute("reason"), depth=_MAX_CAUSE_DEPTH, members=True)
     try:
-        return any(_is_connection_error(cause) or _is_temporary_failure(cause) for cause in causes)
+        return any(_is_connection_error(cause) or _is_temporary_failure(cause) for cause in _causes(error))
     except Exception:  # a property of the error raised, so treat it as an ordinary failure
         return False
+
+
+def retry_after_s(error: BaseException) -> float | None:
+    """The longest delay that the `Retry-After` header of a temporary failure in *error* asks for, or None."""
+    try:
+        headers = [_response_headers(cause) for cause in _causes(error) if _is_temporary_failure(cause)]
+        values = [value for fields in headers for name, value in fields.items() if name.lower() == "retry-after"]
+        return max(filter(None, (parse_retry_after(str(value)) for value in values)), default=None)
+    except Exception:  # a property of the error raised, so it has no header that we can read
+        return None
+
+
+def _causes(error: BaseException) -> Iterable[BaseException]:
+    # urllib keeps the cause in `reason`.
+    return with_causes(error, cause_in_attribute("reason"), depth=_MAX_CAUSE_DEPTH, members=True)
+
+
+def _response_headers(error: BaseException) -> Any:
+    response = getattr(error, "response", None)
+    if isinstance(response, dict):  # botocore
+        return response.get("ResponseMetadata", {}).get("HTTPHeaders", {})
+    return getattr(response, "headers", None) or getattr(error, "headers", None) or {}
 
 
 def _is_connection_error(error: BaseException) -> bool:

@@ -20,6 +20,7 @@ from supervisor.core.db.connections.link import DatabaseError, Link, first_line
 from supervisor.core.db.schema.constants import NEED_HEADER
 from supervisor.core.features.needs import queries as needs_sql
 from supervisor.core.features.needs.call_sites import BETWEEN_STEPS
+from supervisor.core.features.needs.model import retry_after_s
 from supervisor.core.features.needs.queries import Evidence
 from supervisor.core.model.claims import ClaimedJob
 from supervisor.core.model.handler import Handler
@@ -140,7 +141,9 @@ def reclassify_as_outage(run: Run, outcome: Outcome, error: BaseException) -> Ou
     if outcome.event != JobEvent.FAILED or outcome.reason == "retry" or run.handler is None:
         return outcome
     name = run.handler.needs.unavailable_need(run.job.payload, error)
-    return outcome if name is None else replace(outcome, event=JobEvent.UNAVAILABLE, reason="need", need=name)
+    if name is None:
+        return outcome
+    return replace(outcome, event=JobEvent.UNAVAILABLE, delay=retry_after_s(error), reason="need", need=name)
 
 
 def _admission_times(job: ClaimedJob) -> dict[str, int]:

@@ -572,6 +572,9 @@ def settlement_of(run: Run, default: Backoff) -> Settlement:
             log.warning("backoff.ignored", kind=run.job.kind, job_id=run.job.id, reason=problem)
         outcome = replace(outcome, delay=delay)
     chosen_backoff = backoff if isinstance(backoff, Backoff) else default
+    if outcome.event == JobEvent.UNAVAILABLE and outcome.delay is not None and not outcome.reported:
+        # The delay is from a response's Retry-After. A function has no cap.
+        outcome = replace(outcome, delay=min(outcome.delay, (Backoff() if callable(backoff) else chosen_backoff).cap))
     if outcome.event == JobEvent.UNAVAILABLE and callable(backoff):  # the database may count it as a failure
         delay, _ = evaluate_backoff(backoff, run.job.attempt)
         chosen_backoff = default if delay is None else Backoff(delay, delay)

@@ -144,6 +144,7 @@ begin
             select j.tid, j.id, j.queue, j.run_at, j.started_at, j.claims, j.attempts, j.max_attempts, j.crashes, j.max_crashes,
                    j.priority, j.unknown_since, j.cancel_at, j.kind, j.gated, j.fair_key,
                    m.event, m.delay_s, m.base_s, m.cap_s, o.overdue, w.diverged,
+                   w.reason <> m.reason as is_reported,
                    w.reason,
                    coalesce({seam.deadline_error(j, m.event, m.error, o.overdue)}, left(m.error, 10000),
                             case when o.at_most_once and m.reason = 'result_lost'
@@ -236,7 +237,8 @@ begin
                        when x.ends = 'waiting' then greatest(v_now, least({seam.wait_ends_at(x.id)}, v_now + make_interval(secs => x.delay_s)))
                        -- The delay is clamped between zero and ten years, so any value can be stored, even NaN.
                        when x.delay_s is not null and not x.charged then v_now + make_interval(secs => least(greatest(x.delay_s, 0), 3650 * 86400))
-                       when x.ends = 'failed' then v_now + {schema}.backoff(x.attempts, x.base_s, x.cap_s)
+                       -- Here a delay is the Retry-After of a dependency that works for other jobs.
+                       when x.ends = 'failed' then v_now + greatest({schema}.backoff(x.attempts, x.base_s, x.cap_s), make_interval(secs => x.delay_s))
                        when x.ends = 'crashed' then v_now + {schema}.backoff(x.new_crashes, x.base_s, x.cap_s)
                        -- Unknown kind: leave the job for a worker that has its handler. Growing delays keep many such
                        -- jobs cheap.
@@ -245,11 +247,11 @@ begin
                    errors = case when x.error is null then j.errors else {schema}.append_event(j.errors, x.entry) end
               from decided x
              where j.ctid = x.tid and x.bury_reason is null
-            returning j.id, j.run_at, j.start_by, x.kind, x.gated, x.fair_key, x.started_at, x.ends, x.bury_reason, x.reason, x.delay_s, x.error,
+            returning j.id, j.run_at, j.start_by, x.kind, x.gated, x.fair_key, x.started_at, x.ends, x.bury_reason, x.reason, x.is_reported, x.delay_s, x.error,
                       j.attempts, j.crashes, null::jsonb as entry, x.run_at as was_due)
         select * from queued
         union all
-        select x.id, null, null, x.kind, x.gated, x.fair_key, x.started_at, x.ends, x.bury_reason, x.reason, x.delay_s, x.error,
+        select x.id, null, null, x.kind, x.gated, x.fair_key, x.started_at, x.ends, x.bury_reason, x.reason, x.is_reported, x.delay_s, x.error,
                x.new_attempts, x.new_crashes, x.entry, x.run_at
           from decided x where x.bury_reason is not null
     loop

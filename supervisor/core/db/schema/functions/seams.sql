@@ -281,6 +281,7 @@ if $job.ends = 'waiting' then
     v_waiting := v_waiting || $job.id;
 elsif $job.ends in ('unavailable', 'held') then
     perform {schema}.wait_for_need($job.id, $job.started_at, $job.reason, $job.ends = 'unavailable', $job.delay_s);
+    {needs.keep_delay_to_job($job)}
 end if;
 {deadlines.requeued($job)}
 

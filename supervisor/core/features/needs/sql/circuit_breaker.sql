@@ -66,7 +66,7 @@ begin
     values (p_id, p_need, true, v_now, p_tried::integer, case when p_tried then p_started end, case when p_tried then p_started end,
             case when p_after_s > 0 then v_now + make_interval(secs => least(p_after_s, 86400)) end)
         on conflict (job_id) do update
-       set need = excluded.need, waits = true, since = excluded.since, not_before = excluded.not_before,
+       set need = excluded.need, waits = true, since = excluded.since, not_before = excluded.not_before, is_own_delay = false,
            tries = excluded.tries + case when w.need = excluded.need then w.tries else 0 end,
            works_for_others = w.works_for_others and w.need = excluded.need,
            first_at = coalesce(case when w.need = excluded.need and (w.works_for_others or not exists (
@@ -163,7 +163,8 @@ $fn$;
 -- pass_need: update a dependency's state and admit the jobs that may run. Internal; pass_notes has locked it.
 --
 -- Closed   when three jobs have failed, the first at least a second ago, and no run that began later has succeeded. The
---          second gives other workers time to report. It closes immediately if the provider asked for a delay.
+--          second gives other workers time to report. It closes immediately if a handler has reported a delay.
+-- Delays   No job is admitted before its not_before. That holds up other jobs only while the dependency is closed.
 -- Returns  the ids that were admitted. The caller sends the wake-ups.
 create or replace function {schema}.pass_need(p_name text) returns bigint[]
 language plpgsql {pinned_joins} as $fn$
@@ -174,6 +175,7 @@ declare
     v_need          {schema}.need;
     v_failures      integer;
     v_first_failure timestamptz;
+    v_first_delay   timestamptz;
     v_not_before    timestamptz;
     v_max_jobs      integer := 0;
     v_ids           bigint[];
@@ -200,17 +202,17 @@ begin
     end if;
 
     if v_need.state <> 'closed' then
-        select count(*), min(f.began_at) into v_failures, v_first_failure
-          from (select w.began_at from {schema}.need_job w
+        select count(*), min(f.began_at), min(f.not_before) into v_failures, v_first_failure, v_first_delay
+          from (select w.began_at, w.not_before from {schema}.need_job w
                  where w.need = p_name and w.waits and w.tries > 0 and w.began_at > coalesce(v_need.ok_at, '-infinity')
                  order by w.began_at limit 3) f;
         select w.not_before into v_not_before from {schema}.need_job w
-         where w.need = p_name and w.not_before > v_now order by w.not_before desc limit 1;
+         where w.need = p_name and w.not_before > v_now and not w.is_own_delay order by w.not_before desc limit 1;
         if v_not_before is not null or v_failures >= 3 and v_first_failure < v_now - c_report_delay then
             v_need.state := 'closed';
             v_need.closed_at := greatest(v_now, v_need.closed_at + interval '1 microsecond');
             v_need.since := v_now;
-            v_need.held_until := v_not_before;
+            v_need.held_until := coalesce(v_not_before, v_first_delay);
             v_need.closed_by := null;
             v_need.stage := 0;
             v_need.stage_at := v_now;
@@ -224,6 +226,10 @@ begin
         v_need.held_until := null;
         v_need.stage := 0;
         v_need.stage_at := v_now - interval '1 minute';
+    elsif v_need.stage > 0 then  -- a probe may have been asked to wait too
+        v_need.held_until := greatest(v_need.held_until, (
+            select max(w.not_before) from {schema}.need_job w
+             where w.need = p_name and w.not_before > v_now and w.began_at > v_need.closed_at));
     end if;
 
     if v_need.state = 'closed' then
@@ -244,22 +250,26 @@ begin
         v_need.since := case when v_max_jobs > 0 then v_now else v_need.since end;
         v_ids := array(
             select w.job_id from {schema}.need_job w
-             where w.need = p_name and w.waits
+             where w.need = p_name and w.waits and {needs.may_run(w, v_now)}
                and (w.tries = 0 or w.began_at < v_need.ok_at and not w.works_for_others
                     or w.since + least(30, 2 ^ least(w.tries - 1, 5)) * interval '1 second' <= v_now)
              order by w.tries, w.since limit c_max_batch);
         v_recheck_at := case when cardinality(v_ids) = c_max_batch then v_now
-                        when exists (select from {schema}.need_job w where w.need = p_name and w.waits) then v_now + c_report_delay / 2
+                        when v_failures >= 3 or exists (select from {schema}.need_job w where w.need = p_name and w.waits
+                                                           and {needs.may_run(w, v_now + interval '5 seconds')})
+                        then v_now + c_report_delay / 2
                         else v_now + interval '5 seconds' end;
     elsif v_max_jobs > 0 then
         -- A job that was only held may have no call left to make, so every second probe is a job that has failed.
         v_ids := array(
             select w.job_id from {schema}.need_job w
              where v_need.state = 'closed' and v_need.stage % 2 = 1 and w.need = p_name and w.waits and w.tries > 0
+               and {needs.may_run(w, v_now)}
              order by w.tries, w.since limit 1);
         if v_ids = '{}' then
             v_ids := array(
-                select w.job_id from {schema}.need_job w where w.need = p_name and w.waits order by w.tries, w.since limit v_max_jobs);
+                select w.job_id from {schema}.need_job w where w.need = p_name and w.waits and {needs.may_run(w, v_now)}
+                 order by w.tries, w.since limit v_max_jobs);
         end if;
         if v_ids <> '{}' then
             v_need.stage := v_need.stage + 1;

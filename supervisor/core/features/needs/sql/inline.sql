@@ -9,6 +9,16 @@ delete from {schema}.need_job w where w.job_id = $id;
 delete from {schema}.need_job w where w.job_id = any ($ids);
 
 
+-- keep_delay_to_job(job): after wait_for_need. Only the handler's own report of a delay closes the dependency at once.
+if $job.delay_s > 0 and not $job.is_reported then
+    update {schema}.need_job w set is_own_delay = true where w.job_id = $job.id;
+end if;
+
+
+-- may_run(job, at): whether the delay that the provider has asked of a waiting job is over by that time.
+($job.not_before > $at) is not true
+
+
 -- is_overdue(job, need): whether a job has lacked a need for days, without a success or a planned closure since.
 (greatest($job.first_at, $need.held_until) < clock_timestamp() - {lone_failure_limit} and $job.first_at is not null
  and $job.began_at >= coalesce($need.ok_at, '-infinity'))
