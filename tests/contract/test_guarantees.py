@@ -315,14 +315,13 @@ def test_a_value_after_the_commit_is_missed_without_result_for(db, cell):
     assert results(db, jobs) == [None if cell.differs("no_job") else "result_for", None]
 
 
-def test_a_result_is_stored_whole_unless_it_comes_after_the_commit(db, cell):
+def test_a_result_is_stored_whole_even_if_it_comes_after_the_commit(db, cell):
     cell.env["CONTRACT_RESULT_FOR"] = "60"
     cell.start()
 
     found = results(db, enqueue_one_by_one(db, cell, ["nul", "commit_value", "commit"]))
 
-    late = "a value" if cell.differs("commits_last") else "set_result"
-    assert found == ([None] * 3 if cell.differs("no_job") else ["a\0b\\u0000", late, None])
+    assert found == ([None] * 3 if cell.differs("no_job") else ["a\0b\\u0000", "a value", None])
 
 
 def test_the_test_helpers_end_a_job_as_a_worker_does(db, cell):

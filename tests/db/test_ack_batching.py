@@ -7,6 +7,7 @@ from supervisor.core.client.enqueueing import NewJob, enqueue_many
 from supervisor.service.worker.claiming.claim_order import LaneMarks
 from supervisor.service.worker.results import result_writer
 from supervisor.service.worker.state.claim_size import Capacity
+from tests.support.blocks import EMPTY_WRITE
 from tests.support.database import Database
 from tests.support.inside import worker
 from tests.support.waiting import wait_until_async
@@ -44,8 +45,8 @@ async def waits(job: Job) -> None:
 
 @handler("c.commits")
 async def commits(job: Job) -> None:
-    async with job.transaction():
-        pass
+    async with job.transaction() as conn:
+        await conn.execute(EMPTY_WRITE)
 
 
 async def test_workflows_are_suspended_together(db: Database, monkeypatch):

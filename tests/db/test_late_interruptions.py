@@ -9,6 +9,7 @@ from sqlalchemy import event, text
 
 from supervisor import Job, handler
 from supervisor.sqlalchemy import job_session
+from tests.support.blocks import EMPTY_WRITE
 from tests.support.inside import worker
 from tests.support.jobs import enqueue
 from tests.support.waiting import wait_until_async as until
@@ -33,14 +34,14 @@ async def ends(job: Job, before: str, commits: bool) -> None:
         await job.spawn("branch", job.step, "one", nothing)
     if commits:
         async with job.timeout(60) if before == "timeout" else nullcontext(), job.transaction() as conn:
-            await conn.execute("select 1")
+            await conn.execute(EMPTY_WRITE)
     interrupt_soon()
 
 
 @handler("late.session")
 async def in_session(job: Job) -> None:
     async with job_session(job) as session:
-        await session.execute(text("select 1"))
+        await session.execute(text(EMPTY_WRITE))
         event.listen(session.sync_session, "after_commit", lambda _: interrupt_soon())
 
 

@@ -8,7 +8,7 @@ from unittest import mock
 import django
 import pytest
 from asgiref.sync import async_to_sync
-from django.db import transaction
+from django.db import connection, transaction
 from django.utils import timezone
 from django.utils.module_loading import import_string
 from psycopg.conninfo import conninfo_to_dict
@@ -22,6 +22,7 @@ from supervisor.django import task as declare_task
 from supervisor.django.results import as_error
 from supervisor.errors import ResultGone, ResultNotStored
 from supervisor.testing import drain
+from tests.support.blocks import EMPTY_WRITE
 from tests.support.django_projects import Project
 from tests.support.encryption_keys import KEY
 from tests.support.jobs import wait_done
@@ -131,8 +132,8 @@ def log_in(context, user):
     for _ in range(100 if user == "with a long journal" else 1):
         context.job.step("token", lambda: "s3cret")
     if user == "in a transaction":
-        with job_atomic(context.job):
-            pass
+        with job_atomic(context.job), connection.cursor() as cursor:
+            cursor.execute(EMPTY_WRITE)
 
 
 @pytest.mark.parametrize("keep_payload", [False, True])
@@ -210,8 +211,8 @@ def unkept(value):
 
 @declare_task(takes_context=True)
 def late(context, value):
-    with job_atomic(context.job):
-        pass
+    with job_atomic(context.job), connection.cursor() as cursor:
+        cursor.execute(EMPTY_WRITE)
     return value
 
 
@@ -220,15 +221,21 @@ def with_nul():
     return ["a\0b"]
 
 
-@pytest.mark.parametrize(("subject", "remedy"), [(unkept, "result_for"), (late, "set_result")])
-def test_reading_a_value_that_was_not_stored_raises(django_conn, subject, remedy):
-    value, none = subject.enqueue(3), subject.enqueue(None)
+def test_a_value_that_is_returned_after_the_block_is_stored(django_conn):
+    result = late.enqueue(3)
+    drain(django_conn)
+
+    assert late.get_result(result.id).return_value == 3
+
+
+def test_reading_a_value_that_was_not_stored_raises(django_conn):
+    value, none = unkept.enqueue(3), unkept.enqueue(None)
     drain(django_conn)
 
     value.refresh()
-    with pytest.raises(ResultNotStored, match=remedy):
+    with pytest.raises(ResultNotStored, match="result_for"):
         _ = value.return_value
-    assert subject.get_result(none.id).return_value is None
+    assert unkept.get_result(none.id).return_value is None
 
 
 def test_a_task_is_running_while_its_worker_owes_the_value(django_conn, shop):

@@ -31,8 +31,8 @@ async def greet() -> None:
 
 @handler("book")
 def book(job: Job) -> None:
-    with job.transaction():
-        pass
+    with job.transaction() as conn:
+        conn.execute("delete from supervisor.job where false")
 
 @handler("later")
 def later() -> None:

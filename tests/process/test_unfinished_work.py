@@ -176,17 +176,16 @@ def test_a_workflow_gets_the_error_of_a_step_with_a_stuck_thread_in_another_proc
 
 
 def test_a_caller_waits_until_it_is_known_whether_a_value_comes_after_the_commit(db, service, end):
-    nothing, too_late = (enqueue(db, "u.late", {"until": str(end), "value": value})[0] for value in (None, 3))
+    nothing, late = (enqueue(db, "u.late", {"until": str(end), "value": value})[0] for value in (None, 3))
     service(handlers=HANDLERS, processes=1)
     wait_noted(db, "start", 2)
 
     with pytest.raises(TimeoutError):
-        result_of(db.connect(), too_late, timeout=0)
+        result_of(db.connect(), late, timeout=0)
     end.touch()
 
     assert result_of(db.connect(), nothing, timeout=DEADLINE_S) is None
-    with pytest.raises(ResultNotStored, match="set_result"):
-        result_of(db.connect(), too_late, timeout=DEADLINE_S)
+    assert result_of(db.connect(), late, timeout=DEADLINE_S) == 3
 
 
 @pytest.mark.parametrize(("commit", "settings"), [(True, {}), (False, {"keep_history_days": 0})])

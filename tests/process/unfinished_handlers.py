@@ -7,6 +7,7 @@ from pathlib import Path
 
 from supervisor import Backoff, Batch, Ended, Job, Reject, Retry, Snooze, Unavailable, handler, on_error, workflow
 from supervisor.errors import StepTimeout
+from tests.support.blocks import EMPTY_WRITE
 from tests.support.handlers import record
 
 ERRORS = {"error": ConnectionError(), "retry": Retry(), "snooze": Snooze(0), "reject": Reject("declined")}
@@ -28,7 +29,8 @@ def alert(job: Job, ended: Ended) -> None:
 
 @handler("u.commits", on_failure=alert, kill_after=0.2)
 def commits(job: Job, then: str) -> None:
-    with job.transaction():
+    with job.transaction() as conn:
+        conn.execute(EMPTY_WRITE)
         record(job, "start")
     if then == "hang":
         time.sleep(600)
@@ -48,8 +50,8 @@ def stops_at_second_item(items: Batch[dict[str, str]]) -> None:
         return
     first, second, third = items.jobs
     if items[0]["how"] == "commit":
-        with first.transaction():
-            pass
+        with first.transaction() as conn:
+            conn.execute(EMPTY_WRITE)
     else:
         first.raise_if_cancelled()
     if items[0]["how"] == "ahead":
@@ -64,8 +66,8 @@ def stops_at_second_item(items: Batch[dict[str, str]]) -> None:
 
 @handler("u.late", result_for=60)
 def late(job: Job, until: str, value: int | None) -> int | None:
-    with job.transaction():
-        pass
+    with job.transaction() as conn:
+        conn.execute(EMPTY_WRITE)
     block(job, until)
     return value
 
@@ -74,22 +76,22 @@ def late(job: Job, until: str, value: int | None) -> int | None:
 def unkept(job: Job, until: str, commit: bool = False) -> int:
     block(job, until)
     if commit:
-        with job.transaction():
-            pass
+        with job.transaction() as conn:
+            conn.execute(EMPTY_WRITE)
     return 3
 
 
 @handler("u.optional")
 async def optional(job: Job, value: str | None) -> str | None:
-    async with job.transaction():
-        pass
+    async with job.transaction() as conn:
+        await conn.execute(EMPTY_WRITE)
     return value
 
 
 @handler("u.unannotated")
 def unannotated(job: Job, until: str):
-    with job.transaction():
-        pass
+    with job.transaction() as conn:
+        conn.execute(EMPTY_WRITE)
     block(job, until)
     return 7
 

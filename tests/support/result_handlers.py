@@ -76,7 +76,7 @@ async def in_transaction(job: Job, give: bool = True) -> Any:
         await conn.execute("insert into effects (job_id, kind, attempt, pid) values (%s, 'tx', 1, 0)", [job.id])
         if give:
             job.set_result({"from": "the transaction"})
-    return "too late"
+    return "after the transaction"
 
 
 @handler("r.in_transaction_sync", result_for=3600)

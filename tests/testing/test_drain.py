@@ -17,6 +17,7 @@ from supervisor.queues import pause_queue, resume_queue
 from supervisor.testing import assert_enqueued, drain, run_job
 from tests.db.budgets.meter import read_so_far
 from tests.db.shared import shares_db
+from tests.support.blocks import EMPTY_WRITE
 from tests.support.database import Database
 from tests.support.libraries import Async
 
@@ -147,8 +148,8 @@ def test_a_jobs_own_transaction_is_the_callers(conn: psycopg.Connection[Any], sh
 
     @handler("d.after")
     def after(job: Job) -> None:
-        with job.transaction():
-            pass
+        with job.transaction() as conn:
+            conn.execute(EMPTY_WRITE)
         raise ValueError("after its end was written")
 
     writes.enqueue(conn, 1)

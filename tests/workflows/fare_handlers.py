@@ -3,6 +3,7 @@
 from pydantic import BaseModel, Field
 
 from supervisor import AsyncJob, Job, SyncJob, handler, on_worker_start, workflow
+from tests.support.blocks import EMPTY_WRITE
 
 
 class Fare(BaseModel):
@@ -30,8 +31,8 @@ async def isolated(job: AsyncJob) -> Fare:
 
 @handler("after_commit")
 def after_commit(job: Job) -> Fare:
-    with job.transaction():
-        pass
+    with job.transaction() as conn:
+        conn.execute(EMPTY_WRITE)
     return fare(12)
 
 

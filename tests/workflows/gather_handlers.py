@@ -7,6 +7,7 @@ from datetime import date
 from typing import Any
 
 from supervisor import Batch, Job, NewJob, handler
+from tests.support.blocks import EMPTY_WRITE
 
 
 def new_jobs(specs):
@@ -73,7 +74,8 @@ async def days(items: Batch[Day]) -> list[date | Exception]:
 
 @handler("g.commits")
 async def commits(job: Job, then: str = "return", until: str | None = None) -> int | None:
-    async with job.transaction():
+    async with job.transaction() as conn:
+        await conn.execute(EMPTY_WRITE)
         if then == "set":
             job.set_result(5)
     while until is not None and not os.path.exists(until):

@@ -13,6 +13,7 @@ from supervisor.core.model.steps import Waiting
 from supervisor.errors import BranchCancelled
 from supervisor.testing import run_async
 from tests.db.shared import shares_db
+from tests.support.blocks import EMPTY_WRITE
 from tests.workflows.stage import DAY, db, shared_dbs, stage, turned  # noqa: F401
 
 pytestmark = shares_db
@@ -292,8 +293,8 @@ def test_suspension_is_never_a_value_and_nothing_begins_or_commits_after_it(stag
                     await job.step("cleanup", stage.do, "cleanup")
                 except BaseException:
                     seen.append("refused")
-            async with job.transaction():
-                pass
+            async with job.transaction() as conn:
+                await conn.execute(EMPTY_WRITE)
 
     stage.start(order)
     assert (stage.events, stage.status, stage.effects, seen) == (["waiting"], "queued", [], ["refused"] * 2)
@@ -369,8 +370,8 @@ def test_a_branch_that_is_left_behind_finishes_its_steps(stage):
 def test_the_job_does_not_end_before_a_branch(stage):
     async def work(job: Job):
         job.spawn("later", job.sleep, "long", DAY)
-        async with job.transaction():
-            pass
+        async with job.transaction() as conn:
+            await conn.execute(EMPTY_WRITE)
 
     assert "would finish the job while this branch" in stage.play(work).error("step")
 

@@ -12,6 +12,7 @@ from supervisor import InDoubt, Job, Snooze, Unavailable, answer_step
 from supervisor.errors import SignalTimeout
 from supervisor.service.inline import job_services
 from tests.db.shared import shares_db
+from tests.support.blocks import EMPTY_WRITE
 from tests.workflows.stage import DAY, db, shared_dbs, stage  # noqa: F401
 
 pytestmark = shares_db
@@ -292,7 +293,8 @@ def test_the_jobs_own_transaction_commits_after_a_branch_that_was_awaited(stage)
         branch = job.spawn("slow", job.step, "slow", slow)
         await job.step("quick", stage.do, "quick")
         await branch
-        async with job.transaction():
+        async with job.transaction() as conn:
+            await conn.execute(EMPTY_WRITE)
             stage.do("commit")
 
     assert (stage.play(order).status, stage.effects) == ("done", ["quick", "slow", "commit"])

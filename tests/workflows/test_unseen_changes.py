@@ -8,6 +8,7 @@ from pydantic import BaseModel, ConfigDict, Field, SecretStr, computed_field
 
 from supervisor import Job, NewJob, handler
 from tests.db.shared import shares_db
+from tests.support.blocks import EMPTY_WRITE
 from tests.workflows.stage import DAY, db, shared_dbs, stage, turned  # noqa: F401
 
 pytestmark = shares_db
@@ -108,7 +109,7 @@ def test_a_transaction_does_not_end_the_job_beside_a_branch_that_the_handler_wai
 
         async def close():
             async with job.transaction() as conn:
-                await conn.execute("select")
+                await conn.execute(EMPTY_WRITE)
 
         await job.wait_all([job.spawn("later", later), job.spawn("close", close)])
 

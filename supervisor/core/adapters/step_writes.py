@@ -30,14 +30,16 @@ OUTER_TRANSACTION_REASON: Final = (
     "atomic). A rollback would undo the writes, but not the step. Use job.step_transaction, or move the step out of "
     "the block"
 )
-# Counts the non-temporary tables that the transaction has locked for writing, and the rows it has changed in them.
-_WRITE_COUNTS_QUERY: Final = b"""
-select count(*) || ' ' || coalesce(sum(pg_stat_get_xact_tuples_inserted(c.oid) + pg_stat_get_xact_tuples_updated(c.oid)
-                                       + pg_stat_get_xact_tuples_deleted(c.oid)), 0)
+WRITE_COUNTS_QUERY: Final = """
+select count(*) as tables,
+       coalesce(sum(pg_stat_get_xact_tuples_inserted(c.oid) + pg_stat_get_xact_tuples_updated(c.oid)
+                    + pg_stat_get_xact_tuples_deleted(c.oid)), 0)::bigint as rows
   from pg_catalog.pg_locks l left join pg_catalog.pg_class c on c.oid = l.relation
- where l.pid = pg_backend_pid() and l.locktype = 'relation' and l.mode not in ('AccessShareLock', 'RowShareLock')
+ where l.pid = pg_backend_pid() and l.locktype = 'relation'
+   and l.mode not in ('AccessShareLock', 'RowShareLock', 'SIReadLock')
    and coalesce(c.relkind not in ('S', 'i', 'I') and c.relpersistence <> 't', pg_my_temp_schema() = 0)
 """
+"""Counts the non-temporary tables that the transaction has locked for writing, and the rows it has changed in them."""
 
 
 class Buffer(Protocol):
@@ -145,10 +147,10 @@ class _WriteDetector:
         return None
 
     def _compare_counts(self, *, by_step: bool) -> StatementGenerator:
-        self.conn.pgconn.send_query(_WRITE_COUNTS_QUERY)
+        self.conn.pgconn.send_query(WRITE_COUNTS_QUERY.encode())
         results = yield from execute(self.conn.pgconn)
         raise_first_error(self.conn, results)
-        counts = bytes(results[0].get_value(0, 0) or b"")
+        counts = b" ".join(results[0].get_value(0, column) or b"" for column in (0, 1))
         if self._counts_before not in (None, counts):
             self._on_write()
         self._counts_before = counts if by_step else None

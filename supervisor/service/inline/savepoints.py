@@ -26,6 +26,8 @@ from supervisor.core.adapters.psycopg import (
     read_missing_settings,
 )
 from supervisor.core.db.queries import commits as commits_sql
+from supervisor.core.db.queries import run_ends as run_ends_sql
+from supervisor.core.db.queries.block_writes import BlockWrites
 from supervisor.core.db.queries.commits import SessionSnapshot
 from supervisor.core.patches.sql_text import custom_settings, ends_transaction, text_of
 from supervisor.core.patches.statement_hook import StatementGenerator, watching_statements
@@ -45,6 +47,7 @@ class Savepoints:
         self.check = SessionCheck() if is_cleanup_off() else None
         self._function_settings: set[str] | None = None
         self._settings: dict[str, str] | None = None  # of the open block
+        self._writes: BlockWrites | None = None  # of the open block, if it is a savepoint
 
     @contextmanager
     def block(self, conn: Any) -> Iterator[None]:
@@ -119,10 +122,23 @@ class Savepoints:
             with refusing_transaction_end(conn, snapshot.settings), self._watching(conn):
                 yield
         finally:
-            self._settings = None
+            self._settings = self._writes = None
 
-    def _watching(self, conn: Any) -> AbstractContextManager[None]:
-        return nullcontext() if self.check is None else self.check.watching(conn)
+    @contextmanager
+    def _watching(self, conn: Any) -> Iterator[None]:
+        with (
+            nullcontext() if self.check is None else self.check.watching(conn),
+            nullcontext() if self._writes is None else self._writes.watching(conn),
+        ):
+            yield
+
+    def has_written(self, schema: str) -> Operation[bool]:
+        """Whether the open block has written."""
+        return run_ends_sql.has_written(schema) if self._writes is None else self._writes.has_written()
+
+    def writes_ignored(self) -> AbstractContextManager[None]:
+        """Do not count the statements in this context as writes of the open block."""
+        return nullcontext() if self._writes is None else self._writes.ignored()
 
     def _reset(self, snapshot: SessionSnapshot, session_statement: Statement | None) -> Operation[None]:
         if self.check is not None:
@@ -139,6 +155,8 @@ class Savepoints:
         snapshot = yield from commits_sql.capture_session_state(self._function_settings)
         if self.check is not None:
             yield from self.check.before_block(snapshot.settings, is_savepoint=is_savepoint)
+        if is_savepoint:
+            self._writes = BlockWrites((yield from commits_sql.write_counts()))
         return snapshot
 
     def _end(self, snapshot: SessionSnapshot) -> Operation[None]:

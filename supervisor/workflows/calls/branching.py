@@ -77,14 +77,20 @@ class Branching(StepCaller):
         """Return the messages that branches received, but that the handler never collected."""
         return [] if self._spawns is None else self._spawns.unread_messages()
 
-    def _check_branches_ended(self) -> None:
-        """Raise if a spawned branch is still running or has an unread error, so the job cannot finish yet."""
+    def _obstacle_in_branches(self) -> Callable[[], NoReturn] | None:
+        """Return a function that raises, if a spawned branch is still running or has an unread error."""
         if (unread_error := self.unread_error()) is not None:
-            raise unread_error
+
+            def raise_unread_error() -> NoReturn:
+                raise unread_error
+
+            return raise_unread_error
         for spawned in () if self._spawns is None else self._spawns.all:
             if spawned.ended_at == math.inf and not spawned.is_cancelled:
-                self.refuse(
+                return partial(
+                    self.refuse,
                     spawned.name,
                     "job.transaction() would finish the job while this branch is still running. Wait for the "
                     "branch or cancel it first",
                 )
+        return None

@@ -7,6 +7,7 @@ import pytest
 from supervisor import Cancel, Ended, Job, cancel_jobs, delete_jobs, enqueue, handler, list_jobs, workflow
 from supervisor.errors import InvalidHandler
 from tests.db.shared import shares_db
+from tests.support.blocks import EMPTY_WRITE
 from tests.workflows.stage import db, shared_dbs, stage  # noqa: F401
 
 pytestmark = shares_db
@@ -92,8 +93,8 @@ def test_a_job_that_died_before_the_declaration_was_stored_gets_its_alert_once(s
 
 def test_a_job_that_is_dead_after_its_transaction_has_committed_gets_an_alert(stage, alert):
     def order(job: Job, order_id: int):
-        with job.transaction():
-            pass
+        with job.transaction() as conn:
+            conn.execute(EMPTY_WRITE)
         job.step("ship", stage.do, "ship")
 
     stage.start(order, {"order_id": 7}, on_failure=alert).go()

@@ -1,6 +1,7 @@
 """Kinds that say what their run has cost, and end in every way."""
 
 from supervisor import Job, handler
+from tests.support.blocks import EMPTY_WRITE
 
 
 @handler("c.done", rate_cost=1)
@@ -28,11 +29,13 @@ async def fail(job: Job, cost: int) -> None:
 
 @handler("c.transaction")
 async def transaction(job: Job, cost: int) -> None:
-    async with job.transaction():
+    async with job.transaction() as conn:
+        await conn.execute(EMPTY_WRITE)
         job.spent(cost)
 
 
 @handler("c.transaction_sync")
 def transaction_sync(job: Job, cost: int) -> None:
-    with job.transaction():
+    with job.transaction() as conn:
+        conn.execute(EMPTY_WRITE)
         job.spent(cost)

@@ -67,8 +67,7 @@ async def test_every_outcome_reaches_the_waiting_caller(db: Database, service: S
             await answer("r.plain")
         assert await answer("r.nul") == {"te\0xt": ["a\0b", 10**18]}
         assert await answer("r.in_transaction") == {"from": "the transaction"}
-        with pytest.raises(ResultNotStored, match="set_result"):
-            await answer("r.in_transaction", give=False)
+        assert await answer("r.in_transaction", give=False) == "after the transaction"
         assert await answer("r.in_transaction_sync") == [1, 2]
 
         for kind, payload, reason, text in (

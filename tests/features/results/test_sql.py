@@ -18,6 +18,7 @@ from supervisor.core.model.outcome import DISCARDED
 from supervisor.core.model.return_values import promises_value
 from supervisor.errors import InvalidJob, JobCancelled, JobUnknown, ResultNotStored
 from tests.db.shared import own_db, shares_db
+from tests.support.blocks import EMPTY_WRITE
 from tests.support.database import Database
 from tests.support.queue import Held, Holder, enqueue, expire, pruning, reap, stored, sweep
 from tests.support.roles import Roles
@@ -482,8 +483,8 @@ def test_only_an_annotation_that_rules_out_none_promises_a_value(annotation: obj
 def test_the_test_helpers_record_a_value_that_is_returned_after_the_commit(db: Database) -> None:
     @handler("results.after_commit")
     def after_commit(job: Job, value: int | None):
-        with job.transaction():
-            pass
+        with job.transaction() as conn:
+            conn.execute(EMPTY_WRITE)
         return value
 
     conn = db.connect()

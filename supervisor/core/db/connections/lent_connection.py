@@ -39,6 +39,7 @@ from supervisor.errors import DatabaseUnavailable
 
 _BEGIN_STATEMENTS: Final = ("begin isolation level read committed", "show transaction_read_only")
 _BEGIN: Final = "; ".join(_BEGIN_STATEMENTS)
+_WRITE_TAGS: Final = ("INSERT", "UPDATE", "DELETE", "MERGE ")
 _FACTORIES: Final = ("row_factory", "cursor_factory", "server_cursor_factory")
 _HAS_PIPELINE: Final = psycopg.capabilities.has_pipeline()
 _ACTIVE: Final = pq.TransactionStatus.ACTIVE
@@ -80,6 +81,8 @@ class _LoanMixin:
     """The handlers that wait for a connection of this one's pool."""
     begun_ahead = False
     """Whether the next loan's transaction is already open. If so, the connection must be lent at once, or roll back."""
+    has_just_written = False
+    """Whether the server's last reply was that to a write. This saves reading `pg_locks`, which is slow."""
 
     def _snapshot_gen(self, schema: str, *, pooler_cleanup: bool) -> Generator[Any, Any]:
         """Record the initial state of the connection, which each loan restores."""
@@ -118,7 +121,7 @@ class _LoanMixin:
         self.prepare_threshold = self._threshold
         self.watchers = [self._check]
         self._on_loan = self._is_dirty = True
-        self._is_reset = self.begun_ahead = False
+        self._is_reset = self.begun_ahead = self.has_just_written = False
         self._owner_id, self._borrower_id = id(self), id(handler_conn)
         return handler_conn
 
@@ -151,6 +154,7 @@ class _LoanMixin:
                 "other jobs use it now. Move the statement into the block, or open a connection of your own"
             )
         if self._on_loan:
+            self.has_just_written = False
             if self.pgconn.transaction_status == _IDLE:
                 raise psycopg.ProgrammingError(
                     f"COMMIT or ROLLBACK in SQL has ended the transaction of a job early. Remove it: {_HOW_IT_ENDS}"
@@ -209,7 +213,7 @@ class _LoanMixin:
 
     def _commit_after_gen(
         self, last: PreparedStatement, parameters: Mapping[str, object], schema: str
-    ) -> Generator[Any, Any]:
+    ) -> Generator[Any, Any, int]:
         session = self.pgconn
         if session.pipeline_status or connection_twin.open_blocks(self):
             raise psycopg.ProgrammingError("the transaction cannot end: a savepoint or a pipeline in it is still open")
@@ -241,6 +245,7 @@ class _LoanMixin:
             self.begun_ahead = True
         elif begins_next:
             session.finish()
+        return results[0].ntuples
 
     def _pipeline_send_gen(
         self, last: PreparedStatement, parameters: Mapping[str, object], following: Sequence[str], critical_count: int
@@ -349,10 +354,17 @@ class AsyncLentConnection(_LoanMixin, AsyncServerConnection):
         finally:
             timer.cancel()
 
-    async def commit_after(self, last: PreparedStatement, parameters: Mapping[str, object], schema: str) -> None:
-        """Run *last*, and commit unless it fails. Parameters are sent as in `ServiceConnection.fetch`."""
+    async def execute(self, *args: Any, **kwargs: Any) -> Any:
+        """Execute a statement, and note whether the server says that it was a write."""
+        cursor = await super().execute(*args, **kwargs)
+        self.has_just_written = (cursor.statusmessage or "")[:6] in _WRITE_TAGS
+        return cursor
+
+    async def commit_after(self, last: PreparedStatement, parameters: Mapping[str, object], schema: str) -> int:
+        """Run *last*, commit unless it fails, and count its rows. Parameters are as in `ServiceConnection.fetch`."""
         async with self._io_lock:
-            await self.wait(self._commit_after_gen(last, parameters, schema), of_cursor=False)
+            count: int = await self.wait(self._commit_after_gen(last, parameters, schema), of_cursor=False)
+        return count
 
     async def end_loan(self, *, commit: bool) -> None:
         """End the transaction, unless `commit_after` has."""
@@ -414,9 +426,17 @@ class LentConnection(_LoanMixin, ServerConnection):
     def _await_rollback_gen(self) -> Generator[Any, Any]:
         raise_first_error(self, (yield from fetch_many(self.pgconn)))
 
-    def commit_after(self, last: PreparedStatement, parameters: Mapping[str, object], schema: str) -> None:
-        """Run *last*, and commit unless it fails."""
-        self._run(self._commit_after_gen(last, parameters, schema))
+    def execute(self, *args: Any, **kwargs: Any) -> Any:
+        """Execute a statement, and note whether the server says that it was a write."""
+        cursor = super().execute(*args, **kwargs)
+        self.has_just_written = (cursor.statusmessage or "")[:6] in _WRITE_TAGS
+        return cursor
+
+    def commit_after(self, last: PreparedStatement, parameters: Mapping[str, object], schema: str) -> int:
+        """Run *last*, commit unless it fails, and count its rows."""
+        with self._io_lock:
+            count: int = self.wait(self._commit_after_gen(last, parameters, schema), of_cursor=False)
+        return count
 
     def end_loan(self, *, commit: bool) -> None:
         """End the transaction, unless `commit_after` has."""

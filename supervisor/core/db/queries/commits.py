@@ -13,6 +13,7 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from supervisor.core.adapters.operation import Operation, RunAtomically, Statement
+from supervisor.core.adapters.step_writes import WRITE_COUNTS_QUERY
 from supervisor.core.db.connections import session_state
 from supervisor.core.db.connections.session_state import CLEANUPS_QUERY, DEALLOCATIONS_QUERY, UNLOCKS_QUERY
 
@@ -44,6 +45,24 @@ begin
 end
 $$
 """
+
+# pg_locks shows 32 bits of an id. The ids of savepoints follow that of their transaction, which has all 64.
+WRITE_COUNTS: Final = f"""
+select w.tables, w.rows,
+       (select coalesce(max(top + ((l.transactionid::text::bigint - top) & 4294967295)), 0)
+          from pg_catalog.pg_locks l, cast(pg_current_xact_id_if_assigned()::text as bigint) as top
+         where l.pid = pg_backend_pid() and l.locktype = 'transactionid')
+  from ({WRITE_COUNTS_QUERY}) w
+"""
+"""The query for a row of WriteCounts."""
+
+
+class WriteCounts(NamedTuple):
+    """How many tables and rows a transaction has written, and the id of its innermost savepoint that has one, or 0."""
+
+    tables: int
+    rows: int
+    innermost_id: int
 
 
 class SessionSnapshot(NamedTuple):
@@ -84,6 +103,19 @@ def commit_problem() -> Operation[str | None]:
 
 def _check_constraints() -> Operation[None]:
     yield Statement(_CHECK)
+
+
+def write_counts() -> Operation[WriteCounts]:
+    """Measure the writes of the open transaction."""
+    [row] = yield Statement(WRITE_COUNTS)
+    return WriteCounts(*row)
+
+
+def is_any_kept(ids: Iterable[int]) -> Operation[bool]:
+    """Whether one of these savepoints, given by their transaction ids, has not been rolled back."""
+    query = "select exists (select from unnest(%s::text::xid8[]) as id where pg_xact_status(id) <> 'aborted')"
+    [(is_kept,)] = yield Statement(query, ("{" + ",".join(map(str, ids)) + "}",))
+    return bool(is_kept)
 
 
 def setter_function_sources() -> Operation[list[str]]:

@@ -25,13 +25,16 @@ class LastStatement(NamedTuple):
     """The statement *name* with its parameters.
 
     Attributes:
-        expected: How many rows it returns if its runs hold their jobs. None: it fails if they do not, and all its
-            parameters are numbers.
+        expected: How many rows it returns if its runs hold their jobs. None: it fails if they do not.
+        is_conditional: Whether it does nothing, and returns no row, in a transaction that has only read.
+        has_texts: Whether it has parameters other than numbers, although *expected* is None.
     """
 
     name: str
     parameters: dict[str, object]
     expected: int | None
+    is_conditional: bool = False
+    has_texts: bool = False
 
 
 def send_last_commits(conn: object) -> bool:
@@ -39,39 +42,47 @@ def send_last_commits(conn: object) -> bool:
     return isinstance(conn, AsyncLentConnection | LentConnection)
 
 
-async def send_last(conn: AsyncConnection[Any], schema: str, last: LastStatement) -> bool:
-    """Send *last* in the open transaction of a handler. False if a run has lost its job: then roll back."""
+async def send_last(conn: AsyncConnection[Any], schema: str, last: LastStatement) -> bool | None:
+    """Send *last* in the open transaction of a handler.
+
+    Returns:
+        False if a run has lost its job: then roll back. None if a conditional statement has done nothing.
+    """
     try:
-        if not isinstance(conn, AsyncLentConnection):
-            return last.expected in (len(await rows(conn, schema, last.name, **last.parameters)), None)
-        await conn.commit_after(*_with_lease_check(last, schema), schema)
+        if isinstance(conn, AsyncLentConnection):
+            count = await conn.commit_after(*_with_lease_check(last, schema), schema)
+        elif last.expected not in (count := len(await rows(conn, schema, last.name, **last.parameters)), None):
+            return False
     except psycopg.Error as error:
         if error.sqlstate in _LEASE_LOST_SQLSTATES:
             return False
         raise
-    return True
+    return None if last.is_conditional and not count else True
 
 
-def send_last_sync(conn: Connection[Any], schema: str, last: LastStatement) -> bool:
+def send_last_sync(conn: Connection[Any], schema: str, last: LastStatement) -> bool | None:
     """Do what `send_last` does, on a sync connection."""
     try:
-        if not isinstance(conn, LentConnection):
-            return last.expected in (len(rows_sync(conn, schema, last.name, **last.parameters)), None)
-        conn.commit_after(*_with_lease_check(last, schema), schema)
+        if isinstance(conn, LentConnection):
+            count = conn.commit_after(*_with_lease_check(last, schema), schema)
+        elif last.expected not in (count := len(rows_sync(conn, schema, last.name, **last.parameters)), None):
+            return False
     except psycopg.Error as error:
         if error.sqlstate in _LEASE_LOST_SQLSTATES:
             return False
         raise
-    return True
+    return None if last.is_conditional and not count else True
 
 
 def _with_lease_check(last: LastStatement, schema: str) -> tuple[PreparedStatement, dict[str, object]]:
     """Rewrite *last* to raise an SQL error if a run has lost its lease. Return it with its parameters."""
-    if last.expected is None:
-        return PreparedStatement(
-            last.name, (_strip_comments(statement(last.name, schema)) % last.parameters).encode(), ()
-        ), {}
-    return _with_row_count_check(last.name, schema), {**last.parameters, "expected": last.expected}
+    if last.expected is not None:
+        return _with_row_count_check(last.name, schema), {**last.parameters, "expected": last.expected}
+    if last.has_texts:
+        return prepared_statement(last.name, schema), last.parameters
+    return PreparedStatement(
+        last.name, (_strip_comments(statement(last.name, schema)) % last.parameters).encode(), ()
+    ), {}
 
 
 @cache

@@ -10,10 +10,12 @@ from typing import Any
 from psycopg import AsyncConnection
 from psycopg import Connection as SyncConnection
 
+from supervisor.core.adapters.operation import Operation
 from supervisor.core.db.arrays import numbers, quoted, texts
 from supervisor.core.db.connections.service_connection import ServiceConnection, prepared_statement
 from supervisor.core.db.fetch import execute, rows, rows_sync
 from supervisor.core.db.queries.last_statement import LastStatement
+from supervisor.core.db.sending import ask
 from supervisor.core.model.claims import (
     Ack,
     ClaimedJob,
@@ -125,11 +127,20 @@ def finish_with_results_parameters(session: int, ends: Sequence[End], keep: int)
     }
 
 
-def ack_statement(session: int, ends: Sequence[End], keep: int) -> LastStatement:
-    """The statement that acknowledges jobs in the transaction of their handler."""
+def has_written(schema: str) -> Operation[bool]:
+    """Whether the open transaction has run a writing statement."""
+    [(answer,)] = yield from ask(schema, "has_written")
+    return bool(answer)
+
+
+def ack_statement(session: int, ends: Sequence[End], keep: int, *, if_written: bool = False) -> LastStatement:
+    """The statement that acknowledges jobs in their handler's transaction; with *if_written*, unless it only read."""
     ack, _, kept_s = ends[0]
     if len(ends) > 1 or kept_s is not None:
-        return LastStatement("finish_with_results", finish_with_results_parameters(session, ends, keep), len(ends))
+        arrays = finish_with_results_parameters(session, ends, keep)
+        if if_written:
+            return LastStatement("finish_with_results_if_written", arrays, None, is_conditional=True, has_texts=True)
+        return LastStatement("finish_with_results", arrays, len(ends))
     parameters: dict[str, object] = {
         "session": session,
         "id": ack.id,
@@ -137,7 +148,7 @@ def ack_statement(session: int, ends: Sequence[End], keep: int) -> LastStatement
         "took": ack.took_s,
         "keep": keep,
     }
-    return LastStatement("finish_job", parameters, None)
+    return LastStatement("finish_job_if_written" if if_written else "finish_job", parameters, None, if_written)
 
 
 async def store_progress(
@@ -164,16 +175,27 @@ type Cost = tuple[int, int, int]
 """How much of its key's rate a run has used: the job's id, the token, the cost."""
 
 
-async def store_rate_costs(conn: AsyncConnection[Any], schema: str, session: int, costs: Sequence[Cost]) -> None:
-    """Store the actual costs of runs. Call this before storing their outcomes. Runs without a lease are skipped."""
+async def store_rate_costs(
+    conn: AsyncConnection[Any], schema: str, session: int, costs: Sequence[Cost], *, if_written: bool = False
+) -> None:
+    """Store the actual costs of runs. Call this before storing their outcomes. Runs without a lease are skipped.
+
+    With *if_written*, a transaction that has only read stores nothing.
+    """
     if costs:
-        await rows(conn, schema, "note_spent", **_cost_parameters(session, costs))
+        await rows(
+            conn, schema, "note_spent_if_written" if if_written else "note_spent", **_cost_parameters(session, costs)
+        )
 
 
-def store_rate_costs_sync(conn: SyncConnection[Any], schema: str, session: int, costs: Sequence[Cost]) -> None:
+def store_rate_costs_sync(
+    conn: SyncConnection[Any], schema: str, session: int, costs: Sequence[Cost], *, if_written: bool = False
+) -> None:
     """Do what `store_rate_costs` does, on a sync connection."""
     if costs:
-        rows_sync(conn, schema, "note_spent", **_cost_parameters(session, costs))
+        rows_sync(
+            conn, schema, "note_spent_if_written" if if_written else "note_spent", **_cost_parameters(session, costs)
+        )
 
 
 def _cost_parameters(session: int, costs: Sequence[Cost]) -> dict[str, object]:

@@ -11,6 +11,29 @@ select * from {schema}.finish_with_results(%(session)s, %(ids)s::bigint[], %(cla
                                            %(results)s::text[], %(for_s)s::float8[])
 
 
+-- finish_job_if_written: do what finish_job does, unless the transaction has only read.
+--
+-- Returns  no row in that case.
+select {schema}.finish_job(%(session)s, %(id)s, %(claims)s, %(took)s, %(keep)s)
+ where {schema}.finishes_jobs(%(session)s, array[%(id)s::bigint], array[%(claims)s::bigint])
+
+
+-- finish_with_results_if_written: do what finish_with_results does, unless the transaction has only read.
+--
+-- Returns  no row in that case.
+-- Raises   QS004 if a job's lease was lost.
+select (select {schema}.refuse_commit()
+          from {schema}.finish_with_results(%(session)s, %(ids)s::bigint[], %(claims)s::bigint[], %(took)s::float8[], %(keep)s,
+                                            %(results)s::text[], %(for_s)s::float8[])
+        having count(*) <> cardinality(%(ids)s::bigint[]))
+ where {schema}.finishes_jobs(%(session)s, %(ids)s::bigint[], %(claims)s::bigint[])
+
+
+-- note_spent_if_written: store the costs of runs, unless that would be the transaction's first write.
+select {schema}.note_spent(%(session)s, %(ids)s::bigint[], %(claims)s::bigint[], %(spent)s::bigint[])
+ where {schema}.has_written()
+
+
 -- mark_discarded: record that these runs returned values after their commits. See features/results/sql/results.sql.
 select {schema}.mark_discarded(%(ids)s::bigint[], %(claims)s::bigint[])
 

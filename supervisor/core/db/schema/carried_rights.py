@@ -35,7 +35,7 @@ from supervisor.core.db.schema.rights import FUNCTIONS, LOOKUPS, PURPOSES, SEQUE
 _CLIENT_CALLS: Final = {
     "enqueue": ("holder_kind",),
     "enqueue_many": ("reserve_ids", "order_turns", "holder_kind"),
-    "finish_job": ("prepare_commit",),
+    "finish_job": ("prepare_commit", "has_written", "finishes_jobs"),
     "refuse_commit": ("prepare_commit",),
     "celery_put": ("celery_swap", "celery_expire"),
     "claim_one": ("is_taken",),

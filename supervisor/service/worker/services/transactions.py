@@ -4,6 +4,8 @@
     batch.transaction()      the handler's writes, and the completion of all jobs in the batch
     any of these in a step   the handler's writes, and the completion of the step
 
+A transaction that has only read completes no job. The final statement decides that, unless it is known beforehand.
+
 Always true: if the run has lost its lease, the final statement detects it, and everything is rolled back (LeaseLost).
 Waits for a connection or a statement end at the run's deadline, so the process need not be killed. A wait for one of
 the worker's connections extends that deadline (timeouts.py).
@@ -23,12 +25,15 @@ from contextlib import (
     nullcontext,
 )
 from dataclasses import dataclass, field, replace
+from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
-from supervisor.core.adapters.psycopg import async_transaction
+from supervisor.core.adapters.operation import Operation
+from supervisor.core.adapters.psycopg import PsycopgAdapter, PsycopgAsyncAdapter, async_transaction
 from supervisor.core.db.connections.handler_pools import HandlerPools
 from supervisor.core.db.connections.pool_limits import PoolExhausted
+from supervisor.core.db.queries import run_ends as run_ends_sql
 from supervisor.core.db.queries.last_statement import LastStatement, send_last, send_last_commits, send_last_sync
 from supervisor.core.db.queries.run_ends import Cost, ack_statement, store_rate_costs, store_rate_costs_sync
 from supervisor.core.model.run_services import LibraryTransactionFactory, MarkableTransaction
@@ -95,6 +100,7 @@ class Transactions:
         session: Returns the worker's current session.
         step_ended: Called when a transactional step finishes, with its run, its kind, and "done" or "failed".
         limits: Pauses the timeouts of a run while it waits for a connection.
+        has_written: In a test, whether the open block has written. The server would count the test's writes too.
     """
 
     pools: Connections
@@ -103,6 +109,7 @@ class Transactions:
     session: Callable[[], int]
     step_ended: Callable[[Run, str, str], None] = lambda *_: None
     limits: RunTimeouts = field(default_factory=RunTimeouts)
+    has_written: Callable[[], Operation[bool]] | None = None
 
     def with_connection(self, lend: LibraryTransactionFactory | None) -> Transactions:
         """Return a copy that uses the connection of *lend*, or this object if *lend* is None."""
@@ -121,6 +128,9 @@ async def _in_transaction(connections: Connections) -> AsyncIterator[Any]:
 
 class HandlerTransaction:
     """A transaction on a pooled connection. After any error, all of it is rolled back."""
+
+    _has_written: bool | None = None  # None: unknown
+    _is_accepted = False  # whether the last statement has taken effect
 
     def __init__(self, run: Run, transactions: Transactions) -> None:
         self._run = run
@@ -160,13 +170,19 @@ class HandlerTransaction:
                 return bool(await self._block.__aexit__(kind, error, trace))
             try:
                 transactions = self._transactions
-                statement = self._checked_last_statement()
-                if costs := self._costs():
-                    await store_rate_costs(self._conn, transactions.schema, transactions.session(), costs)
-                accepted = send_last_commits(self._conn)  # assume a commit until the reply arrives
-                accepted = await send_last(self._conn, transactions.schema, statement)
-                if not accepted:
-                    raise LeaseLost(self._run.job.id)
+                if (query := self._check_commit()) is not None:
+                    self._has_written = await PsycopgAsyncAdapter(self._conn).run(query)
+                if (last := self._last_statement()) is not None:
+                    if costs := self._costs():
+                        session = transactions.session()
+                        await store_rate_costs(
+                            self._conn, transactions.schema, session, costs, if_written=last.is_conditional
+                        )
+                    accepted = send_last_commits(self._conn)  # assume a commit until the reply arrives
+                    reply = await send_last(self._conn, transactions.schema, last)
+                    accepted = self._is_accepted = reply is True
+                    if reply is False:
+                        raise LeaseLost(self._run.job.id)
             except BaseException as commit_error:
                 await self._block.__aexit__(type(commit_error), commit_error, commit_error.__traceback__)
                 raise
@@ -206,26 +222,33 @@ class HandlerTransaction:
                 if error is not None:
                     return bool(stack.__exit__(kind, error, trace))
                 transactions = self._transactions
-                statement = self._checked_last_statement()
-                if costs := self._costs():
-                    store_rate_costs_sync(self._conn, transactions.schema, transactions.session(), costs)
-                accepted = send_last_commits(self._conn)  # assume a commit until the reply arrives
-                accepted = send_last_sync(self._conn, transactions.schema, statement)
-                if not accepted:
-                    raise LeaseLost(self._run.job.id)
+                if (query := self._check_commit()) is not None:
+                    self._has_written = PsycopgAdapter(self._conn).run(query)
+                if (last := self._last_statement()) is not None:
+                    if costs := self._costs():
+                        session = transactions.session()
+                        store_rate_costs_sync(
+                            self._conn, transactions.schema, session, costs, if_written=last.is_conditional
+                        )
+                    accepted = send_last_commits(self._conn)  # assume a commit until the reply arrives
+                    reply = send_last_sync(self._conn, transactions.schema, last)
+                    accepted = self._is_accepted = reply is True
+                    if reply is False:
+                        raise LeaseLost(self._run.job.id)
             self._on_commit()
         finally:
             self._on_end(accepted)
         return None
 
-    def _checked_last_statement(self) -> LastStatement:
+    def _check_commit(self) -> Operation[bool] | None:
+        """Raise if the transaction must not commit. Return a query if `_last_statement` needs `_has_written`."""
         if self._run.lost:
             raise LeaseLost(self._run.job.id)
         self._run.raise_if_subprocesses_killed()
-        return self._last_statement()
+        return None
 
-    def _last_statement(self) -> LastStatement:
-        """The last statement. Raise if the transaction must not commit."""
+    def _last_statement(self) -> LastStatement | None:
+        """The last statement, if it needs one. Raise if the transaction must not commit."""
         raise NotImplementedError
 
     def _costs(self) -> list[Cost]:
@@ -264,7 +287,12 @@ class StepCommit(HandlerTransaction):
 
 
 class FinishingTransaction(HandlerTransaction, MarkableTransaction):
-    """A transaction whose last statement acknowledges the jobs of *runs*: a single run, or one batch."""
+    """A transaction whose last statement acknowledges the jobs of *runs*: a single run, or one batch.
+
+    One that has only read is an ordinary transaction, so a handler may have any number of those.
+    """
+
+    _refuse: Callable[[], NoReturn] | None = None  # set if the transaction must not write
 
     def __init__(self, runs: Sequence[Run], transactions: Transactions) -> None:
         super().__init__(runs[0], transactions)
@@ -287,27 +315,34 @@ class FinishingTransaction(HandlerTransaction, MarkableTransaction):
         self._run.finishing_conn = super().__enter__()
         return self._conn
 
-    def _last_statement(self) -> LastStatement:
+    def _check_commit(self) -> Operation[bool] | None:
+        super()._check_commit()
         if (steps := self._steps) is not None:
-            steps.check_can_finish()
-        for run in self._runs:
-            if run.finished:
-                raise RuntimeError(
-                    f"job {run.job.id} was already finished by an earlier transaction of its handler, so the writes of "
-                    "this one are rolled back. Put all writes into one job.transaction(), or use job.step_transaction "
-                    "for each part"
-                )
+            self._refuse = steps.obstacle_to_finishing()
         for run in self._runs:
             if run.lost:
                 raise LeaseLost(self._run.job.id)
-            if run.is_result_in_doubt and run.returns is not None:  # the database would take this for its owed result
-                raise RuntimeError(
-                    f"an earlier transaction of its handler may have finished job {run.job.id}, because the reply to "
-                    "its commit was lost. The writes of this one are rolled back"
-                )
+            # After a lost reply, the database would take this transaction's result for the owed one.
+            if run.finished or (run.is_result_in_doubt and run.returns is not None):
+                self._refuse = self._refuse or partial(_refuse_second_write, run)
+        transactions = self._transactions
+        if transactions.has_written is not None:
+            return transactions.has_written()
+        if getattr(self._conn, "has_just_written", False):
+            self._has_written = True
+        elif self._refuse is not None:
+            return run_ends_sql.has_written(transactions.schema)
+        return None
+
+    def _last_statement(self) -> LastStatement | None:
+        if self._has_written is False:
+            return None
+        if self._refuse is not None:
+            self._refuse()
         transactions = self._transactions
         ends = [(run.ack(), *run.result_and_retention()) for run in self._runs]
-        return ack_statement(transactions.session(), ends, self._run.keep_level(transactions.keep))
+        keep = self._run.keep_level(transactions.keep)
+        return ack_statement(transactions.session(), ends, keep, if_written=self._has_written is None)
 
     def _costs(self) -> list[Cost]:
         return [(*run.key, run.rate_cost) for run in self._runs if run.rate_cost is not None]
@@ -321,10 +356,11 @@ class FinishingTransaction(HandlerTransaction, MarkableTransaction):
         self.mark_committed()
 
     def mark_committed(self) -> None:
-        """Record that the commit has finished the jobs."""
+        """Record the commit, and whether it has finished the jobs."""
         for run in self._runs:
-            run.finished = True
-        if len(self._runs) == 1:
+            run.has_committed_block = True
+            run.finished |= self._is_accepted
+        if self._is_accepted and len(self._runs) == 1:
             self._run.reached_at = 0
 
     def _on_end(self, accepted: bool) -> None:
@@ -332,3 +368,16 @@ class FinishingTransaction(HandlerTransaction, MarkableTransaction):
             run.finishing = False
             run.must_store_result &= run.finished
             run.is_result_in_doubt = (accepted or run.is_result_in_doubt) and not run.finished
+
+
+def _refuse_second_write(run: Run) -> NoReturn:
+    if run.finished:
+        raise RuntimeError(
+            f"job {run.job.id} was already finished by an earlier transaction of its handler, so the writes of "
+            "this one are rolled back. Put all writes into one job.transaction(), or use job.step_transaction "
+            "for each part"
+        )
+    raise RuntimeError(
+        f"an earlier transaction of its handler may have finished job {run.job.id}, because the reply to "
+        "its commit was lost. The writes of this one are rolled back"
+    )

@@ -101,6 +101,7 @@ class Run:
         "finishing_conn",
         "handled_failed_step",
         "handler",
+        "has_committed_block",
         "has_done_callback",
         "has_returned",
         "has_seen_stop",
@@ -109,7 +110,6 @@ class Run:
         "interpreter_time_s",
         "is_admitted_by_pacing",
         "is_result_in_doubt",
-        "is_result_too_late",
         "is_timeout_paused",
         "is_value_discarded",
         "job",
@@ -232,8 +232,8 @@ class Run:
         """Whether the handler's own transaction is about to acknowledge it."""
         self.is_result_in_doubt = False
         """Whether its result is in doubt, because the reply to the statement that stored it was lost."""
-        self.is_result_too_late = False
-        """Whether the handler returned a result after its own transaction had finished the job without one."""
+        self.has_committed_block = False
+        """Whether a transaction of the handler has committed, even a read. `set_result` then wins over a return."""
         self.must_store_result = False
         """Whether its own transaction finishes the job before the result is known, which must be stored afterwards."""
         self.is_value_discarded = False
@@ -353,10 +353,9 @@ class Run:
             if handler is not None and (handler.keep_payload is not None or handler.keeps_arguments):
                 return Outcome.done_with_result()
             return Outcome.done_with_discarded_value() if self.is_value_discarded else _SUCCESS
-        if self.finished and not (self.must_store_result and self._is_gathered):
-            self.is_result_too_late = value is not None and self.result is None
+        if self.finished and not self.must_store_result:
             return Outcome.done()
-        if value is not None or self.result is None:
+        if self.result is None or (value is not None and not self.has_committed_block):
             try:
                 self.set_result(value)
             except InvalidResult as error:
@@ -434,7 +433,7 @@ class Run:
                 self.must_store_result = True
             if self._is_gathered:
                 return ("", kept_s) if self.must_store_result else (None, None)
-            if self.finishing or self.is_result_too_late:
+            if self.finishing:
                 return "", kept_s
         text, exact = seal(self.result or "null"), self.exact_result and seal(self.exact_result)
         if NUL_ESCAPE in text:

@@ -33,6 +33,64 @@ begin
 end
 $fn$;
 
+-- has_written: whether the current transaction has run a writing statement, outside of savepoints that were rolled back.
+--
+-- A transaction id does not tell. A row lock or such a savepoint leaves one, and a write through Citus or a foreign table
+-- does not. But a writing statement keeps its table locked, even if it changes no row. `nextval` locks a sequence in the
+-- same mode, and keeps that lock after a rollback.
+-- Statements such as GRANT release their locks at once, so their rows are looked up in the catalogs. The counters
+-- only select the catalogs to read, because they include the session's last few transactions.
+create or replace function {schema}.has_written() returns boolean
+language plpgsql as $fn$
+declare
+    v_catalog regclass;
+    v_has_row boolean;
+begin
+    if exists (select from pg_catalog.pg_lock_status() l
+                where l.pid = pg_backend_pid() and l.locktype in ('relation', 'object')
+                  and l.mode not in ('AccessShareLock', 'RowShareLock', 'SIReadLock')
+                  and (select c.relkind from pg_catalog.pg_class c where c.oid = l.relation) is distinct from 'S') then
+        return true;
+    elsif pg_current_xact_id_if_assigned() is null then
+        return false;
+    end if;
+    for v_catalog in
+        select c.oid from pg_catalog.pg_class c
+         where c.oid < 16384 and c.relkind = 'r'
+           and pg_stat_get_xact_tuples_inserted(c.oid) + pg_stat_get_xact_tuples_updated(c.oid) > 0
+    loop
+        if not has_table_privilege(v_catalog, 'select') then
+            return true;
+        end if;
+        execute format('select exists (select from %s where age(xmin) <= 0)', v_catalog) into v_has_row;
+        if v_has_row then
+            return true;
+        end if;
+    end loop;
+    return false;
+end
+$fn$;
+
+-- finishes_jobs: whether the handler's transaction is to finish these jobs, which it does if it has written.
+--
+-- Params   p_session, p_ids, p_claims: as in work.
+-- Raises   QS004 if the transaction has only read, and a lease was lost. Otherwise finishing the jobs checks that.
+-- Index    job_pkey, session_pkey.
+create or replace function {schema}.finishes_jobs(p_session bigint, p_ids bigint[], p_claims bigint[]) returns boolean
+language plpgsql {pinned_scans} as $fn$
+begin
+    if {schema}.has_written() then
+        return true;
+    end if;
+    if (select count(*) from {schema}.job j
+         where j.id = any (p_ids) and j.lease = p_session and j.claims = p_claims[array_position(p_ids, j.id)]
+           and exists (select from {schema}.session s where s.id = p_session and s.closed_at is null)) < cardinality(p_ids) then
+        perform {schema}.refuse_commit();
+    end if;
+    return false;
+end
+$fn$;
+
 -- bury_finished: mark a job dead after its handler's transaction finished it, because the handler then raised or was
 -- interrupted.
 --
