@@ -87,6 +87,13 @@ async def test_the_settings_of_a_library_that_is_loaded_later_are_restored(db, l
                 conn.execute(change if loaded_by == "handler" else "reset all")
 
 
+async def test_a_custom_setting_goes_however_it_was_made(db):
+    async with behind_pooler(db) as (borrow, other, _):
+        with borrow() as conn:
+            conn.cursor().executemany("select set_config(%s || '.tenant', 'north', false)", [["shop"]])
+        assert other.execute("show shop.tenant").fetchone() == ("",)
+
+
 async def test_a_setting_that_the_role_may_not_change_does_not_stop_the_reset(db):
     as_superuser(db, "log_more", "perform set_config('log_temp_files', (txid_current() % 1000)::text, false)")
     async with behind_pooler(db) as (borrow, other, _):

@@ -25,6 +25,9 @@ def spoil(how: str) -> None:
     else:
         transaction.set_autocommit(False)
     write(0, "uncommitted")
+    if how == "read":
+        transaction.commit()
+        connection.cursor().execute("select from effects")
     if how == "raise":
         raise RuntimeError("the import has failed")
 

@@ -119,12 +119,12 @@ def test_the_projects_code_in_djangos_log_may_use_the_orm(db, start, extra):
     assert db.effects("logged")[0] >= 2
 
 
-def test_the_log_says_if_only_a_receiver_has_failed(db, start):
+def test_the_error_of_a_receiver_is_logged_and_does_not_change_how_its_task_ends(db, start):
     [good] = enqueue(db, DOUBLE, max_attempts=1)
     running = start("failing receiver", log_level="debug")
     [bad] = enqueue(db, DOUBLE, {"args": [0]}, max_attempts=1)
 
-    line = running.wait_event("job.dead", job_id=good)
+    running.wait_event("job.done", job_id=good)
 
-    assert (line["error"], line["note"][:29]) == ("KeyError: 'metrics'", "The task itself had succeeded")
-    assert "note" not in running.wait_event("job.dead", job_id=bad)
+    assert "metrics" not in running.wait_event("job.dead", job_id=bad)["error"]
+    assert any("'metrics'" in str(line) for line in running.log if line["level"] == "error")

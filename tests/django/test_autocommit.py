@@ -18,7 +18,7 @@ def start(service):
 
 
 @pytest.mark.parametrize("kind", ["a.sync", "a.batch", "a.async", "a.to_thread", "a.step"])
-def test_the_next_job_commits_its_writes_and_a_warning_names_the_cause(db, start, kind):
+def test_the_next_job_commits_its_writes_and_the_job_that_left_the_transaction_fails(db, start, kind):
     ids = enqueue_all(
         db,
         [
@@ -33,19 +33,17 @@ def test_the_next_job_commits_its_writes_and_a_warning_names_the_cause(db, start
     running.stop()
 
     assert db.rows("select note, count(*) from effects group by 1") == [("written", len(WAYS))]
-    assert [warning["job_id"] for warning in running.events("job.left_autocommit")] == ids[::2]
-    if kind in ("a.to_thread", "a.step"):  # its next call would not notice that the transaction is gone
-        assert db.statuses() == {"dead": len(WAYS), "done": len(WAYS)}
+    assert db.rows("select status from supervisor.jobs order by id") == [("dead",), ("done",)] * len(WAYS)
 
 
 def test_a_job_that_runs_beside_one_that_leaves_a_transaction_keeps_its_writes(db, start, tmp_path):
     running = start()
     holder = begin_to_hold(db, "a.hold", "atomic", tmp_path / "gate")
 
-    [cause] = enqueue(db, "a.async", {"how": "atomic"})
-    running.wait_event("job.left_autocommit", job_id=cause)
+    [cause] = enqueue(db, "a.async", {"how": "atomic"}, max_attempts=1)
+    assert "in a transaction" in running.wait_event("job.dead", job_id=cause)["error"]
     (tmp_path / "gate").touch()
-    wait_done(db, 2)
+    wait_done(db, 1)
 
     assert db.rows("select job_id, note from effects") == [(holder, "held")]
 
@@ -62,7 +60,16 @@ def test_an_async_job_that_restores_the_mode_itself_is_left_alone(db, start, tmp
     running.stop()
 
     assert db.rows("select note from effects order by 1") == [("uncommitted",), ("written",)]
-    assert not running.events("job.left_autocommit")
+
+
+@pytest.mark.parametrize("kind", ["a.sync", "a.async"])
+def test_a_job_whose_open_transaction_has_only_read_is_done(db, start, kind):
+    enqueue(db, kind, {"how": "read"}, max_attempts=1)
+
+    start()
+    db.wait_for(FINISHED, 1)
+
+    assert db.statuses() == {"done": 1}
 
 
 def begin_to_hold(db, kind, how, gate):
@@ -84,7 +91,6 @@ def test_jobs_whose_transactions_overlap_and_end_properly_keep_their_writes(db, 
     running.stop()
 
     assert db.effects("held") == {first: 1, second: 1}
-    assert not running.events("job.left_autocommit")
 
 
 def test_a_transaction_from_a_handlers_own_event_loop_is_not_charged_to_another_job(db, start, tmp_path):
@@ -99,7 +105,6 @@ def test_a_transaction_from_a_handlers_own_event_loop_is_not_charged_to_another_
     running.stop()
 
     assert db.effects("held") == {holder: 1}
-    assert not running.events("job.left_autocommit")
 
 
 def test_a_background_task_may_use_the_orm_after_its_job_has_ended(db, start, tmp_path):
@@ -116,7 +121,6 @@ def test_a_background_task_may_use_the_orm_after_its_job_has_ended(db, start, tm
     running.stop()
 
     assert db.effects("held") == {holder: 1}
-    assert not running.events("job.left_autocommit")
 
 
 def test_a_connection_that_the_project_opens_without_autocommit_is_left_alone(db, start):
@@ -127,7 +131,6 @@ def test_a_connection_that_the_project_opens_without_autocommit_is_left_alone(db
     running.stop()
 
     assert len(db.effects("committed")) == 3
-    assert not running.events("job.left_autocommit")
 
 
 def test_the_loop_of_a_worker_with_django_has_uvloops_own_class(db, start):

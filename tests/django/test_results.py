@@ -2,7 +2,7 @@
 
 import copy
 import pickle
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from unittest import mock
 
 import django
@@ -216,9 +216,22 @@ def late(context, value):
     return value
 
 
+@declare_task(max_attempts=1)
+def fails_at():
+    raise ValueError(datetime.now(UTC).isoformat())
+
+
 @declare_task
 def with_nul():
     return ["a\0b"]
+
+
+def test_a_failed_task_has_the_start_of_its_attempt(django_conn):
+    result = fails_at.enqueue()
+    drain(django_conn)
+
+    result.refresh()
+    assert result.started_at < datetime.fromisoformat(result.errors[0].traceback.split()[-1]) < result.finished_at
 
 
 def test_a_value_that_is_returned_after_the_block_is_stored(django_conn):

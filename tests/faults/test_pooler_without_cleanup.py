@@ -52,14 +52,6 @@ def test_only_what_a_handler_leaves_stays_in_the_sessions(db, service):
         wait_done(db, len(kinds) + 2)
         assert sorted(left_behind(url)) == ["lock 2", "set work_mem"]
         assert running.stop() == 0  # last, because PgBouncer closes a session whose client leaves in mid-statement
-    assert [event["level"] for event in running.events("pooler.session_state")] == ["info"]
-
-
-@pytest.mark.parametrize("is_pooled", [True, False])
-def test_a_supervisor_behind_a_pooler_warns_once_about_set_config(db, service, one_session, is_pooled):
-    running = service(processes=2, env={"SUPERVISOR_DATABASE_URL": one_session if is_pooled else db.conninfo})
-    assert running.stop() == 0
-    assert [event["level"] for event in running.log if "set_config" in str(event)] == ["warning"] * is_pooled
 
 
 def test_the_doctor_mentions_the_setting_until_it_is_used(one_session, tmp_path):

@@ -7,8 +7,7 @@ import asyncio
 from typing import Final
 
 from supervisor.core.db.connections.driver_check import check_driver
-from supervisor.core.db.connections.link import DatabaseError, first_line, is_pooled
-from supervisor.core.db.connections.service_connection import ServiceConnection
+from supervisor.core.db.connections.link import DatabaseError, first_line
 from supervisor.core.db.connections.shared_links import AnyLink
 from supervisor.core.db.queries import citus as citus_sql
 from supervisor.core.db.queries import parent as parent_sql
@@ -17,7 +16,6 @@ from supervisor.core.db.schema.migrate import check_version
 from supervisor.core.runtime import id_ranges
 from supervisor.core.runtime.log import get_logger
 from supervisor.core.runtime.pauses import RetryDelays, wait_at_most
-from supervisor.core.settings import Settings
 from supervisor.errors import DatabaseUnavailable, SchemaMissing, SchemaTooNew
 from supervisor.service.parent.health import Degraded, HealthState
 from supervisor.service.parent.periodic import Periodic
@@ -29,11 +27,11 @@ log = get_logger("parent")
 
 async def wait_for_schema(
     link: AnyLink, schema: str, name: str | None, *, periodic: Periodic, health: HealthState, until: asyncio.Event
-) -> bool | None:
+) -> bool:
     """Wait until the database answers, however long that takes, or until *until* is set.
 
     Returns:
-        Whether the connection goes through a pooler. None if the database has not answered.
+        Whether the database has answered.
 
     Raises:
         SchemaMissing: the schema does not exist or is too old.
@@ -48,7 +46,6 @@ async def wait_for_schema(
             version = await link.call(lambda conn: parent_sql.version(conn, schema))
             citus = await link.call(lambda conn: citus_sql.facts(conn, schema))
             identity = None if name is None else await link.call(lambda conn: naming.identity_async(conn, schema))
-            pooled = await link.call(_is_pooled)
         except DatabaseUnavailable as error:
             periodic.note_database_down(error.reason)
         except DatabaseError as error:
@@ -79,21 +76,7 @@ async def wait_for_schema(
                     reason="this Citus coordinator commits a node's rows before the queue's: a crash can lose a job",
                     remedy="run `supervisor migrate`",
                 )
-            return pooled
+            return True
         health.tick()
         await wait_at_most(until, pauses.next_s())
-    return None
-
-
-async def _is_pooled(conn: ServiceConnection) -> bool:
-    return is_pooled(conn)
-
-
-def log_pooler_rule(settings: Settings) -> None:
-    """Say what handlers must observe behind a pooler. It is no warning for an application that has promised to."""
-    (log.warning if settings.pooler_cleanup else log.info)(
-        "pooler.session_state",
-        reason="the connection goes through a pooler, where a setting may outlive its job and reach other jobs and "
-        "clients if it is made by SET, or by set_config with false as its third argument",
-        remedy="use SET LOCAL or set_config(..., true) in handlers (docs/postgresql.md#pgbouncer)",
-    )
+    return False

@@ -40,7 +40,7 @@ from supervisor.service.parent.health import Degraded, ServiceState
 from supervisor.service.parent.maintenance.maintenance import Maintenance
 from supervisor.service.parent.reporting.reporting import Reporting
 from supervisor.service.parent.reporting.startup_banner import log_banner
-from supervisor.service.parent.schema_check import log_pooler_rule, wait_for_schema
+from supervisor.service.parent.schema_check import wait_for_schema
 from supervisor.service.parent.shutdown_cleanup import ShutdownCleanup
 from supervisor.service.parent.shutdown_signals import ShutdownSignals
 from supervisor.service.parent.until_idle import UntilIdle
@@ -135,7 +135,7 @@ class Parent:
         if grace_problem is not None:
             log.warning("grace.short", reason=grace_problem)
         try:
-            is_pooled = await wait_for_schema(
+            has_answered = await wait_for_schema(
                 self._common.links,
                 self._common.schema,
                 self._settings.database_name,
@@ -143,9 +143,7 @@ class Parent:
                 health=self._common.health,
                 until=self._shutdown.exit,
             )
-            if is_pooled is not None and not self._shutdown.exit.is_set():
-                if is_pooled:
-                    log_pooler_rule(self._settings)
+            if has_answered and not self._shutdown.exit.is_set():
                 await self._serve(started_at)
         except (SchemaMissing, CitusUnsupported, DriverUnsupported, SettingsInvalid) as error:
             log.error("supervisor.refused", reason=str(error))

@@ -27,7 +27,7 @@ import psycopg
 from psycopg import AsyncConnection, Connection, IsolationLevel, pq
 from psycopg.generators import execute, fetch_many
 
-from supervisor.core.adapters.psycopg import raise_first_error, read_missing_settings
+from supervisor.core.adapters.psycopg import raise_first_error
 from supervisor.core.db.connections import session_state
 from supervisor.core.db.connections.link import set_session_timeouts, set_session_timeouts_sync
 from supervisor.core.db.connections.server_choice import AsyncServerConnection, ServerConnection
@@ -125,17 +125,12 @@ class _LoanMixin:
         self._owner_id, self._borrower_id = id(self), id(handler_conn)
         return handler_conn
 
-    def _check(self, statement: Any, parameters: object) -> Generator[Any, Any] | None:
-        if statement is None:
-            return None
-        if ends_transaction(text := text_of(statement, self)):
+    def _check(self, statement: Any, _: object) -> None:
+        if statement is not None and ends_transaction(text_of(statement, self)):
             raise psycopg.ProgrammingError(
                 "a statement with COMMIT or ROLLBACK was not sent. It is forbidden in the transaction of a job: "
                 f"{_HOW_IT_ENDS}. To continue after an error, wrap the statement that may fail in conn.transaction()"
             )
-        if self._is_pooled and not self._skips_cleanup:
-            return read_missing_settings(self, custom_settings(text, parameters), self._initial_settings)
-        return None
 
     @property
     def _is_returned(self) -> bool:

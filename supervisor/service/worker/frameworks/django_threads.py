@@ -17,7 +17,6 @@ from django.db import connections
 from django.db.backends.signals import connection_created
 
 from supervisor.core.db.connections.service_connection import cancel_statement, shut_down_socket
-from supervisor.core.runtime.log import get_logger
 from supervisor.service.worker.frameworks.connections import (
     Run,
     close_if_stale,
@@ -26,11 +25,11 @@ from supervisor.service.worker.frameworks.connections import (
     open_connections,
     warn_not_closed,
 )
+lazy from supervisor.core.adapters.step_writes import WRITE_COUNTS_QUERY
 
 _ACTIVE: Final = 1  # libpq's PQTRANS_ACTIVE
-_IN_TRANSACTION: Final = (2, 3)  # libpq's INTRANS and INERROR
-
-log = get_logger("worker")
+_FAILED: Final = 3  # libpq's PQTRANS_INERROR
+_IN_TRANSACTION: Final = (2, _FAILED)
 
 
 class ThreadConnections:
@@ -114,10 +113,31 @@ def end(run: Run | None) -> bool:
     for wrapper in thread.open() if thread.wrappers else ():
         try:
             has_rolled_back |= (is_open := _is_in_transaction(wrapper))
-            _release(wrapper, run, is_in_transaction=is_open)
+            _release(wrapper, is_in_transaction=is_open)
         except Exception as error:  # a driver or a Django backend failed, and the job has its outcome already
             warn_not_closed(error)
     return has_rolled_back
+
+
+def in_transaction(thread: ThreadConnections) -> list[Any]:
+    """The connections of *thread* that are in a transaction. Any thread may ask."""
+    return [wrapper for wrapper in thread.open() if _is_in_transaction(wrapper)]
+
+
+def refuse_open_transaction() -> None:
+    """Raise RuntimeError if `end` would discard work of the calling thread, or an atomic block."""
+    for wrapper in in_transaction(this_thread()):
+        if wrapper.in_atomic_block or _status(wrapper.connection) == _FAILED or _has_written(wrapper):
+            raise RuntimeError(
+                f"the job has left Django's connection {wrapper.alias!r} in a transaction, which was rolled back. "
+                "Use transaction.atomic() in a with statement, inside one synchronous function"
+            )
+
+
+def _has_written(wrapper: Any) -> bool:
+    with wrapper.connection.cursor() as cursor:
+        cursor.execute(WRITE_COUNTS_QUERY)
+        return bool(cursor.fetchone()[0])
 
 
 def _is_in_transaction(wrapper: Any) -> bool:
@@ -125,11 +145,10 @@ def _is_in_transaction(wrapper: Any) -> bool:
     return wrapper.in_atomic_block or (can_begin and _status(wrapper.connection) in _IN_TRANSACTION)
 
 
-def _release(wrapper: Any, run: Run | None, *, is_in_transaction: bool) -> None:
+def _release(wrapper: Any, *, is_in_transaction: bool) -> None:
     driver, settings = wrapper.connection, wrapper.settings_dict
     is_postgresql = wrapper.vendor == "postgresql" and not driver.closed
     if is_in_transaction:
-        _warn_left(run, wrapper.alias)
         for block in wrapper.atomic_blocks[::-1]:  # Django never reopens a connection that was closed inside a block
             block.__exit__(RuntimeError, RuntimeError("the job has ended"), None)
         wrapper.close()
@@ -143,20 +162,6 @@ def _release(wrapper: Any, run: Run | None, *, is_in_transaction: bool) -> None:
     elif wrapper.autocommit != settings["AUTOCOMMIT"]:  # SQLite in memory is never closed
         wrapper.rollback()
         wrapper.set_autocommit(settings["AUTOCOMMIT"])
-
-
-def _warn_left(run: Run | None, alias: str) -> None:
-    fields = {} if run is None else run.log_fields()
-    if run is not None and run.batch_runs:
-        fields["job_ids"] = [member.job.id for member in run.batch_runs]
-    log.warning(
-        "job.left_autocommit",
-        **fields,
-        alias=alias,
-        reason="the job has left Django's connection in a transaction",
-        did="closed the connection, which discards any uncommitted writes",
-        remedy="use transaction.atomic() in a with statement, inside one synchronous function",
-    )
 
 
 def hang_up(run: Run) -> None:

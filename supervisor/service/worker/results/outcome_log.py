@@ -26,7 +26,7 @@ import time
 from typing import Final
 
 from supervisor.core.model.claims import SettledJob
-from supervisor.core.model.outcome import RECEIVER_FAILED_NOTE, REJECTED
+from supervisor.core.model.outcome import REJECTED
 from supervisor.core.model.transitions import RUN_ENDS, JobEvent
 from supervisor.core.runtime.log import LogThrottle, enabled, get_logger, is_short_format, reader_keeps_up
 from supervisor.service.worker.state.run import Run
@@ -75,8 +75,6 @@ class OutcomeLog:
             fields["took_s"] = round(run.ended - run.started, 3)
         if outcome.error:
             fields["error"] = outcome.error.partition("\n")[0]
-            if f"\n    note: {RECEIVER_FAILED_NOTE}" in outcome.error:
-                fields["note"] = RECEIVER_FAILED_NOTE
         if settled_job.status == "dead":
             dead_reason = None if outcome.reason == "no_key" else RUN_ENDS[outcome.event].dead_reason
             if outcome.event in (JobEvent.INTERRUPTED, JobEvent.SUSPECT) and run.stop_reason != "recycle":

@@ -36,6 +36,14 @@ async def pooler(context: Context) -> Iterable[Verdict]:
                 "set SUPERVISOR_POOLER_CLEANUP=false (docs/postgresql.md#pgbouncer)",
             )
         )
+    else:
+        verdicts.append(
+            note(
+                "the pooler's session is not cleaned, so a setting that a handler makes with SET or "
+                "set_config(..., false) reaches other jobs and clients",
+                "use SET LOCAL or set_config(..., true) in handlers (docs/postgresql.md#pgbouncer)",
+            )
+        )
     if context.settings.wake and context.settings.listen_database_url is None:
         verdicts.append(
             warning(

@@ -2,8 +2,8 @@
 --
 --     session_settings --> the handler's statements --> prepare_commit --> COMMIT --> restore_session
 --
--- RESET ALL would also remove custom settings that are not the handler's, and reading pg_settings costs more than a
--- whole job. So each session reads it once, and these functions then go through the settings by name.
+-- RESET ALL also removes the settings that are not the handler's, so those are noted before and restored afterwards.
+-- Reading pg_settings costs more than a whole job. Each session reads it once, and then goes through the settings by name.
 -- Rights   those of the caller. No function has a SET clause, because it would see its own setting.
 
 -- settings_version: a text that changes whenever the session must read pg_settings again. Internal.
@@ -136,21 +136,14 @@ begin
     if v_role <> 'none' then  -- the role may lack the privilege to change a setting
         set role none;
     end if;
-    -- Also reset what has its default value, because after a SET it would no longer follow the server's configuration.
-    -- But an extension may do expensive work whenever one of its settings is assigned.
-    perform count(set_config(s.name, null, false))
-       from (select unnest(v_known[1:1]), unnest(v_known[2:2]), unnest(v_known[3:3])) s (name, usual, context)
-      where case when s.name = any (p_names) then false
-                 when s.context <> 'user' and not has_parameter_privilege(s.name, 'set') then false
-                 else strpos(s.name, '.') = 0 or current_setting(s.name) is distinct from s.usual end;
+    reset all;  -- the only way to reach custom settings, which PostgreSQL does not list
     for i in 1 .. cardinality(p_names) loop
         if current_setting(p_names[i], true) <> p_values[i] then
             -- A function may have changed a setting with the rights of its owner.
             continue when exists (select from unnest(v_known[1:1], v_known[3:3]) s (name, context)
                                    where s.name = p_names[i] and s.context <> 'user' and not has_parameter_privilege(s.name, 'set'));
-            v_text := set_config(p_names[i], null, false);
             -- An extension that has been loaded in the meantime would reject an empty string.
-            if v_text <> p_values[i] and (p_values[i] <> '' or strpos(p_names[i], '.') = 0) then
+            if p_values[i] <> '' or strpos(p_names[i], '.') = 0 then
                 v_text := set_config(p_names[i], p_values[i], false);
             end if;
         end if;
