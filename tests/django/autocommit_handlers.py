@@ -10,7 +10,7 @@ from asgiref.sync import sync_to_async
 from django.db import connection, transaction
 from django.db.backends.signals import connection_created
 
-from supervisor import AsyncJob, Batch, Job, handler, workflow
+from supervisor import AsyncJob, Batch, Job, SyncJob, handler, workflow
 from tests.django.connection_handlers import write
 
 background: list[asyncio.Task[None]] = []
@@ -72,6 +72,12 @@ async def in_executor(job: Job, how: str | None = None) -> None:
 @workflow("a.step", max_attempts=1)
 async def in_step(job: AsyncJob, how: str | None = None) -> None:
     await job.step("act", act, job.id, how)
+
+
+@workflow("a.sync_step", max_attempts=1)
+def in_sync_step(job: SyncJob, how: str | None = None) -> None:
+    job.step("act", act, job.id, how)
+    job.sleep("rest", 0.05)
 
 
 @handler("a.tidy", max_attempts=1)

@@ -182,6 +182,7 @@ CASES = [
          grows=f"{DAYS} locks"),  # it finds the job by its id, in the history of any day
     case(_ACK, "mark_discarded", ids="{$running}", claims="{1}"),
     case("finish_job", *_GATES, claims=1, took=1),
+    case("has_written"),
     case("finish_job_if_written", claims=1, took=1),
     case("note_spent_if_written", "finish_with_results_if_written", spent="{5}", results="{1}", for_s="{60}"),
     case("select await_results('w', '{$running}', 60)", "finish_with_results", results="{1}", for_s="{60}"),

@@ -83,6 +83,7 @@ class Run:
 
     __slots__ = (
         "_batch_key",
+        "are_transactions_checked",
         "awaited_task",
         "awaits_journal",
         "batch_runs",
@@ -210,6 +211,8 @@ class Run:
         self.stop_reason: StopReason | None = None
         self.cancelled_task: asyncio.Task[Any] | None = None
         """The task that was cancelled to stop it. In a batch, the first run holds it."""
+        self.are_transactions_checked = False
+        """Whether a Django task has already looked for a transaction that it left open."""
         self.has_returned = False
         """Whether the handler has returned. A request to stop no longer concerns it, even if middleware sees that."""
         self.ending = Ending.RAISED
