@@ -43,7 +43,7 @@ class Ending(Enum):
     RESTARTED_UNCHANGED = auto()
 
 
-class Verdict(Enum):
+class RunVerdict(Enum):
     """What becomes of the job."""
 
     SUCCEEDED = auto()
@@ -61,32 +61,32 @@ class Verdict(Enum):
     DEAD_AFTER_COMMIT = auto()
 
 
-_STOPPED: Final[frozendict[StopReason, Verdict]] = frozendict(
+_STOPPED: Final[frozendict[StopReason, RunVerdict]] = frozendict(
     {
-        "timeout": Verdict.TIMED_OUT,
-        "frozen": Verdict.SUSPECT,
-        "cancel": Verdict.CANCELLED,
-        "drain": Verdict.INTERRUPTED,
-        "recycle": Verdict.INTERRUPTED,
-        "batch": Verdict.INTERRUPTED,
-        "lease": Verdict.LOST,
+        "timeout": RunVerdict.TIMED_OUT,
+        "frozen": RunVerdict.SUSPECT,
+        "cancel": RunVerdict.CANCELLED,
+        "drain": RunVerdict.INTERRUPTED,
+        "recycle": RunVerdict.INTERRUPTED,
+        "batch": RunVerdict.INTERRUPTED,
+        "lease": RunVerdict.LOST,
     }
 )
 
 
-def decide(stop: StopReason | None, ending: Ending, *, was_told: bool, has_committed: bool) -> Verdict:
+def decide(stop: StopReason | None, ending: Ending, *, was_told: bool, has_committed: bool) -> RunVerdict:
     """Decide the end of a run. *has_committed* means that the handler's own transaction has finished the job."""
     if ending is Ending.RETURNED and (stop is None or not was_told):
-        return Verdict.SUCCEEDED
+        return RunVerdict.SUCCEEDED
     if has_committed:
-        return Verdict.SUCCEEDED if ending is Ending.REJECTED else Verdict.DEAD_AFTER_COMMIT
+        return RunVerdict.SUCCEEDED if ending is Ending.REJECTED else RunVerdict.DEAD_AFTER_COMMIT
     if ending is Ending.SUSPENDED:
-        return Verdict.WAITS
+        return RunVerdict.WAITS
     if ending is Ending.RESTARTED_UNCHANGED and stop == "timeout":
-        return Verdict.TIMED_OUT  # or it could begin the same work for ever
+        return RunVerdict.TIMED_OUT  # or it could begin the same work for ever
     if ending in (Ending.RESTARTED, Ending.RESTARTED_UNCHANGED) and stop not in ("cancel", "lease"):
-        return Verdict.RESTARTS
-    return Verdict.BY_EXCEPTION if stop is None else _STOPPED[stop]
+        return RunVerdict.RESTARTS
+    return RunVerdict.BY_EXCEPTION if stop is None else _STOPPED[stop]
 
 
 class BatchMember(NamedTuple):

@@ -18,7 +18,7 @@ import time
 from typing import TYPE_CHECKING, Final
 
 from supervisor.core.model.outcome import Cancel, Outcome, decisive_error
-from supervisor.core.model.run_policy import Verdict
+from supervisor.core.model.run_policy import RunVerdict
 from supervisor.core.model.steps import Afresh, is_wait
 from supervisor.core.model.transitions import JobEvent
 from supervisor.core.runtime.causes import any_cause, is_caused_by, with_causes
@@ -26,7 +26,7 @@ from supervisor.core.runtime.log import get_logger
 from supervisor.errors import InvalidStep
 from supervisor.workflows.branches.conductor import Closed, Conductor
 from supervisor.workflows.branches.tree import has_step_after_error, upwards
-from supervisor.workflows.calls.restart import Restart
+from supervisor.workflows.calls.restart import RestartCall
 from supervisor.workflows.journal.call import CANCELLED, READ_IN_STEP, Call, Timer, Unsure
 from supervisor.workflows.journal.origin import FORGOTTEN
 
@@ -155,10 +155,10 @@ def _needs_polling(conductor: Conductor) -> bool:
     )
 
 
-async def _restart(steps: WorkerSteps, restart: Restart) -> BaseException:
+async def _restart(steps: WorkerSteps, restart: RestartCall) -> BaseException:
     """Store *restart* if it takes effect, and return the exception that ends the run."""
     run = steps.run
-    if run.verdict(restart.ending) is not Verdict.RESTARTS:
+    if run.verdict(restart.ending) is not RunVerdict.RESTARTS:
         return asyncio.CancelledError()
     for call in steps.unnoticed_messages():  # put them back for the restarted job
         call.step = call.stored._replace(state="woken", seen=CANCELLED)

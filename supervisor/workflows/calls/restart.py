@@ -18,7 +18,7 @@ from supervisor.core.model.steps import ROUND_HEADER, restart_count_of
 from supervisor.workflows.branches.conductor import Conductor
 
 
-class Restart(NamedTuple):
+class RestartCall(NamedTuple):
     """A call of `job.restart`.
 
     Attributes:
@@ -33,7 +33,7 @@ class Restart(NamedTuple):
     survives_stop: bool
 
 
-def prepare(conductor: Conductor, arguments: Mapping[str, object]) -> Restart:
+def prepare(conductor: Conductor, arguments: Mapping[str, object]) -> RestartCall:
     """Return the restart of the run of *conductor* with *arguments*. Raises InvalidJob if they do not fit."""
     run, handler = conductor.run, conductor.run.handler
     assert handler is not None
@@ -47,7 +47,7 @@ def prepare(conductor: Conductor, arguments: Mapping[str, object]) -> Restart:
     job = handler.from_payload(arguments)
     is_unchanged = run.stop_reason == "timeout" and handler.signature.is_same_call(run.job.payload, job.payload_json)
     discards_work = run.finishing_conn is not None or (journal is not None and journal.wanted is not None)
-    return Restart(
+    return RestartCall(
         job.sealed().payload_json,
         headers,
         Ending.RESTARTED_UNCHANGED if is_unchanged else Ending.RESTARTED,

@@ -13,7 +13,7 @@ from supervisor.core.db.connections.pool_limits import PoolExhausted
 from supervisor.core.model.job_timeout import effective_timeout
 from supervisor.core.model.outcome import RECYCLED, REJECTED, WORKER_FROZEN_ERROR, Outcome, Reject, decisive_error
 from supervisor.core.model.retry_on import apply_retry_rules
-from supervisor.core.model.run_policy import Ending, StopReason, Verdict, decide
+from supervisor.core.model.run_policy import Ending, RunVerdict, StopReason, decide
 from supervisor.core.model.steps import WHEN_DEAD_SOURCE_JOB_HEADER, is_wait
 from supervisor.core.model.transitions import JobEvent
 from supervisor.errors import LeaseLost
@@ -47,15 +47,15 @@ def outcome_of_error(run: Run, error: BaseException) -> Outcome:
     """
     run.ending = _ending_of(run, error)
     match decide(run.stop_reason, run.ending, was_told=run.was_told, has_committed=False):
-        case Verdict.WAITS if run.suspend_outcome is not None:
+        case RunVerdict.WAITS if run.suspend_outcome is not None:
             return run.suspend_outcome
-        case Verdict.TIMED_OUT:
+        case RunVerdict.TIMED_OUT:
             return _timeout_outcome(run)
-        case Verdict.CANCELLED if isinstance(error, asyncio.CancelledError):
+        case RunVerdict.CANCELLED if isinstance(error, asyncio.CancelledError):
             return Outcome.failed(error).with_stack(run.stack)
-        case Verdict.SUSPECT:
+        case RunVerdict.SUSPECT:
             return Outcome(JobEvent.SUSPECT, WORKER_FROZEN_ERROR, reason="killed")
-        case Verdict.INTERRUPTED:
+        case RunVerdict.INTERRUPTED:
             return Outcome(JobEvent.INTERRUPTED, _INTERRUPTIONS[run.stop_reason], reason="interrupted")
         case _:  # the database cancels a cancelled job whatever its outcome, and keeps the handler's own error
             return _outcome_by_exception(run, error)

@@ -43,7 +43,7 @@ from supervisor.core.model.return_values import (
     returns_nothing,
     without_nul,
 )
-from supervisor.core.model.run_policy import Ending, StopReason, Verdict, decide
+from supervisor.core.model.run_policy import Ending, RunVerdict, StopReason, decide
 from supervisor.core.model.steps import CHILD_RESULT_RETENTION_S, EXACT_RESULT_SEPARATOR, PARENT_HEADER, Waiting
 from supervisor.core.model.task_rules import TaskRules
 from supervisor.core.model.transitions import JobEvent
@@ -378,10 +378,10 @@ class Run:
         if self.has_returned:
             return
         self.has_returned = True
-        if self.stop_reason is not None and self.verdict(Ending.RETURNED) is not Verdict.SUCCEEDED:
+        if self.stop_reason is not None and self.verdict(Ending.RETURNED) is not RunVerdict.SUCCEEDED:
             raise asyncio.CancelledError(f"job {self.job.id} must stop, and its handler returned after it was told so")
 
-    def verdict(self, ending: Ending) -> Verdict:
+    def verdict(self, ending: Ending) -> RunVerdict:
         """What becomes of the job if its handler ends in this way now."""
         return decide(self.stop_reason, ending, was_told=self.was_told, has_committed=self.finished)
 
@@ -449,7 +449,7 @@ class Run:
         outcome = self.outcome
         if not self.finished or outcome is None or outcome.event == JobEvent.DONE:
             return None
-        if self.verdict(self.ending) is not Verdict.DEAD_AFTER_COMMIT:
+        if self.verdict(self.ending) is not RunVerdict.DEAD_AFTER_COMMIT:
             return None
         if outcome.reason == "step":
             return replace(outcome, reason=COMMITTED)
