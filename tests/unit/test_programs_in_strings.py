@@ -8,7 +8,7 @@ from contextlib import suppress
 
 from tests.support.service import ROOT
 
-OTHER_NAMES = re.compile("released|upgrade|manual|django|test_programs_in_strings")
+OTHER_NAMES = re.compile("released|upgrade|manual|django|test_areas|test_programs_in_strings")
 """These files have programs for earlier releases, wrong programs, or imports that need Django's settings."""
 
 
