@@ -191,7 +191,8 @@ def test_of_any_union_no_other_value_than_the_given_arrives(members: list[str], 
         received = sent_and_received(union, value)
     except InvalidJob:
         return
-    assert same(received, value)
+    is_stored_as_int = type(value) is float and abs(value) >= 2**53 and type(received) is int  # limits.md says so
+    assert same(received, int(value) if is_stored_as_int else value)
 
 
 class Event(BaseModel):
