@@ -99,6 +99,8 @@ def test_a_test_can_provide_its_application_and_a_second_call_replaces_the_first
         ("committed", None),
         ("read", None),
         ("no_row", None),
+        ("locked", None),
+        ("savepoint", None),
     ],
 )
 @pytest.mark.parametrize("bind", [None, "postgresql", "sqlite"])
@@ -117,6 +119,11 @@ def test_a_write_that_a_teardown_would_discard_makes_the_job_dead(stage, db, app
         conn.execute(text(f"create table note_{write} as select 1 as id, '' as text"))
     use_app(app)
 
+    def in_savepoint() -> None:
+        savepoint = orm.session.begin_nested()
+        orm.session.execute(orm.delete(Note))
+        savepoint.rollback()
+
     def step() -> None:
         if write in ("added", "flushed", "committed"):
             orm.session.add(Note(id=2))
@@ -125,6 +132,8 @@ def test_a_write_that_a_teardown_would_discard_makes_the_job_dead(stage, db, app
             "committed": orm.session.commit,
             "sql": lambda: orm.session.execute(text("delete from note_sql"), bind_arguments={"mapper": Note}),
             "no_row": lambda: orm.session.execute(orm.delete(Note).where(Note.id == 7)),
+            "locked": lambda: orm.session.get(Note, 1, with_for_update=True),
+            "savepoint": in_savepoint,
             "inherited": lambda: setattr(g.note, "text", "changed"),
         }.get(write, lambda: write == "read" and orm.session.get(Note, 1))()
 

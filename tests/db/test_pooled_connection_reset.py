@@ -83,7 +83,8 @@ async def test_options_of_a_connect_wrapper_survive_the_reset(db, monkeypatch):
 async def test_a_pooler_gets_its_session_back_as_it_was(db):
     db.execute(DISTURB)
     holder, jobs = claimed(db, 4)
-    at_connect = "connect_query='set shop.tenant = nobody; set search_path = shop'"
+    db.server.execute(f"alter database {db.name} set shop.tenant = nobody")
+    at_connect = "connect_query='set search_path = shop'"
     with PgBouncer(db.server, pool=1, of_database=at_connect) as pooler:
         pools = HandlerPools(pooler.conninfo(db.name), name="t", size=1, timeout_s=30, connect_timeout_s=30)
         with psycopg.connect(pooler.conninfo(db.name), autocommit=True, prepare_threshold=None) as other:

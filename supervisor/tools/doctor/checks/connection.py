@@ -39,8 +39,8 @@ async def pooler(context: Context) -> Iterable[Verdict]:
     else:
         verdicts.append(
             note(
-                "the pooler's session is not cleaned, so a setting that a handler makes with SET or "
-                "set_config(..., false) reaches other jobs and clients",
+                "the pooler's session is not cleaned, so a setting that a handler makes for the session "
+                "reaches other jobs and clients",
                 "use SET LOCAL or set_config(..., true) in handlers (docs/postgresql.md#pgbouncer)",
             )
         )
