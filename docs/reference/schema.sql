@@ -391,12 +391,13 @@ create index inbox_received_seen on inbox_received (seen_at);
 
 -- A row is a job that waits for another job, or has gathered it.
 create table job_after (
-    parent    bigint not null,
-    child     bigint not null,
-    failed    text not null default 'hold'::text,
-    withdrawn boolean,
-    joined    boolean,
-    member    jsonb,
+    parent     bigint not null,
+    child      bigint not null,
+    failed     text not null default 'hold'::text,
+    withdrawn  boolean,
+    joined     boolean,
+    member     jsonb,
+    supersedes boolean,
     primary key (parent, child)
 );
 create index job_after_child on job_after (child);

@@ -3,7 +3,6 @@
 import shlex
 
 import pytest
-from structlog.testing import capture_logs
 
 from supervisor import Cancel, Ended, Job, handler, workflow
 from supervisor.core import adapters
@@ -89,19 +88,12 @@ def folder_job(stage, way, declare=handler):
 
 
 @pytest.mark.parametrize("way", ["gather", "branch", "item"])
-def test_a_handler_warns_of_work_that_it_keeps(stage, way):
-    folder_job(stage, way)
-    with capture_logs() as logs:
-        assert stage.retry().done() == ["billing", "folder"]
-    assert [one["step"] for one in logs if one["event"] == "step.kept_after_undo"] == ["files"]
-
-
-@pytest.mark.parametrize("way", ["gather", "branch", "item"])
+@pytest.mark.parametrize("declare", [handler, workflow])
 @pytest.mark.parametrize("repeats", [True, False])
-def test_a_workflow_asks_before_it_keeps_work(stage, way, repeats, request):
+def test_a_retry_asks_before_it_keeps_work(stage, way, declare, repeats, request):
     if repeats:
         request.getfixturevalue("key")
-    error = folder_job(stage, way, workflow).retry().error("step")
+    error = folder_job(stage, way, declare).retry().error("step")
     assert f"supervisor jobs retry {stage.id} --dry-run --from 'files'" in error
     assert stage.effects == ["billing"]
     stage.retry(**{"from_step": "files"} if repeats else {})
@@ -109,7 +101,7 @@ def test_a_workflow_asks_before_it_keeps_work(stage, way, repeats, request):
 
 
 @pytest.mark.parametrize("way", ["items", "branches"])
-def test_other_items_of_a_loop_are_no_reason_to_warn(stage, way):
+def test_other_items_of_a_loop_are_no_reason_to_ask(stage, way):
     async def undo(job: Job, ended: Ended):
         await job.undo(ended.steps[0], int)
 
@@ -128,7 +120,6 @@ def test_other_items_of_a_loop_are_no_reason_to_warn(stage, way):
             raise Cancel("no")
 
     stage.play(order, when_dead=declared(undo))
-    with capture_logs() as logs:
-        stage.retry().done()
-    kept = [one["step"] for one in logs if one["event"] == "step.kept_after_undo"]
-    assert kept == (["mail"] if way == "branches" else [])
+    if way == "branches":
+        assert "step 'mail' started after" in stage.retry().error("step")
+    stage.retry().done()

@@ -82,12 +82,15 @@ def calling_jobs() -> list[int]:
     return [] if run is None else [member.job.id for member in run.batch_runs or (run,)]
 
 
-def caller() -> str | None:
-    """The value of CALLER_HEADER. None outside a job, and in a batch, where any of its jobs may be the cause."""
+def caller(*, replaces: bool = False) -> str | None:
+    """The value of CALLER_HEADER, or None outside a job.
+
+    Any job of a batch may be the cause, so a batch has a value only if it *replaces* jobs, which may be its own.
+    """
     run, session = _calling_run()
-    if run is None or len(run.batch_runs or ()) > 1:
+    if run is None or (len(run.batch_runs or ()) > 1 and not replaces):
         return None
-    return f"{session} {run.job.id} {getattr(inside_step.get(), 'label', '')}"
+    return f"{session} {','.join(map(str, calling_jobs()))} {getattr(inside_step.get(), 'label', '')}"
 
 
 def with_caller(job: NewJob, value: str | None) -> NewJob:

@@ -64,7 +64,7 @@ _DEAD_TEXTS: Final = {
 }
 _CANCELLED_TEXTS: Final = {
     "expired": "cancelled: it did not start before its deadline (start_within)",
-    "replaced": "cancelled: it began to wait, and a newer job has its unique key",
+    "replaced": "cancelled: a newer job with its unique key runs instead",
     "rejected": "cancelled: its handler rejected it on purpose",
 }
 _WAIT_OVER_TEXTS: Final = {

@@ -35,7 +35,10 @@ ROUND_HEADER: Final = "supervisor-round"
 SEED_HEADER: Final = "supervisor-seed"
 """On a job that the queue has created: its id, and what its idempotency keys are derived from (features/causes/)."""
 CALLER_HEADER: Final = "supervisor-caller"
-"""Tells `enqueue` which job calls it. The database records that as a cause, and does not store the header."""
+"""Tells `enqueue` which job calls it: a session, the job's id or a batch's ids with commas, and the label of a step.
+
+The database recognizes a job's own successor by it, and records a single job as a cause. It does not store the header.
+"""
 FAILURES_HEADER: Final = "supervisor-failures:"
 """With `when_dead` or `on_failure`, the header that counts a job's failure handlers of that sort."""
 INHERITED_HEADER: Final = "supervisor-inherited"

@@ -137,7 +137,7 @@ begin
              cross join lateral (select x.id, x.kind, x.cancel_at from {schema}.job x where x.id = l.parent offset 0) p
              cross join lateral (select x.kind from {schema}.job x where x.id = l.child offset 0) s
              where l.child = p_id and l.failed = 'run' and l.joined and p.cancel_at is null
-               and (p.kind = s.kind or {schema}.are_aliases(p.kind, s.kind)));
+               and (l.supersedes is not null or p.kind = s.kind or {schema}.are_aliases(p.kind, s.kind)));
 end
 $fn$;
 

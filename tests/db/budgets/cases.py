@@ -268,6 +268,7 @@ CASES = [
          """select enqueue_many('{"mode": "try", "callers": [$running],
              "jobs": [{"kind": "k", "unique_key": "run"}]}')""",
          "select enqueue(kind, unique_key => 'run', on_conflict => 'replace') from job where id = $running",
+         "select mark_own_successors(array[job_id], '1 $running ') from unique_hold where unique_key = 'run'",
          "select take_unique_key(job_id, 'run') from unique_hold where unique_key = 'run'",
          "select drop_replaced('{$running}'), predecessor_of($running)",
          "select cancel_job(array[job_id]) from unique_hold where unique_key = 'run'"),

@@ -38,7 +38,7 @@ def test_a_job_that_has_kept_work_runs_its_failure_handler_again_after_an_invali
 
     job_id = set_up.enqueue(conn).id
     drain(conn)
-    retry_jobs(conn, job_id)
+    retry_jobs(conn, job_id, dependent="keep")
     drain(conn)
 
     assert db.value("select reason from supervisor.dead_letter where id = %s", [job_id]) == "step"

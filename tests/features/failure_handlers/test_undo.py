@@ -80,7 +80,12 @@ def test_a_later_step_of_another_branch_is_not_repeated(stage):
         if "undo" not in stage.effects:
             raise Cancel("no")
 
-    assert stage.play(trip, when_dead=undoing(stage, "hotel")).retry().done() == ["hotel", "mail", "undo", "hotel"]
+    assert stage.play(trip, when_dead=undoing(stage, "hotel")).retry(dependent="keep").done() == [
+        "hotel",
+        "mail",
+        "undo",
+        "hotel",
+    ]
 
 
 def reserve_box(stage):
@@ -107,7 +112,7 @@ def test_a_gather_that_gets_other_jobs_after_a_compensation_runs_them_once(stage
     child = declared(label)
     stage.start(order, when_dead=undoing(stage, "reserve"), max_attempts=1)
     cancel_jobs(stage.conn, stage.id)
-    effects = stage.signal("packed").retry().done()
+    effects = stage.signal("packed").retry(dependent="keep").done()
     assert effects[effects.index("undo") :] == ["undo", "box 2", "label of box 2", "ship box 2 label of box 2"]
 
 
@@ -122,7 +127,7 @@ def test_a_gather_of_another_item_is_not_repeated_whatever_its_jobs_are(stage):
             raise Cancel("no")
 
     child = declared(pay)
-    assert stage.play(order, when_dead=undoing(stage, "reserve")).retry().done().count("pay bob") == 1
+    assert stage.play(order, when_dead=undoing(stage, "reserve")).retry(dependent="keep").done().count("pay bob") == 1
 
 
 def test_a_step_that_got_the_compensated_value_from_another_branch_is_repeated_with_its_key(stage):
@@ -152,7 +157,7 @@ def test_a_step_that_got_the_compensated_value_from_another_branch_is_repeated_w
         await job.sleep("rest", DAY)
         await job.step("ship", stage.do, "ship", text)
 
-    assert stage.play(order, when_dead=declared(undo)).retry().retry().done() == [
+    assert stage.play(order, when_dead=declared(undo)).retry(dependent="keep").retry(dependent="keep").done() == [
         "address", "box 1", "label of box 1", "undo", "box 2", "label of box 2", "undo", "box 3", "label of box 3",
         "ship label of box 3",
     ]  # fmt: skip
@@ -281,7 +286,7 @@ def test_a_failure_handler_sees_child_jobs_and_a_retry_repeats_them_only_if_they
 
     child = declared(pay)
     cancel_jobs(stage.conn, stage.start(order, when_dead=declared(undo), tags=["ann"]).id)
-    assert stage.signal("packed").retry().done() == ["reserve", "pay", "reserve", *["pay"] * gather_too]
+    assert stage.signal("packed").retry(dependent="keep").done() == ["reserve", "pay", "reserve", *["pay"] * gather_too]
     assert len(list_jobs(stage.conn, tags="ann")) == 3 + gather_too
 
 
@@ -423,7 +428,7 @@ def test_compensation_treats_an_item_and_its_sub_items_as_dependent(stage, undon
         if job.token == 1:
             raise Cancel("no")
 
-    assert stage.play(orders, when_dead=declared(undo)).retry().done() == again
+    assert stage.play(orders, when_dead=declared(undo)).retry(dependent="keep").done() == again
 
 
 @pytest.mark.parametrize("own", [{}, {"concurrency_key": "k", "concurrency_limit": 1}])

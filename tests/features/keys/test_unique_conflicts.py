@@ -2,11 +2,14 @@
 
 import json
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from types import SimpleNamespace
 
 import psycopg
 import pytest
 
 from supervisor import NewJob, enqueue, enqueue_batch, enqueue_many, handler, send_or_start
+from supervisor.core.client.inheriting import drained_run
 from supervisor.errors import InvalidHandler, UniqueConflict
 from tests.db.shared import shares_db
 from tests.support.gates import bring_notes, look
@@ -133,7 +136,7 @@ def test_a_former_name_is_not_another_kind(db):
 
 
 @each_way
-@pytest.mark.parametrize("end", ["done", "dead", "failed"])
+@pytest.mark.parametrize("end", ["done", "dead", "failed", "interrupted"])
 def test_the_newest_payload_runs_after_the_running_job(db, worker, call, end):
     first = start(worker)
     successor = call(worker.conn, "a", {"n": 1}, on_conflict="replace")
@@ -143,13 +146,11 @@ def test_the_newest_payload_runs_after_the_running_job(db, worker, call, end):
     db.rows(pruning())
     assert runs_of_key(worker) == []
 
-    if end == "failed":
-        worker.settle(first, "failed", delay_s=0.0)
-        first = next_run(worker)
-    if end == "dead":
-        worker.settle(first, "dead")
-    else:
+    if end == "done":
         worker.ack(first)
+    else:
+        worker.settle(first, end, delay_s=3600.0)
+        assert stored(db, first.id)["status"] == ("dead" if end == "dead" else "cancelled")
 
     run = next_run(worker)
     assert (run.id, json.loads(run.payload)) == (successor.id, {"n": 2})
@@ -286,6 +287,121 @@ def test_a_job_that_snoozes_makes_way_for_its_successor_unless_others_wait_for_i
 
     assert [run.id for run in runs_of_key(worker)] == ([] if is_awaited else [successor.id])
     assert stored(db, first.id)["reason"] == (None if is_awaited else "replaced")
+
+
+@contextmanager
+def called_by(worker, *ids):
+    """Enqueue as the handler of these jobs would."""
+    runs = [SimpleNamespace(job=SimpleNamespace(id=job_id)) for job_id in ids]
+    with drained_run.set((SimpleNamespace(job=runs[0].job, batch_runs=runs), worker.session)):
+        yield
+
+
+@pytest.mark.parametrize("is_own", [False, True])
+@pytest.mark.parametrize(
+    "end", ["failed", "snoozed", "waiting", "released", "crashed", "suspect", "unknown", "unavailable", "held"]
+)
+def test_only_another_callers_successor_supersedes_a_job(db, worker, is_own, end):
+    first = start(worker)
+    with called_by(worker, first.id if is_own else first.id + 1000):
+        successor = replace(worker.conn, 1)
+
+    worker.settle(first, end, delay_s=3600.0, reason="shop" if end in ("unavailable", "held") else None)
+
+    assert stored(db, first.id)["reason"] == (None if is_own else "replaced")
+    assert (successor.id in [run.id for run in runs_of_key(worker)]) != is_own
+
+
+@each_way
+@pytest.mark.parametrize("batch", [(), (10**9,)])
+def test_a_job_keeps_its_retries_if_the_latest_replacement_is_its_own(db, worker, call, batch):
+    first = start(worker)
+    replace(worker.conn, 1)
+    with called_by(worker, *batch, first.id):
+        call(worker.conn, "a", {"n": 2}, on_conflict="replace")
+
+    worker.settle(first, "failed", delay_s=0.0)
+
+    assert next_run(worker).id == first.id
+
+
+def test_a_correction_supersedes_a_job_that_waits_for_a_retry_before_its_own_successor(db, worker):
+    first = start(worker)
+    with called_by(worker, first.id):
+        successor = replace(worker.conn, 1)
+    worker.settle(first, "failed", delay_s=3600.0)
+    assert runs_of_key(worker) == []
+
+    replace(worker.conn, 2)
+
+    [run] = wait_until(lambda: runs_of_key(worker))
+    assert (run.id, json.loads(run.payload), stored(db, first.id)["reason"]) == (successor.id, {"n": 2}, "replaced")
+
+
+def test_a_replacement_that_commits_after_the_failure_supersedes_the_job(db, worker):
+    first, producer = start(worker), db.connect(autocommit=False)
+    successor = replace(producer, 1)
+    worker.settle(first, "failed", delay_s=3600.0)
+    producer.commit()
+
+    assert [run.id for run in wait_until(lambda: runs_of_key(worker))] == [successor.id]
+
+
+@pytest.mark.parametrize("why", ["step", "message", "dependant", "backfill", "cancelled successor"])
+def test_a_failed_job_is_retried_if_something_needs_it(db, worker, why):
+    first = start(worker, headers={"backfill": why == "backfill"})
+    successor = replace(worker.conn, 1)
+    if why == "step":
+        record_step(db, first.id, "step")
+    elif why == "message":
+        say(worker.conn)
+    elif why == "dependant":
+        enqueue(worker.conn, "next", after=[first.id])
+    elif why == "cancelled successor":
+        cancel(db, successor.id)
+
+    worker.settle(first, "failed", delay_s=0.0)
+
+    assert next_run(worker).id == first.id
+
+
+@pytest.mark.parametrize("is_own", [False, True])
+@pytest.mark.parametrize("end", ["failed", "snoozed"])
+def test_a_successor_of_release_0_11_supersedes_only_another_callers_sleeping_job(db, worker, is_own, end):
+    first = start(worker)
+    with called_by(worker, first.id if is_own else first.id + 1000):
+        replace(worker.conn, 1)
+    db.execute("update supervisor.job_after set supersedes = null")
+
+    worker.settle(first, end, delay_s=3600.0)
+
+    assert stored(db, first.id)["reason"] == ("replaced" if end == "snoozed" and not is_own else None)
+
+
+@each_way
+@pytest.mark.parametrize("on_conflict", [None, "replace"])
+def test_a_producer_knows_the_aliases_of_its_handlers(db, call, on_conflict):
+    @handler("conflicts.renamed", aliases=["conflicts.former"])
+    def renamed(n: int = 0) -> None: ...
+
+    with db.connect(autocommit=False) as conn:
+        first = enqueue(conn, "conflicts.former", unique_key="k")
+        assert call(conn, renamed.kind, {"n": 1}, on_conflict=on_conflict) == (first.id, False)
+        with pytest.raises(UniqueConflict, match="not 'b'"):
+            call(conn, "b", {"n": 1}, on_conflict=on_conflict)
+    assert stored(db, first.id)["kind"] == (renamed.kind if on_conflict else "conflicts.former")
+
+
+def test_the_error_for_a_jobs_own_key_names_both_remedies(worker):
+    with called_by(worker, start(worker).id), pytest.raises(UniqueConflict, match=r'"skip".*"replace"'):
+        enqueue(worker.conn, "a", unique_key="k")
+
+
+def test_a_workflow_that_replaces_itself_is_told_to_restart(db, worker):
+    first = start(worker)
+    record_step(db, first.id, "step")
+    with called_by(worker, first.id), pytest.raises(UniqueConflict, match=r"job\.restart"):
+        replace(worker.conn, 1)
 
 
 def say(conn):

@@ -21,8 +21,6 @@ def declaration(handler: Handler[...]) -> dict[str, Any] | None:
         with_union = {name for name, compensation in handler.compensations.items() if compensation.has_union_result}
         if with_child or with_union:
             row |= {"wants_child": sorted(with_child), "wants_kind": sorted(with_child | with_union)}
-    if handler.is_workflow and handler.when_dead is not None:
-        row["asks"] = True  # a retry asks the operator about work that may depend on a compensated step
     if handler.pass_on_priority and handler.when_dead and (handler._is_saga or not handler.when_dead._has_priority):
         row["pass_on_priority"] = True
     return row or None

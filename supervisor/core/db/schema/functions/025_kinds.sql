@@ -235,10 +235,13 @@ language sql stable security definer set search_path = pg_catalog, pg_temp as $f
                   order by k.kind)
 $fn$;
 
--- are_aliases: whether a supervisor has declared both kinds as names of one handler. Internal.
+-- are_aliases: whether both kinds are names of one handler. Internal.
+--
+-- Either a supervisor has declared that, or the producer that is enqueueing p_kind says so (core/client/aliases.py).
 create or replace function {schema}.are_aliases(p_kind text, p_other text) returns boolean
 language sql stable as $fn$
     select exists (select from {schema}.handler_version v where v.kinds -> p_kind -> 'diagnostics' -> 'names' ? p_other)
+        or (nullif(current_setting('pg_supervisor.aliases', true), '')::jsonb -> p_kind ? p_other) is true
 $fn$;
 
 -- was_served: whether any supervisor has ever declared its kinds here. Only a later supervisor removes an expired set.

@@ -176,7 +176,7 @@ begin
             exit;
         end if;
         if v_kind <> p.kind and p.on_conflict is distinct from 'skip' then
-            if not {schema}.are_aliases(v_kind, p.kind) then
+            if not {schema}.are_aliases(p.kind, v_kind) then
                 v_refusal := format('a job of another kind, %s, has this unique_key', quote_literal(v_kind));
                 v_hint := 'give each kind its own keys. If they are meant to share a key, pass on_conflict => ''skip''';
                 exit;
@@ -201,6 +201,7 @@ begin
             values (v_id, v_run_at, nullif(p_gated, false), {p.new_columns}, {p.column_option_stored});
             {seam.inserted(v_id, p, p_gated, p_gate)}
             {seam.awaits_key(v_id, array[v_holder])}
+            {seam.supersedes(v_id, p.kind)}
             id := v_id;
             created := true;
         elsif c_replaces and v_state = 'queued' then
@@ -300,6 +301,7 @@ begin
             {seam.replaced(v_holder, p.unique_key, v_was_gated)}
             if v_ahead is not null then
                 {seam.awaits_key(v_holder, v_ahead)}
+                {seam.supersedes(v_holder, p.kind)}
             end if;
             replaced := true;
         end if;
@@ -314,7 +316,7 @@ begin
         return next;
     else
         raise exception '%', v_refusal using errcode = '23505', detail = format('job %s holds it', v_holder),
-            hint = coalesce(v_hint, 'cancel it first, so that its compensations run');
+            hint = coalesce(v_hint, 'cancel it first, or wait until it has finished');
     end if;
 end
 $fn$;

@@ -17,9 +17,9 @@
 --          unique_key: at most one queued or running job can have this key. on_conflict: what to do if the key is
 --          taken. By default, a job of the same kind is kept, and a job of another kind causes an error (23505). `skip`
 --          keeps any job, and `raise` always raises that error. `replace` overwrites a queued job with the new payload
---          and options, and adds a job that waits for a running one. It raises the error for another kind, and for a
---          workflow that has started a step or a child job. Except with `raise`, a job that is being cancelled gets a
---          successor that waits for it.
+--          and options, and adds a job that waits for a running one, which is then not queued again. It raises the
+--          error for another kind, and for a workflow that has started a step or a child job. Except with `raise`, a job
+--          that is being cancelled gets a successor that waits for it.
 --          unique_states: the states in which the job holds its key, out of `queued`, `running`, `done`, `dead` and
 --          `cancelled`. The default is the first two, or the first three with `unique_for`. A workflow that has begun a
 --          step counts as running until it finishes. unique_for: how long a finished job holds its key, counted from
@@ -62,6 +62,9 @@ begin
         select e.id, e.created into id, created from {schema}.enqueue(enqueue.kind, enqueue.payload, {enqueue.all_arguments}) e;
         if created then
             {seam.enqueued_by(array[id], v_caller)}
+        end if;
+        if enqueue.on_conflict = any ({replacing}) then
+            {seam.replaced_by(array[id], v_caller)}
         end if;
         return next;
         return;

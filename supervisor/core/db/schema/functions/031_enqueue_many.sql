@@ -259,8 +259,14 @@ begin
                 if created then
                     v_ids := v_ids || id;
                 end if;
+                if enqueue_many.jobs ->> 'mode' = any ({replacing}) then
+                    v_result_ids := v_result_ids || id;
+                end if;
                 return next;
             end loop;
+            if v_result_ids is not null then
+                {seam.replaced_by(v_result_ids, enqueue_many.jobs ->> 'caller')}
+            end if;
             {seam.enqueued_by(v_ids, enqueue_many.jobs ->> 'caller')}
             return;
         end if;

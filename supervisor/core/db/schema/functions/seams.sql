@@ -66,6 +66,14 @@ end if;
 perform {schema}.await_predecessors($id, $ahead);
 
 
+-- supersedes(id, kind): a replacement has created or overwritten a successor, after awaits_key.
+perform {schema}.mark_superseded($id, $kind);
+
+
+-- replaced_by(ids, caller): running jobs have enqueued these jobs with `replace`. caller: as in enqueued_by.
+perform {schema}.mark_own_successors($ids, $caller);
+
+
 -- has_started_work(id): whether a job is a workflow that has started a step or a child job.
 {durable.has_started_work($id)}
 
@@ -297,7 +305,9 @@ if v_waiting is not null then
 end if;
 if exists (select from {schema}.job_after l where l.parent = any (p_ids) and l.failed = 'run') then
     perform {schema}.note_delayed_cleanups(p_ids);
-    perform {schema}.drop_replaced(array(select m.id from unnest(p_ids, p_events) as m (id, event) where m.event in ('snoozed', 'waiting')));
+    perform {schema}.drop_replaced(array(
+        select m.id from unnest(p_ids, p_events) as m (id, event)
+         where m.event in ('snoozed', 'waiting') or exists (select from {schema}.job_after l where l.parent = m.id and l.supersedes offset 0)));
 end if;
 
 

@@ -58,6 +58,9 @@ begin
     if created and c_caller is not null then
         perform {schema}.record_enqueue(array[id], c_caller);
     end if;
+    if c_caller is not null and v_callback.on_conflict = any ({replacing}) then
+        perform {schema}.mark_own_successors(array[id], c_caller);
+    end if;
     return next;
 end
 $fn$;

@@ -65,9 +65,14 @@ begin
             delete from {schema}.job_after l where l.parent = r.parent and l.child = p_child;
         end if;
     end loop;
-    for r in select l.parent, l.failed from {schema}.job_after l where l.child = p_child and l.failed <> 'gather' loop
+    for r in select l.parent, l.failed, l.supersedes from {schema}.job_after l
+              where l.child = p_child and l.failed <> 'gather' order by l.supersedes is not true
+    loop
         perform from {schema}.job j where j.id = r.parent for key share skip locked;
         if found then
+            if r.supersedes then  -- because of the lock, a run that has not ended yet will see the link
+                perform {schema}.drop_replaced(array[r.parent]);
+            end if;
             return '{}';
         end if;
         if exists (select from {schema}.dead_letter d where d.id = r.parent) and r.failed = 'hold' then

@@ -22,9 +22,8 @@ exists (select from {schema}.job_after l
 -- Either a retry has asked and left its options, or a run has, under the condition of workflows/branches/kept_work.py.
 (($job.reason = 'step' and $job.headers -> {dependent_header} ? 'step' and not $job.headers -> {dependent_header} ? 'chosen'
   and ($job.headers -> {dependent_header} ? 'new_keys'
-       or exists (select from {schema}.follow_up of_kind where of_kind.kind = $job.kind and of_kind.job ? 'asks')
-          and (select {durable.is_out_of_turn(latest)} from {schema}.step latest
-                where latest.job_id = $job.id and latest.origin <> {forgotten_origin} order by latest.place desc limit 1))) is true)
+       or (select {durable.is_out_of_turn(latest)} from {schema}.step latest
+            where latest.job_id = $job.id and latest.origin <> {forgotten_origin} order by latest.place desc limit 1))) is true)
 
 
 -- was_asked_by_error(job): as awaits_choice, for a job of release 0.6.0, which stored nothing but the question.

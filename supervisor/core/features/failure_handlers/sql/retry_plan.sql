@@ -21,7 +21,7 @@ declare
     v_last_when_dead bigint;
     v_keeps_work     boolean;
 begin
-    select d.kind, d.headers, d.headers -> {dependent_header} as note,
+    select d.headers, d.headers -> {dependent_header} as note,
            {failure_handlers.awaits_choice(d)} or {failure_handlers.was_asked_by_error(d)} as was_asked,
            d.reason in ('operator', 'parent') and exists (
                select from {schema}.job j
@@ -53,7 +53,7 @@ begin
     select greatest(max(s.follow_up), pending, 0) into v_last_when_dead from {schema}.past_step s where s.job_id = p_id;
     v_keeps_work := coalesce(p_dependent = 'keep', v_job.was_asked or v_job.inherits
                         or v_job.note -> 'chosen' = 'true' and v_job.note -> 'upto' >= to_jsonb(v_last_when_dead), false);
-    asks := note is not null and not v_keeps_work and exists (select from {schema}.follow_up f where f.kind = v_job.kind and f.job ? 'asks');
+    asks := note is not null and not v_keeps_work;
     if asks then
         note := note || jsonb_build_object('from', from_place, 'new_keys', new_keys);
     elsif v_keeps_work then

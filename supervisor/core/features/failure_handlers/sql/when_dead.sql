@@ -12,8 +12,7 @@
 -- Params   p_kinds: a JSON object that maps each kind to its value for follow_up.job, or to null for no row. The value
 --          has `job` and `parameter` for a when_dead handler, the same two keys under `on_failure` for an on_failure
 --          handler, and `compensates`, the names of the steps in `compensate=`.
---          `needs_result` has those whose compensation does not accept None. `asks` is set if a retry asks about
---          dependent work (dependent_work.sql), and `version` is that of a workflow.
+--          `needs_result` has those whose compensation does not accept None. `version` is that of a workflow.
 --          With `pass_on_priority`, the when_dead job gets the priority of the failed job.
 create or replace function {schema}.declare_follow_ups(p_kinds jsonb) returns void
 language sql as $fn$

@@ -84,7 +84,7 @@ $fn$;
 -- park_held_jobs: a faster, set-based form of move_jobs for the event 'held'. Internal; called by settle.
 --
 -- When a dependency closes, its whole backlog passes through here and delays the jobs behind it. Jobs with gates, a
--- start deadline, a cancellation or an existing row in need_job are left to move_jobs.
+-- start deadline, a cancellation, a successor or an existing row in need_job are left to move_jobs.
 -- Params   as in settle.
 -- Returns  the jobs that were parked.
 -- Locks    all jobs of the call, in the same order as settle.
@@ -104,6 +104,7 @@ begin
            and p_events[array_position(p_ids, j.id)] = 'held'
            and j.gated is not true and j.start_by is null and j.cancel_at is null
            and not exists (select from {schema}.need_job w where w.job_id = j.id offset 0)
+           and not exists (select from {schema}.job_after l where l.parent = j.id and l.supersedes offset 0)
         returning j.id, p_needs[array_position(p_ids, j.id)] as need),
     waiting as (
         insert into {schema}.need_job (job_id, need, waits, since, tries) select h.id, h.need, true, v_now, 0 from held h),
