@@ -51,7 +51,7 @@ async def flaky(job: Job, text: str = "") -> None:
 async def writes(job: Job, text: str = "") -> None:
     """Commit with the job."""
     async with job.transaction() as conn:
-        await conn.execute("select 1")
+        await conn.execute("delete from supervisor.job where false")
 
 
 @handler("calls", needs="api")

@@ -21,6 +21,7 @@ from supervisor.errors import InvalidHandler
 from supervisor.sqlalchemy import job_session
 from supervisor.testing import why_not_strict
 from tests.db.shared import shares_db
+from tests.support.blocks import EMPTY_WRITE
 from tests.workflows.stage import db, shared_dbs, stage  # noqa: F401
 
 pytestmark = shares_db
@@ -292,7 +293,8 @@ def test_a_job_whose_transaction_has_ended_it_before_a_step_is_dead_for_good(sta
         stage.do("undo")
 
     def pay(job: Job, order_id: int):
-        with job.transaction():
+        with job.transaction() as conn:
+            conn.execute(EMPTY_WRITE)
             stage.do("block")
         getattr(job, call)("late", *arguments)
 
