@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from celery import Task
 
-from supervisor.celery import beat, check_guesses, check_queues, database, internals, memory
+from supervisor.celery import beat, beat_check, check_guesses, check_queues, database, internals, memory
 from supervisor.celery.allow_list.entry import (
     NOTE,
     PROBLEM,
@@ -37,6 +37,7 @@ from supervisor.celery.allow_list.settings import (
     has_pickle,
 )
 from supervisor.celery.allow_list.tasks import SIGNALS, TASK_OPTIONS
+from supervisor.celery.message import REGISTER_TYPES
 from supervisor.celery.transport import larger_priority_runs_first
 from supervisor.core.runtime.formatting import first_few
 from supervisor.core.settings import Settings
@@ -89,6 +90,8 @@ def check_choices(app: Any, settings: Settings) -> Iterator[tuple[str, str]]:
     if settings.model_fields_set.isdisjoint(("queues", "exclude_queues")):
         yield from check_queues.check_skipped_queues(app)
     if settings.celery_in_requests is None and (problem := database.unchosen_request_transactions()) is not None:
+        yield PROBLEM, problem
+    if (problem := beat_check.refusal(app, settings)) is not None:
         yield PROBLEM, problem
 
 
@@ -195,7 +198,7 @@ def _check_tasks(app: Any, settings: Settings) -> Iterator[FeatureUse]:
 def _check_serializers(app: Any) -> Iterator[FeatureUse]:
     # Some libraries include tasks that use pickle. Unless the application accepts it, they never ran on Celery either.
     rule = PROBLEM if has_pickle([app.conf.task_serializer, *app.conf.accept_content]) else NOTE
-    pickle_entry = unsupported("A task cannot be sent with this serializer. Use `json`.", rule)
+    pickle_entry = unsupported(f"A task cannot be sent with this serializer. Use `json`, and {REGISTER_TYPES}.", rule)
     custom_entry = different(
         "The job stores the message as this serializer writes it. Unless that is JSON, the dashboard cannot show the "
         "arguments, and `supervisor jobs correct` cannot edit them."

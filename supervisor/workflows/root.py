@@ -9,10 +9,12 @@ import asyncio
 import inspect
 import threading
 import time
-from collections.abc import Awaitable, Callable, Coroutine
+from collections import deque
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from typing import Any, Final
 
-from supervisor.core.model.steps import COMPENSATED_STEPS_HEADER, Waiting, inside_workflow
+from supervisor.core.model.steps import COMPENSATED_STEPS_HEADER, MAX_NOTED_JOBS, Waiting, inside_step, inside_workflow
+from supervisor.core.runtime.log_handlers import is_in_log_handler
 from supervisor.workflows.branches import ending, holding, replay
 from supervisor.workflows.branches.conductor import Conductor
 from supervisor.workflows.branches.tree import Branch, Tree, current_branch, follow, running
@@ -76,6 +78,14 @@ class Root:
     def _refuse_effect(self, what: str, reason: str) -> None:
         if not self.steps.conductor.is_older:  # its earlier runs have done this already, and refusing would not undo it
             self.steps.refuse(what, reason, is_step=False)
+
+    def note_enqueued(self, jobs: Iterable[tuple[int, str]]) -> None:
+        """Note the ids and kinds of new *jobs*, if a `@handler` has enqueued them outside a step."""
+        tree = self._tree
+        if self.mistakes is None and tree.in_handler and inside_step.get() is None and not is_in_log_handler():
+            if tree.enqueued is None:
+                tree.enqueued = deque(maxlen=MAX_NOTED_JOBS)
+            tree.enqueued.extend(jobs)
 
     @property
     def is_durable(self) -> bool:

@@ -12,7 +12,7 @@ from kombu.common import Broadcast
 from supervisor.celery import internals
 from supervisor.celery.allow_list.entry import NOTE, PROBLEM, WARNING
 from supervisor.celery.allow_list.tasks import TASK_OPTIONS
-from supervisor.celery.check import check_application
+from supervisor.celery.check import check_application, check_choices
 from supervisor.settings import Settings
 from tests.celery.shop import SETTINGS
 
@@ -51,6 +51,38 @@ def findings(monkeypatch, request):
         return [one for one in found if not one[1].startswith(("remote control:", "priorities:", "beat:"))]
 
     return find
+
+
+def schedule_of(task="job", **options):
+    return {"task": task, "schedule": 60, "options": options}
+
+
+@pytest.mark.parametrize(
+    ("conf", "task", "supervisor", "is_refused"),
+    [
+        ({"task_serializer": "pickle"}, {}, {}, True),
+        ({}, {"serializer": "pickle"}, {}, True),
+        ({"task_protocol": 1}, {}, {}, True),
+        ({"task_serializer": "pickle", "beat_schedule": {"a": schedule_of("foreign")}}, {}, {}, True),
+        (
+            {"task_serializer": "pickle", "beat_schedule": {}, "beat_scheduler": "redbeat.RedBeatScheduler"},
+            {},
+            {},
+            True,
+        ),
+        ({"accept_content": ["json", "pickle"]}, {}, {}, False),
+        ({"task_serializer": "pickle"}, {"serializer": "json"}, {}, False),
+        ({"task_serializer": "pickle", "beat_schedule": {"a": schedule_of(serializer="json")}}, {}, {}, False),
+        ({"beat_schedule": {"a": schedule_of(serializer="pickle"), "b": schedule_of()}}, {}, {}, False),
+        ({"task_serializer": "pickle"}, {}, {"fire_schedules": False}, False),
+        ({"task_serializer": "pickle", "broker_transport_options": {"beat": False}}, {}, {}, False),
+    ],
+)
+def test_a_beat_that_cannot_send_any_task_is_refused(findings, conf, task, supervisor, is_refused):
+    apps = []
+    findings({"beat_schedule": {"a": schedule_of()}, **conf}, task, prepare=apps.append)
+    refusals = [text for _, text in check_choices(apps[0], Settings.load(**supervisor))]
+    assert ["cannot send any task" in text for text in refusals] == [True] * is_refused
 
 
 def only(found):

@@ -2,6 +2,8 @@
 
 import itertools
 import json
+import subprocess
+import sys
 
 import pytest
 from celery.exceptions import NotRegistered, TaskRevokedError, WorkerLostError
@@ -11,6 +13,7 @@ from supervisor import enqueue
 from supervisor.core.runtime import encryption
 from tests.celery import shop
 from tests.celery.helpers import APP, PATIENCE_S, command, job_of, noted
+from tests.support.service import ROOT, Service
 from tests.support.waiting import wait_until
 
 SIGNALS = """celeryd_init worker_init worker_process_init worker_ready task_received task_prerun task_success
@@ -115,3 +118,11 @@ def test_a_task_that_another_has_sent_knows_its_cause(db, service):
     assert (shop.add.s(1, 2) | shop.add.s(3)).delay().get(timeout=PATIENCE_S) == 6
     first, second = (job_id for [job_id] in db.rows("select id from supervisor.jobs where kind = 'add' order by id"))
     assert db.rows("select job_id, parent from supervisor.cause where parent is not null") == [(second, first)]
+
+
+def test_a_worker_of_celery_is_refused_without_a_traceback(db):
+    worker = [sys.executable, "-m", "celery", "-A", APP, "worker", "--pool", "solo", "--without-mingle"]
+    env = Service(db, handlers="", celery=APP).env_of("run")
+    refused = subprocess.run(worker, cwd=ROOT, env=env, capture_output=True, text=True, timeout=PATIENCE_S)
+    assert (refused.returncode, "Traceback" in refused.stderr) == (1, False), refused.stderr
+    assert "`supervisor run --celery" in refused.stderr

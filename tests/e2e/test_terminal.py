@@ -59,7 +59,7 @@ def test_the_start_is_short_and_each_job_has_one_line(db: Database, tmp_path: Pa
         "insert into supervisor.job (kind, max_attempts)"
         " select unnest(array['greet', 'book', 'later', 'fail', 'fail', 'fail']), 1"
     )
-    with Terminal(["run"], tmp_path, {**env, "SUPERVISOR_PROCESES": "2"}) as terminal:
+    with Terminal(["run"], tmp_path, {**env, "SUPERVISOR_CORES": "2"}) as terminal:
         for end, times in ((" done in ", 2), (" snoozed", 1), (" dead ", 3)):
             terminal.shows(end, times)
         terminal.type(CTRL_C)

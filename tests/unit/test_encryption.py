@@ -89,6 +89,12 @@ def test_a_producer_refuses_the_keys_that_a_service_refuses(
         Settings.load()
 
 
+def test_a_producer_refuses_a_misspelt_variable(monkeypatch):
+    monkeypatch.setenv("SUPERVISOR_PAYLOAD_KEY", "secret")
+    with pytest.raises(SettingsInvalid, match="SUPERVISOR_PAYLOAD_KEYS is not set"):
+        encryption.seal("{}")
+
+
 def test_with_an_empty_variable_a_producer_and_a_service_refuse(monkeypatch):
     """A secret that a deploy has failed to fill in must not turn encryption off."""
     monkeypatch.setenv("SUPERVISOR_PAYLOAD_KEYS", "")

@@ -459,3 +459,33 @@ def test_a_consumer_needs_a_name() -> None:
 )
 def test_the_shown_address_has_no_part_of_a_secret(field: str, text: str, shown: str) -> None:
     assert Settings.load(**{field: text}).redacted()[field] == shown
+
+
+@pytest.mark.parametrize(
+    ("variables", "is_refused"),
+    [
+        ({"SUPERVISOR_FIRE_SCHEDULE": "off"}, True),
+        ({"SUPERVISOR_LEASES_S": "40"}, True),
+        ({"SUPERVISER_QUEUES": "mail"}, True),
+        ({"SUPERVISOR_PAYLOAD_KEY_FILE": "/run/keys"}, True),
+        ({"SUPERVISOR_QUEUE": "mail", "SUPERVISOR_QUEUES": "mail"}, False),
+        ({"SUPERVISOR_PROCESSE": "2"}, False),  # a flag sets it
+        ({"SUPERVISOR_QUEUE": ""}, False),
+        ({"SUPERVISOR_DATABASE": "shop", "SUPERVISOR_DATABASE_URL": "postgresql://db/shop"}, False),
+        ({"SUPERVISOR_CONSUMER": "shop"}, False),  # a setting, although it resembles SUPERVISOR_CONSUME
+        ({"SUPERVISOR_FIRE": "off"}, False),
+        ({"_SUPERVISOR_QUEUES": "mail"}, False),
+        ({"SUPERVISORD_LOG_LEVEL": "info"}, False),
+        ({"SUPERVISOR_DASHBOARDS_PORT": "tcp://10.0.0.1:80"}, False),
+    ],
+)
+def test_a_variable_one_character_from_a_setting_that_is_not_set_is_refused(
+    monkeypatch: pytest.MonkeyPatch, variables: dict[str, str], is_refused: bool
+) -> None:
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+    if is_refused:
+        with pytest.raises(SettingsInvalid, match=f"{next(iter(variables))} is not a setting, and SUPERVISOR_"):
+            Settings.load_with({}, processes=2)
+    else:
+        Settings.load_with({}, processes=2)

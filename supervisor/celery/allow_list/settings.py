@@ -16,7 +16,7 @@ from supervisor.celery.allow_list.entry import (
     unsupported,
 )
 from supervisor.celery.allow_list.tasks import CALL_OPTIONS, TASK_OPTIONS
-from supervisor.celery.message import PICKLE
+from supervisor.celery.message import PICKLE, REGISTER_TYPES
 from supervisor.celery.transport import queues_on_our_transport
 
 
@@ -81,7 +81,7 @@ _OTHER_BACKENDS: Final = (
 _GENERAL: Final = (
     ("imports include timezone enable_utc", supported()),
     ("accept_content", different(
-        "Tasks cannot be sent or read with pickle, even if this setting lists it. Use `json`.",
+        f"Tasks cannot be sent or read with pickle, even if this setting lists it. Use `json`, and {REGISTER_TYPES}.",
         WARNING, when=lambda app: has_pickle(app.conf.accept_content),
     )),
     (_prefixed("security", "certificate cert_store key key_password digest"),

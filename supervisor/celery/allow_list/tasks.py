@@ -12,6 +12,7 @@ from supervisor.celery.allow_list.entry import (
     supported,
     unsupported,
 )
+from supervisor.celery.message import REGISTER_TYPES
 from supervisor.core.model.options import DEFAULT_MAX_CRASHES
 
 _ROUTING: Final = different(
@@ -21,7 +22,7 @@ _ROUTING: Final = different(
     when=checked_separately,
 )
 _SERIALIZER: Final = different(
-    "Every serializer works except pickle. Use `json` instead of pickle.", PROBLEM, when=checked_separately
+    f"Every serializer works except pickle. Use `json` instead, and {REGISTER_TYPES}.", PROBLEM, when=checked_separately
 )
 _TIME_LIMIT: Final = different(
     "Time limits work, except with `SUPERVISOR_CELERY_THREADS`: a task in a thread cannot be interrupted.",

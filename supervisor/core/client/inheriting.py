@@ -76,6 +76,12 @@ def _calling_run() -> tuple[Any, int]:
     return drained_run.get() or (log and log.owner(), worker_session)
 
 
+def calling_run() -> Any:
+    """The run whose handler is running in this context, or None. A thread that has outlived its job has none."""
+    run, _ = _calling_run()
+    return None if run is None or run.outcome is not None else run
+
+
 def calling_jobs() -> list[int]:
     """The ids of the job, or of the batch of jobs, whose handler is running in this context."""
     run, _ = _calling_run()

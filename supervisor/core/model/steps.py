@@ -66,6 +66,10 @@ DEPENDENT_WORK_ERROR: Final = (
 """The error of a workflow that waits for this choice. Python and SQL both fill it in."""
 COMPENSATION_SUFFIX: Final = ".compensate"
 """The kind of a compensation job is that of its workflow, followed by this."""
+MAX_NOTED_JOBS: Final = 1000
+"""How many of the jobs that a handler enqueues outside steps are checked when it suspends."""
+CHECKED_MARK: Final = "c"
+"""Follows HANDLER_MARK in the steps of a release that makes that check (workflows/branches/repeated_jobs.py)."""
 HANDLER_MARK: Final = "h"
 WORKFLOW_MARK: Final = "w"
 """One of the two follows the version in a step's origin, and says what has recorded it. Earlier releases wrote none."""

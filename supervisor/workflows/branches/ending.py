@@ -24,6 +24,7 @@ from supervisor.core.model.transitions import JobEvent
 from supervisor.core.runtime.causes import any_cause, is_caused_by, with_causes
 from supervisor.core.runtime.log import get_logger
 from supervisor.errors import InvalidStep
+from supervisor.workflows.branches import repeated_jobs
 from supervisor.workflows.branches.conductor import Closed, Conductor
 from supervisor.workflows.branches.tree import has_step_after_error, upwards
 from supervisor.workflows.calls.restart import RestartCall
@@ -66,6 +67,8 @@ async def end(steps: WorkerSteps, error: BaseException | None) -> BaseException 
     if _gave_up_early(conductor) and (skipped := conductor.journal.skipped()):
         cause, conductor.halted = conductor.halted, None
         conductor.halt(Unsure(skipped[0], f"{_GAVE_UP_EARLY} {type(cause).__name__}. {READ_IN_STEP}"))
+    if tree.enqueued:
+        await repeated_jobs.check(conductor)
     final_error = conductor.halted
     if (
         isinstance(final_error, Closed)

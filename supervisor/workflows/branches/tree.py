@@ -11,7 +11,7 @@ Elsewhere: how branches are registered (calls/spawn.py); whether a branch is idl
 import asyncio
 import re
 import threading
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Callable, Coroutine, Generator, Iterator
 from contextvars import ContextVar
 from hashlib import blake2b
@@ -125,6 +125,8 @@ class Tree:
     """Whether the application has started a branch. Unlike `alone`, this does not depend on how fast that is."""
     upsets = 0
     """How many of its tasks were cancelled, plus how many errors of calls were delivered."""
+    enqueued: deque[tuple[int, str]] | None = None
+    """The id and kind of the latest jobs that a `@handler` has enqueued outside steps."""
     over = False
     """Whether the handler has ended."""
 

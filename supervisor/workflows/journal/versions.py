@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from functools import lru_cache
 from typing import Final
 
-from supervisor.core.model.steps import HANDLER_MARK, WORKFLOW_MARK
+from supervisor.core.model.steps import CHECKED_MARK, HANDLER_MARK, WORKFLOW_MARK
 from supervisor.workflows.journal.origin import FORGOTTEN, Origin
 from supervisor.workflows.queries.steps import StoredStep
 
@@ -14,13 +14,18 @@ _VERSION: Final = re.compile(r"[sv](\d+)\.")
 
 def code_of_version(version: int, *, is_workflow: bool) -> str:
     """Return an origin's `code`. Inferred replay began it with a `v`."""
-    return f"s{version}.{WORKFLOW_MARK if is_workflow else HANDLER_MARK}"
+    return f"s{version}.{WORKFLOW_MARK if is_workflow else HANDLER_MARK + CHECKED_MARK}"
 
 
 @lru_cache(1024)
 def is_version(code: str) -> bool:
     """Return whether *code* came from `code_of_version`."""
     return _VERSION.match(code) is not None
+
+
+def is_unchecked(step: StoredStep) -> bool:
+    """Return whether *step* is from a release that let a handler enqueue outside a step before a wait."""
+    return step.origin != FORGOTTEN and CHECKED_MARK not in Origin.of(step).code
 
 
 def version_of(steps: Iterable[StoredStep]) -> int | None:

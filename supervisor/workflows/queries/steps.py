@@ -252,6 +252,12 @@ def journal_of(schema: str, job_id: int) -> Operation[list[StoredStep]]:
     return [read_step(row[1:]) for row in (yield from ask(schema, "journal_of", ids=numbers([job_id])))]
 
 
+def repeatable_kinds(schema: str, jobs: Mapping[int, str]) -> Operation[list[str]]:
+    """The kinds of those *jobs*, given as kinds by id, that exist without a unique key."""
+    rows = yield from ask(schema, "jobs_without_key", ids=numbers(list(jobs)))
+    return [kind for job_id, kind in rows if jobs[job_id] == kind]
+
+
 def now(schema: str) -> Operation[float]:
     """The database's clock, in seconds since 1970."""
     [(seconds,)] = yield from ask(schema, "now")

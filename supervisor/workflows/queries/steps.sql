@@ -35,3 +35,16 @@ select id, ends, value, ago_s, left_s from {schema}.await_steps(
 
 -- gathered: how jobs have ended. One row per id, in any order. status is null if the record of a job is gone.
 select id, status, value, reason, last_error, attempts from {schema}.await_results(null, %(ids)s::bigint[], 0)
+
+
+-- jobs_without_key: the id and kind of those jobs that exist and have no unique key.
+--
+-- The key of a Celery task does not count, because tasks may share it.
+select x.id, x.kind
+  from (select id, kind, unique_key from {schema}.job where id = any(%(ids)s::bigint[])
+         union all
+        select id, kind, unique_key from {schema}.history where id = any(%(ids)s::bigint[])
+         union all
+        select id, kind, unique_key from {schema}.dead_letter where id = any(%(ids)s::bigint[])) x
+ where x.unique_key is null or starts_with(x.unique_key, 'celery:')
+ order by x.id

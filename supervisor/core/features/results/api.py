@@ -30,6 +30,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, overload
 
 from supervisor.core import adapters
+from supervisor.core.client.inheriting import calling_run
 from supervisor.core.db.queries.streams import StreamHub, StreamReader
 from supervisor.core.db.statements import queue_schema
 from supervisor.core.features.results import queries as results_sql
@@ -94,6 +95,7 @@ def result_of(
             affected.
         CannotWait: `source` cannot be used for waiting, for example because it is in a transaction. A job that was
             enqueued in that transaction could not run until the commit.
+        InvalidStep: The caller is a job, and would have to wait. Use `job.gather` there, or poll with `timeout=0`.
         CannotDecrypt: The result is encrypted, and this process does not have the key.
         DatabaseUnavailable: The database did not respond.
         SchemaMissing: The database has not been migrated.
@@ -122,7 +124,12 @@ def _wait_on_connection(conn: object, schema: str, job_id: int, timeout: float |
             f"a {name} cannot be listened on: it has no connection of psycopg or asyncpg outside of a transaction. "
             "Give such a connection, a psycopg pool, a connection string or Results"
         )
-    return listener.run(results_sql.result(listener, schema, job_id, timeout))
+    return listener.run(results_sql.result(listener, schema, job_id, timeout, _calling_kind(timeout)))
+
+
+def _calling_kind(timeout: float | None) -> str | None:
+    """The kind of the job that is about to wait. None outside a job, and for a poll."""
+    return None if timeout == 0 or (run := calling_run()) is None else str(run.job.kind)
 
 
 def _wait_on_pool(pool: Any, schema: str, job_id: int, timeout: float | None) -> Any:
@@ -205,12 +212,14 @@ class Results:
     async def of(self, job: Enqueued | int, *, timeout: float | timedelta | None = None) -> Any:
         """Wait for a job to finish, and return its result. See `result_of` for details and exceptions."""
         job_id, seconds = id_of(job), seconds_of(timeout)
-        return await self._run_async(lambda hub: hub.wait(job_id, seconds))
+        kind = _calling_kind(seconds)
+        return await self._run_async(lambda hub: hub.wait(job_id, seconds, kind))
 
     def wait(self, job: Enqueued | int, *, timeout: float | timedelta | None = None) -> Any:
         """Block the calling thread until a job finishes, and return its result. See `result_of`."""
         job_id, seconds = id_of(job), seconds_of(timeout)
-        return self._run_blocking(lambda hub: hub.wait(job_id, seconds))
+        kind = _calling_kind(seconds)
+        return self._run_blocking(lambda hub: hub.wait(job_id, seconds, kind))
 
     @property
     def _is_awaited(self) -> bool:

@@ -40,6 +40,7 @@ from supervisor.core.model.run_services import LibraryTransactionFactory, Markab
 from supervisor.errors import LeaseLost
 from supervisor.service.worker.services.timeouts import RunTimeouts
 from supervisor.service.worker.state.run import Run
+lazy from supervisor.core.client import unawaited
 
 if TYPE_CHECKING:
     from supervisor.workflows.calls.steps import WorkerSteps
@@ -245,6 +246,8 @@ class HandlerTransaction:
         if self._run.lost:
             raise LeaseLost(self._run.job.id)
         self._run.raise_if_subprocesses_killed()
+        if self._run.async_calls:
+            unawaited.check(self._run, self._conn)
         return None
 
     def _last_statement(self) -> LastStatement | None:

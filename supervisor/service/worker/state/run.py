@@ -54,6 +54,7 @@ from supervisor.service.worker.frameworks import ORM_MODULE, frameworks
 from supervisor.service.worker.leftovers.subprocesses import RunSubprocesses, hit_by_sigterm
 
 if TYPE_CHECKING:
+    from supervisor.core.client.unawaited import AsyncCall
     from supervisor.core.features.needs.call_sites import StepCalls
     from supervisor.workflows.root import Root
 
@@ -84,6 +85,7 @@ class Run:
     __slots__ = (
         "_batch_key",
         "are_transactions_checked",
+        "async_calls",
         "awaited_task",
         "awaits_journal",
         "batch_runs",
@@ -219,6 +221,8 @@ class Run:
         """How the handler has ended, if the run did not succeed."""
         self.reached_at = math.inf
         """When the handler first read this job's `cancelled` (monotonic). 0 if it has finished this job on its own."""
+        self.async_calls: list[AsyncCall] | None = None
+        """The handler's calls of `enqueue` and the like that it may not have awaited."""
         self.has_seen_stop = False
         """Whether the application's code has read the request to stop from its `Job`."""
         self.has_seen_stop_outside_steps = False
