@@ -491,6 +491,7 @@ create table migration (
     functions_by text,
     roles        text,
     salt         uuid,
+    hash_seed    bigint,
     primary key (version)
 );
 

@@ -1,19 +1,21 @@
-"""The first step of startup: wait for the database, and check that its schema is compatible.
+"""The first step of startup: wait for the database, and check that its schema is compatible, and get its hash seed.
 
 Elsewhere: which schema versions are compatible (core/db/schema/migrate.py).
 """
 
 import asyncio
+import os
 from typing import Final
 
 from supervisor.core.db.connections.driver_check import check_driver
 from supervisor.core.db.connections.link import DatabaseError, first_line
 from supervisor.core.db.connections.shared_links import AnyLink
 from supervisor.core.db.queries import citus as citus_sql
+from supervisor.core.db.queries import hash_seed as hash_seed_sql
 from supervisor.core.db.queries import parent as parent_sql
 from supervisor.core.db.schema import naming
 from supervisor.core.db.schema.migrate import check_version
-from supervisor.core.runtime import id_ranges
+from supervisor.core.runtime import hash_seed, id_ranges
 from supervisor.core.runtime.log import get_logger
 from supervisor.core.runtime.pauses import RetryDelays, wait_at_most
 from supervisor.errors import DatabaseUnavailable, SchemaMissing, SchemaTooNew
@@ -45,6 +47,7 @@ async def wait_for_schema(
             await check_driver(link)
             version = await link.call(lambda conn: parent_sql.version(conn, schema))
             citus = await link.call(lambda conn: citus_sql.facts(conn, schema))
+            seed = await link.call(lambda conn: hash_seed_sql.read_async(conn, schema))
             identity = None if name is None else await link.call(lambda conn: naming.identity_async(conn, schema))
         except DatabaseUnavailable as error:
             periodic.note_database_down(error.reason)
@@ -76,6 +79,7 @@ async def wait_for_schema(
                     reason="this Citus coordinator commits a node's rows before the queue's: a crash can lose a job",
                     remedy="run `supervisor migrate`",
                 )
+            os.environ.update(hash_seed.variables(seed))  # no fork server or spare has been started yet
             return True
         health.tick()
         await wait_at_most(until, pauses.next_s())

@@ -15,9 +15,11 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from typing import IO, TYPE_CHECKING, Any, Final
 
+from supervisor.core.db.queries import hash_seed as hash_seed_sql
 from supervisor.core.db.queries import operator as operator_sql
 from supervisor.core.db.queries import preflight as preflight_sql
 from supervisor.core.db.schema.dependents import blocking_objects
+from supervisor.core.runtime import hash_seed
 from supervisor.core.runtime.package import interpreter
 from supervisor.core.runtime.platform.cgroup import usable_cpus
 from supervisor.core.runtime.platform.windows import refuse_on_windows
@@ -71,6 +73,9 @@ def check(
     ) as conn:
         jobs, last_id = preflight_sql.job_count_and_last_id(conn, schema, wanted)
         blocking = blocking_objects(conn, schema)
+        environment = {**os.environ, **hash_seed.variables(hash_seed_sql.read(conn, schema))}  # as a worker has it
+    if settings.database_name is not None:
+        environment["SUPERVISOR_DATABASE_NAME"] = settings.database_name
     # An import may wait forever for the network. Leave time for a second one, but do not give up on a slow import.
     import_deadline = time.monotonic() + max(limit_s / 2, _MIN_IMPORT_S) if import_network else deadline
     count = max(1, min(_MAX_PROCESSES, usable_cpus(), jobs // _JOBS_PER_PROCESS))
@@ -86,8 +91,7 @@ def check(
         with ExitStack() as stack:
             shares = [preflight_sql.Share(number, count, last_id, *wanted) for number in range(count)]
             for process, output in [
-                _start(stack, {**request, "share": share, "network": network}, settings.database_name)
-                for share in shares
+                _start(stack, {**request, "share": share, "network": network}, environment) for share in shares
             ]:
                 if not network:
                     _wait_for_import(process, output, import_deadline, deadline)
@@ -117,11 +121,12 @@ def check(
     return attempt(network=True)
 
 
-def _start(stack: ExitStack, request: dict[str, Any], name: str | None) -> tuple[subprocess.Popen[bytes], IO[bytes]]:
+def _start(
+    stack: ExitStack, request: dict[str, Any], environment: dict[str, str]
+) -> tuple[subprocess.Popen[bytes], IO[bytes]]:
     scratch = stack.enter_context(tempfile.TemporaryDirectory(prefix="check-", ignore_cleanup_errors=True))
     output = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115 - the stack closes it
     command = [interpreter(), "-m", "pg_supervisor.tools.preflight.process"]
-    environment = None if name is None else {**os.environ, "SUPERVISOR_DATABASE_NAME": name}  # as a worker has it
     process = stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=output, env=environment))
     stack.callback(process.kill)
     assert process.stdin is not None

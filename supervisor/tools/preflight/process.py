@@ -28,7 +28,7 @@ from supervisor.core.db.queries.preflight import StoredJob
 from supervisor.core.model.finders import find_handler, settings_checks
 from supervisor.core.model.handler import registry
 from supervisor.core.model.return_values import Unstorable
-from supervisor.core.runtime import encryption, log
+from supervisor.core.runtime import encryption, hash_seed, log
 from supervisor.core.runtime.platform import has_proc, loops
 from supervisor.errors import CannotDecrypt, HandlersFailed, PayloadInvalid, SupervisorError
 from supervisor.service.inline.mistakes import mistakes_in, warnings_in
@@ -56,6 +56,7 @@ def main() -> None:
     """Read from stdin what to check, and write lines of JSON to stdout."""
     output = os.fdopen(os.dup(1), "w", buffering=1)
     request = json.load(sys.stdin)
+    hash_seed.forget()
     os.dup2(os.open(os.devnull, os.O_WRONLY), 1)  # each job would print what it has printed before
     try:
         _check(request, output)

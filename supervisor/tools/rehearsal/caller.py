@@ -20,6 +20,9 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import asdict, dataclass, field
 from typing import Any, Final
 
+from supervisor.core.db.queries import hash_seed as hash_seed_sql
+from supervisor.core.db.queries import operator as operator_sql
+from supervisor.core.runtime import hash_seed
 from supervisor.core.runtime.exit_codes import FAILED
 from supervisor.core.runtime.package import interpreter
 from supervisor.core.runtime.platform.windows import refuse_on_windows
@@ -199,11 +202,12 @@ def rehearse(
     results: dict[int, Rehearsed] = {}
     request = {"url": url, "schema": schema, "handlers": list(handlers), "statement_timeout_s": statement_timeout_s}
     kinds = dict(jobs)
+    environment = _environment(url, schema, statement_timeout_s) if jobs else {}
     for may_call in (False, True):
         remaining = [(job_id, kind) for job_id, kind in jobs if job_id not in results]
         need_network: set[int] = set()
         while remaining:
-            for report in _run_in_process({**request, "jobs": remaining, "may_call": may_call}):
+            for report in _run_in_process({**request, "jobs": remaining, "may_call": may_call}, environment):
                 if report["end"] == "may call":
                     need_network.add(report["id"])
                 else:
@@ -215,11 +219,23 @@ def rehearse(
     return [results[job_id] for job_id, _ in jobs]
 
 
-def _run_in_process(request: dict[str, Any]) -> Iterator[dict[str, Any]]:
+def _environment(url: str, schema: str, statement_timeout_s: float) -> dict[str, str]:
+    """The environment of a process that replays jobs as the database's workers do. Raises RehearsalFailed."""
+    try:
+        with operator_sql.connect(url, schema, statement_timeout_s=statement_timeout_s, connect_timeout_s=10.0) as conn:
+            return {**os.environ, **hash_seed.variables(hash_seed_sql.read(conn, schema))}
+    except SupervisorError as error:
+        raise RehearsalFailed(str(error)) from error
+
+
+def _run_in_process(request: dict[str, Any], environment: dict[str, str]) -> Iterator[dict[str, Any]]:
     """Start a process for the jobs of *request*, and yield its reports. It may end before the last job."""
     scratch = tempfile.TemporaryDirectory(prefix="rehearsal-", ignore_cleanup_errors=True)
     process = subprocess.Popen(
-        [interpreter(), "-m", "pg_supervisor.tools.rehearsal.process"], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+        [interpreter(), "-m", "pg_supervisor.tools.rehearsal.process"],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        env=environment,
     )
     assert process.stdin is not None
     assert process.stdout is not None

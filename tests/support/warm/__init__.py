@@ -164,7 +164,9 @@ def _as_here(env: dict[str, str], tree: Path) -> bool:
         return False
 
     def read_at_start(variables: dict[str, str]) -> dict[str, str]:
-        left_out = (UNBUFFERED, "PYTHONPATH")
+        # A fork keeps the template's hash seed in place of the database's. A test that needs that sets PYTHONHASHSEED.
+        has_database_seed = "_SUPERVISOR_USERS_HASH_SEED" in variables
+        left_out = (UNBUFFERED, "PYTHONPATH", *(["PYTHONHASHSEED"] if has_database_seed else []))
         return {
             name: value for name, value in variables.items() if name.startswith(_READ_AT_START) and name not in left_out
         }

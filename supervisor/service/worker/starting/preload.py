@@ -40,7 +40,7 @@ from supervisor.core import metrics
 from supervisor.core.db import statements
 from supervisor.core.model.handler import registry
 from supervisor.core.patches import exit_functions, programs, seeds
-from supervisor.core.runtime import exit_codes, log, this_worker
+from supervisor.core.runtime import exit_codes, hash_seed, log, this_worker
 from supervisor.core.runtime.application_log import leave_root_logger
 from supervisor.core.runtime.platform.this_process import resident_bytes
 from supervisor.errors import HandlersFailed
@@ -89,6 +89,7 @@ this_worker.run_options = this_worker.RunOptions(*json.loads(os.environ.pop(OPTI
 _python_path = os.environ.pop(PATH_VARIABLE, None)
 _metrics_dir = os.environ.pop(METRICS_VARIABLE, None)
 _imports_after_fork = _in_spare or (_metrics_dir is not None and Path(_metrics_dir, IMPORT_AFTER_FORK_MARKER).exists())
+hash_seed.forget()
 if _python_path is not None:  # processes that handlers start get the user's own PYTHONPATH
     os.environ.pop("PYTHONPATH", None)
     if _python_path:

@@ -22,6 +22,7 @@ from typing import Any, ClassVar, Final
 
 from supervisor.core import patches
 from supervisor.core.patches import worker_processes
+from supervisor.core.runtime import hash_seed
 from supervisor.core.runtime.log import get_logger
 from supervisor.core.runtime.platform import this_process
 from supervisor.core.runtime.platform.packets import open_pair
@@ -159,6 +160,7 @@ class Spawner(abc.ABC):
                 PATH_VARIABLE: os.environ.get(PATH_VARIABLE, os.environ.get("PYTHONPATH", "")),
                 patches.VARIABLE: ",".join(patches.switched_off()),
                 "PYTHONPATH": os.pathsep.join(entry or os.getcwd() for entry in sys.path),
+                **hash_seed.variables(None),  # a later change of their values is safe, as it does not move the list
             }
         )
         self._directory = WorkingDirectory()

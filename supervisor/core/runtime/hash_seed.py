@@ -1,0 +1,37 @@
+"""Gives all processes that replay a database's workflows one hash seed, so that a loop over a set replays.
+
+Python orders a set by the hashes of its members. Those of strings, bytes, dates and whatever contains them depend on a
+seed, which an interpreter reads from PYTHONHASHSEED when it starts, or else chooses at random. Sorting is no
+alternative: it would change the recorded order of integers, and `a - b` would lose it again.
+
+    the database's seed --variables--> a fork server, a spare, a check or a dry run --forget--> imports the handlers
+
+Always true: a number in the user's own PYTHONHASHSEED wins, because running workflows may depend on it. Handlers and
+their subprocesses see the user's environment, without the seed: whoever knows it can send keys that collide.
+
+Elsewhere: reading the seed (core/db/queries/hash_seed.py).
+"""
+
+import os
+from typing import Final
+
+_VARIABLE: Final = "PYTHONHASHSEED"
+_USERS_VARIABLE: Final = "_SUPERVISOR_USERS_HASH_SEED"
+"""The user's value of _VARIABLE, while that has ours."""
+_RANDOM: Final = "random"
+
+
+def variables(seed: str | None) -> dict[str, str]:
+    """The environment variables that give a new interpreter *seed*, or a random one for None."""
+    users_seed = os.environ.get(_USERS_VARIABLE, os.environ.get(_VARIABLE, ""))
+    if users_seed not in ("", _RANDOM):
+        return {}
+    return {_VARIABLE: seed or _RANDOM, _USERS_VARIABLE: users_seed}
+
+
+def forget() -> None:
+    """In the new interpreter: restore the user's environment."""
+    if (users_seed := os.environ.pop(_USERS_VARIABLE, None)) is not None:
+        os.environ.pop(_VARIABLE, None)
+        if users_seed:
+            os.environ[_VARIABLE] = users_seed
