@@ -28,7 +28,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from pydantic import BaseModel, RootModel
+from pydantic import BaseModel, RootModel, TypeAdapter
 
 from supervisor.core.model.annotations import inspect_signature, without_alias
 from supervisor.core.model.hooks import StartHook, start_hooks_by_parameter
@@ -134,6 +134,12 @@ class BatchSignature(Signature):
             name: fields[name].get_default() if name in fields else getattr(item, name, None)
             for name in typing.get_type_hints(item)
         }
+
+    @property
+    def payload_schema(self) -> Mapping[str, Any]:
+        """The core schema of an item."""
+        item: Any = self.item_signature.model.model_fields["item"].annotation
+        return TypeAdapter(item).core_schema
 
     def arguments_by_name(self, args: Sequence[object], kwargs: Mapping[str, object]) -> Any:
         """Return the item from the arguments of an enqueue call."""

@@ -21,7 +21,7 @@ from typing import (
 )
 
 from supervisor.core.model.job_options import Enqueued
-from supervisor.core.model.keys import Arguments, fill_keys, fill_keys_many, key_templates
+from supervisor.core.model.keys import Arguments, fill_keys, fill_keys_many, key_templates, texts_of
 from supervisor.core.model.new_job import UNDECLARED_PRIORITY, NewJob, SimilarJobs, explain_unknown_option, job_options
 from supervisor.core.model.options import EnqueueOptions, merge_handler_and_job_options
 from supervisor.core.model.payload import EMPTY_JSON_OBJECT, JsonText
@@ -44,6 +44,8 @@ class Owner(Protocol):
 
     @property
     def settled(self) -> Mapping[str, str | int]: ...
+
+    def arguments_for(self, templates: Sequence[str]) -> Arguments: ...
 
 
 class Enqueuer(Protocol):
@@ -82,6 +84,7 @@ class BoundHandler[**P]:
         self._options = options
         self._template_job: NewJob | None = None
         self._key_templates: Mapping[str, Any] = {}
+        self._key_arguments: Arguments = {}
 
     def at(self, **options: Unpack[EnqueueOptions]) -> BoundHandler[P]:
         """Set options for the jobs that you enqueue next, such as a delay, a priority or a unique key.
@@ -153,7 +156,7 @@ class BoundHandler[**P]:
             if "tags" in self._key_templates:
                 jobs = [self._build_job(text) for text in texts]
             else:
-                jobs = SimilarJobs(first, texts, fill_keys_many(self._key_templates, texts, self._owner.arguments))
+                jobs = SimilarJobs(first, texts, fill_keys_many(self._key_templates, texts, self._key_arguments))
         return _get_enqueuer().many(conn, jobs, self._options.get("on_conflict"), self._options.get("schema"))
 
     def new_job(self, /, *args: P.args, **kwargs: P.kwargs) -> NewJob:
@@ -184,9 +187,7 @@ class BoundHandler[**P]:
         """Return a job with the already validated *payload*, and with its key templates filled in."""
         job = (self._template_job or self._build_template_job()).with_payload(payload)
         return (
-            job.with_keys(fill_keys(self._key_templates, payload, self._owner.arguments))
-            if self._key_templates
-            else job
+            job.with_keys(fill_keys(self._key_templates, payload, self._key_arguments)) if self._key_templates else job
         )
 
     def _build_template_job(self) -> NewJob:
@@ -206,6 +207,8 @@ class BoundHandler[**P]:
         if not owner._has_priority and self._options.get("priority") is None:
             object.__setattr__(template, "priority", UNDECLARED_PRIORITY)
         self._key_templates = key_templates(options)
+        if self._key_templates:
+            self._key_arguments = self._owner.arguments_for(texts_of(self._key_templates))
         self._template_job = template
         return template
 

@@ -37,7 +37,9 @@ from supervisor.core.model.keys import (
     fill_keys,
     key_templates,
     template_arguments,
+    texts_of,
     warn_if_template,
+    with_paths,
 )
 from supervisor.core.model.options import (
     OPTION_DEFAULTS,
@@ -275,8 +277,10 @@ class Handler[**P](BoundHandler[P]):
         self.arguments = self.signature.arguments
         self._declared_key_templates = key_templates({"unique_key": unique_key, **self.more})
         try:
-            self.needs = Needs(needs, self.signature.defaults, self.signature.by_name)
-            self._template_arguments = template_arguments(self._declared_key_templates, self.arguments)
+            self.needs = Needs(needs, self.signature.defaults, self.signature.by_name, self.arguments_for)
+            self._template_arguments = template_arguments(
+                self._declared_key_templates, self.arguments_for(texts_of(self._declared_key_templates))
+            )
         except InvalidJob as error:
             raise InvalidHandler(kind, f"{error.field}: {error.reason}") from None
         warn_if_template("queue", self.queue, self.arguments)
@@ -284,6 +288,12 @@ class Handler[**P](BoundHandler[P]):
         self.cron = tuple(cron)
         self.entries = self._cron_entries(cron, job_options)
         self._warn_of_pitfalls(needs)
+
+    def arguments_for(self, templates: Sequence[str]) -> Arguments:
+        """The arguments that fill in *templates*, with the attributes that these name. Internal."""
+        if "." not in "".join(templates):
+            return self.arguments
+        return with_paths(templates, self.arguments, self.signature.payload_schema)
 
     def _warn_of_pitfalls(self, needs: object) -> None:
         if "," in self.queue:
@@ -313,7 +323,7 @@ class Handler[**P](BoundHandler[P]):
                     raise InvalidSchedule("name", f"two schedules are named {schedule.name!r}")
                 payload = self.signature.encode(schedule.payload or {})
                 check_text("payload", payload, max_bytes=_MAX_ENTRY_BYTES)
-                keys = fill_keys(self._declared_key_templates, payload, self.arguments)
+                keys = fill_keys(self._declared_key_templates, payload, self._template_arguments)
             except InvalidSchedule as error:
                 raise InvalidHandler(self.kind, f"{error.field}: {error.reason}") from None
             except InvalidJob as error:

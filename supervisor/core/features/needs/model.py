@@ -15,10 +15,11 @@ import errno
 import json
 import re
 import socket
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Container, Iterable, Sequence
 from string import Formatter
 from typing import Any, Final
 
+from supervisor.core.model.keys import Arguments, entry_for, look_up, placeholder_rule
 from supervisor.core.model.outcome import MAX_NEED_BYTES, need_name, parse_retry_after
 from supervisor.core.model.payload import check_name
 from supervisor.core.runtime import encryption
@@ -58,9 +59,10 @@ class Needs:
     """The dependencies that a handler declares.
 
     Args:
-        declared: One or more names, which may contain argument names in braces.
+        declared: One or more names, which may contain arguments or their attributes in braces.
         fields: The handler's arguments, with their default values.
         by_name: Returns the arguments in a payload by name.
+        arguments_for: Describes the attributes that templates name.
 
     Raises:
         InvalidJob: A name is invalid.
@@ -71,6 +73,7 @@ class Needs:
         declared: str | Iterable[str] | None,
         fields: dict[str, Any],
         by_name: Callable[[Any], dict[str, Any]] = dict,
+        arguments_for: Callable[[Sequence[str]], Arguments] = lambda _: {},
     ) -> None:
         if isinstance(declared, str):
             declared = (declared,)
@@ -80,7 +83,9 @@ class Needs:
         self.names = tuple(dict.fromkeys(check_name("needs", name, MAX_NEED_BYTES) for name in names))
         self._fields = fields
         self._by_name = by_name
-        self._parts = [name_parts("needs", name, fields) for name in self.names]
+        self._arguments = arguments_for(self.names)
+        self._parts = [name_parts("needs", name, fields, self._arguments) for name in self.names]
+        self._attributes = {field for parts in self._parts for _, field in parts if field and field not in fields}
         self._is_static = all(field is None for parts in self._parts for _, field in parts)
 
     def __bool__(self) -> bool:
@@ -96,7 +101,10 @@ class Needs:
                 if isinstance(payload, str) and payload.startswith(encryption.START)
                 else payload
             )
-            values = self._fields | self._by_name(json.loads(text))
+            stored = json.loads(text)
+            values = self._fields | self._by_name(stored)
+            for attribute in self._attributes:
+                [values[attribute]] = look_up(attribute, stored, self._arguments) or [None]
         except Exception:  # the run itself will fail with this error
             return ()
         return tuple(
@@ -112,17 +120,17 @@ class Needs:
         return names[0] if len(names) == 1 else None
 
 
-def name_parts(option: str, name: str, fields: Container[str]) -> list[tuple[str, str | None]]:
+def name_parts(option: str, name: str, fields: Container[str], arguments: Arguments) -> list[tuple[str, str | None]]:
     """Split the template *name*, given for *option*, into (literal text, argument name) pairs. Raises InvalidJob."""
     try:
         parts = [(text, field) for text, field, spec, conversion in Formatter().parse(name) if not (spec or conversion)]
         has_no_format_specs = len(parts) == len([*Formatter().parse(name)])
     except ValueError as error:
         raise InvalidJob(option, f"{name!r} cannot be read: {error}") from None
-    unknown = next((field for _, field in parts if field is not None and field not in fields), None)
+    placeholders = [field for _, field in parts if field is not None and field not in fields]
+    unknown = next((field for field in placeholders if entry_for(field, arguments) is None), None)
     if unknown is not None or not has_no_format_specs:
-        rule = "braces must hold the name of an argument, as in 'smtp:{tenant}'"
-        raise InvalidJob(option, f"{name!r}: {rule}" + ("" if unknown is None else f"; {unknown!r} is not an argument"))
+        raise InvalidJob(option, f"{name!r}: {placeholder_rule('smtp:{tenant}', unknown)}")
     return parts
 
 

@@ -72,7 +72,32 @@ language sql stable as $fn$
     select sha256(convert_to(p_key, 'UTF8'))
 $fn$;
 
--- filled_key: fill in a key template, replacing each name in braces with that argument of the job. Internal.
+-- value_at: what p_value has at p_path, or null if it has nothing there. Internal.
+--
+-- Params   p_path: a `path` of Arguments in supervisor/core/model/keys.py, which follows the same rules.
+create or replace function {schema}.value_at(p_value jsonb, p_path jsonb) returns jsonb
+language plpgsql immutable as $fn$
+declare
+    v_step  jsonb;
+    v_found jsonb;
+begin
+    for v_index in 0 .. jsonb_array_length(p_path) - 1 loop
+        exit when p_value = 'null';
+        if jsonb_typeof(p_value) is distinct from 'object' then
+            return null;
+        end if;
+        v_step := p_path -> v_index;
+        for v_choice in 0 .. jsonb_array_length(v_step -> 'keys') - 1 loop
+            v_found := p_value -> (v_step -> 'keys' ->> v_choice);
+            exit when v_found is not null;
+        end loop;
+        p_value := coalesce(v_found, v_step -> 'default');
+    end loop;
+    return p_value;
+end
+$fn$;
+
+-- filled_key: fill in a key template, replacing each name in braces with that argument of the job, or its field. Internal.
 --
 -- Params   p_option: the key's name in errors. p_arguments: the arguments that the handler's templates refer to, in the
 --          format of Arguments in supervisor/core/model/keys.py, which follows the same rules. Every name in the payload is
@@ -89,6 +114,8 @@ declare
     v_part         text;
     v_name         text[];
     v_parameter    jsonb;
+    v_path         jsonb;
+    v_is_valid     boolean;
     v_value        jsonb;
     v_problem      text;
 begin
@@ -98,23 +125,33 @@ begin
     for v_part in select m[1] from regexp_matches(p_key, '[{][^{}]+[}]|[^{]+|[{]', 'g') as m loop
         v_name := regexp_match(v_part, '^[{]([^{}.[!:]+)([.[!:][^{} ]*)?[}]$');
         v_parameter := p_arguments -> v_name[1];
-        if v_parameter is not null or not v_is_encrypted and p_payload ? v_name[1] then
+        v_path := p_arguments -> (v_name[1] || v_name[2]) -> 'path';
+        if v_parameter is not null or v_path is not null or not v_is_encrypted and p_payload ? v_name[1] then
             v_value := coalesce(
                 case when v_parameter ? 'position'
                      then coalesce(p_payload -> 'kwargs' -> v_name[1], p_payload -> 'args' -> (v_parameter ->> 'position')::integer)
                      else p_payload -> v_name[1] end,
                 v_parameter -> 'default');
+            v_is_valid := v_name[2] is null or v_name[2] ~ '^([.][^.[!:]+)+$';
+            if v_path is not null then
+                v_value := {schema}.value_at(p_payload, v_path);
+            elsif v_name[2] is not null and v_is_valid then  -- the handler has not declared it, so the names are those of the payload
+                v_value := {schema}.value_at(v_value, (
+                    select jsonb_agg(jsonb_build_object('keys', array[k.key]) order by k.ord)
+                      from unnest(string_to_array(v_name[2], '.')) with ordinality as k (key, ord)
+                     where k.ord > 1));
+            end if;
             v_problem := case
-                when v_name[2] is not null then ': braces must hold only the name of an argument'
+                when not v_is_valid then ': braces must hold only the name of an argument or of its field'
                 when v_is_encrypted then ' from an encrypted payload: upgrade its producer to this release, or give the job its own key'
-                when v_value is null then ': the payload lacks this argument'
+                when v_value is null then ': the payload lacks this ' || case when v_name[2] is null then 'argument' else 'field' end
                 when jsonb_typeof(v_value) in ('array', 'object') then ' with a list or an object: give the job its own key' end;
             if v_problem is null then
                 v_part := case when jsonb_typeof(v_value) = 'number' then trim_scale(v_value::numeric)::text
                                else coalesce(v_value #>> '{}', '') end;
             elsif p_option like '%fair_key' then
                 raise warning '%: % cannot be filled%. Until then, such jobs share their turns', p_option, v_part, v_problem;
-            elsif v_is_encrypted and v_name[2] is null then
+            elsif v_is_encrypted and v_is_valid then
                 raise exception '%: % cannot be filled%', p_option, v_part, v_problem using errcode = '22023', constraint = {encrypted_code};
             else
                 raise exception '%: % cannot be filled%', p_option, v_part, v_problem using errcode = '22023';
