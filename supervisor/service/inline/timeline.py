@@ -20,7 +20,7 @@ from supervisor.core.features.cron import queries as schedules_sql
 from supervisor.core.features.cron.timetable import Timetable
 from supervisor.core.model.django_task import DjangoTask
 from supervisor.core.model.handler import Handler, registry
-from supervisor.core.runtime import encryption
+from supervisor.core.runtime import encryption, mocked_clock
 from supervisor.errors import InvalidJob
 
 type ScheduleChoice = bool | str | Handler[...] | DjangoTask[...] | Iterable[str | Handler[...] | DjangoTask[...]]
@@ -61,15 +61,18 @@ class Timeline:
     ) -> None:
         self._schema, self._queue, self._ahead_s, self._names, self._limit = schema, queue, ahead_s, names, limit
         self._now = self._end = 0.0
+        self._offset_s = 0.0  # how far a mocked clock is ahead of the database's
         self._tick_count = 0
         self._unmatched = set(names or ()) - registry().keys()
         self._simulated_due: dict[tuple[int, float], float] = {}  # by the job's id and its due time in the database
 
     def start(self) -> Operation[None]:
-        """Begin at the time of the database's clock."""
-        self._now, jobs = yield from testing_sql.later_jobs(self._schema, self._ahead_s, self._queue)
+        """Begin at the time of the database's clock, or of a mocked one."""
+        clock, jobs = yield from testing_sql.later_jobs(self._schema, self._ahead_s, self._queue)
+        self._now = mocked_clock.now() or clock
+        self._offset_s = self._now - clock
         self._end = self._now + self._ahead_s
-        self._simulated_due = {job: job[1] for job in jobs}
+        self._simulated_due = {job: job[1] + self._offset_s for job in jobs}
 
     def advance(self, ran_ids: Collection[int]) -> Operation[bool]:
         """Jump to the next event, and make its jobs due. Return False if none is left.
@@ -141,6 +144,7 @@ class Timeline:
             schedule.name,
             schedule.kind,
             self._now,
+            offset_s=self._offset_s,
             entry=schedule.entry,
             declared=declared,
             queue=self._queue,

@@ -84,12 +84,29 @@ update {schema}.gate_note n
  where n.at > clock_timestamp() and n.at <= clock_timestamp() + make_interval(secs => %s::float8)
 """
 
-_LATER_JOBS: Final = """
-select extract(epoch from c.now)::float8, d.id, extract(epoch from d.at)::float8
+_DUE_TIMES: Final = """
+select extract(epoch from c.now)::float8, d.id, extract(epoch from d.at)::float8,
+       extract(epoch from d.created_at)::float8
   from (select clock_timestamp() as now) c
-  left join (select j.id, j.queue, case when g.gate is null then j.run_at else g.due_at end as at
+  left join (select j.id, j.queue, j.created_at, case when g.gate is null then j.run_at else g.due_at end as at
                from {schema}.job j left join {schema}.gated g on g.job_id = j.id where j.lease is null) d
-    on d.at > c.now and d.at <= c.now + make_interval(secs => %s::float8) and (d.queue = %s::text) is not false
+    on d.at < {schema}.parked_at()
+"""
+
+_LATER_JOBS: Final = (
+    _DUE_TIMES
+    + "and d.at > c.now and d.at <= c.now + make_interval(secs => %s::float8) and (d.queue = %s::text) is not false"
+)
+
+_SHIFT_DUE_TIMES: Final = """
+with shift as (select s.id, make_interval(secs => s.seconds) as time
+                 from unnest(%s::bigint[], %s::float8[]) as s (id, seconds)),
+waits as (
+    update {schema}.step w set until = w.until + s.time
+      from shift s where w.job_id = s.id and w.state in ('waiting', 'begun') and w.until < {schema}.parked_at()),
+gates as (
+    update {schema}.gated g set due_at = g.due_at + s.time from shift s where g.job_id = s.id and g.gate is not null)
+update {schema}.job j set run_at = j.run_at + s.time from shift s where j.id = s.id and j.run_at < {schema}.parked_at()
 """
 
 # A key that an earlier run of this kind keeps through unique_for has expired by the time of the tick.
@@ -217,6 +234,8 @@ with moved as (
 insert into {schema}.gate_note (at, gate, key) select m.finish_by, {start_gate}, m.id from moved m
 """
 
+_ADD_GATE_TIMERS: Final = "select {schema}.add_gate_timers(%s::bigint[]) is null"
+
 _ADMIT: Final = "select looked from {schema}.pass_notes('-infinity', 1000)"
 
 # The job then holds no keys, so its end does not affect the jobs that wait for those keys.
@@ -283,11 +302,23 @@ def later_jobs(schema: str, seconds: float, queue: str | None) -> Operation[tupl
     return rows[0][0], [(row[1], row[2]) for row in rows if row[1] is not None]
 
 
+def due_times(schema: str) -> Operation[tuple[float, list[tuple[int, float, float]]]]:
+    """The database's clock, and the id, due time and creation time of each queued job that has a due time."""
+    rows = yield from send(schema, _DUE_TIMES)
+    return rows[0][0], [(row[1], row[2], row[3]) for row in rows if row[1] is not None]
+
+
 def make_due(schema: str, ids: Sequence[int], seconds: float) -> Operation[None]:
     """Make these jobs due now, which would be due within *seconds*."""
     yield from send(schema, _ADVANCE_JOBS, seconds, None, None, numbers(ids))
     yield from send(schema, _ADVANCE_GATES, seconds, numbers(ids))
-    yield from send(schema, "select {schema}.add_gate_timers(%s::bigint[]) is null", numbers(ids))
+    yield from send(schema, _ADD_GATE_TIMERS, numbers(ids))
+
+
+def shift_due_times(schema: str, shifts: Mapping[int, float]) -> Operation[None]:
+    """Move the due time and the waits of each job by its number of seconds."""
+    yield from send(schema, _SHIFT_DUE_TIMES, numbers(shifts), numbers(shifts.values()))
+    yield from send(schema, _ADD_GATE_TIMERS, numbers(shifts))
 
 
 def fire_tick(
@@ -296,6 +327,7 @@ def fire_tick(
     kind: str,
     tick: float,
     *,
+    offset_s: float,
     entry: Mapping[str, Any] | None,
     declared: Mapping[str, Any] | None,
     queue: str | None,
@@ -303,10 +335,11 @@ def fire_tick(
     """Enqueue the job of the schedule *name* as if it were the time *tick*, unless it is for another *queue*.
 
     Args:
+        offset_s: How far the clock of *tick* is ahead of the database's.
         entry: The schedule's definition, if a handler declares it.
         declared: The handler's options, if the schedule was added at run time.
     """
-    yield from send(schema, _EXPIRE_HOLDS, kind, tick)
+    yield from send(schema, _EXPIRE_HOLDS, kind, tick - offset_s)
     entry_json, declared_json = (json.dumps(document) if document else None for document in (entry, declared))
     yield from send(schema, _FIRE_TICK, tick, name, entry_json, declared_json, queue)
 
