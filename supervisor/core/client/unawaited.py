@@ -28,7 +28,7 @@ class AsyncCall(NamedTuple):
         return inspect.getcoroutinestate(self.coroutine) == inspect.CORO_CREATED
 
 
-def watched[T](conn: object, name: str, result: T) -> T:
+def watched[T](conn: object, *, name: str, result: T) -> T:
     """Return the *result* of the function *name*. In a job, remember it if it must be awaited."""
     if isinstance(result, CoroutineType) and (run := calling_run()) is not None:
         if (calls := run.async_calls) is None:
@@ -49,4 +49,4 @@ def check(run: Any, *connections: object) -> None:
     for call in lost:
         call.coroutine.close()  # a task that got it must not use the connection after the block
     reason = "it was never awaited, so its transaction is rolled back. Write `await` before it"
-    raise InvalidStep._of_call(run.job.kind, lost[0].name, reason)
+    raise InvalidStep._of_call(run.job.kind, f"{lost[0].name}()", reason)

@@ -27,7 +27,7 @@ async def check(conductor: Conductor) -> None:
             return
         error = InvalidStep._of_call(
             run.job.kind,
-            "enqueue",
+            "enqueue()",
             f"it enqueued {kinds[0]!r} outside a step and then began to wait, so each replay would enqueue it again. "
             'Move that code into a function, and call it with job.step("name", function, ...)',
         )

@@ -41,10 +41,6 @@ select id, status, value, reason, last_error, attempts from {schema}.await_resul
 --
 -- The key of a Celery task does not count, because tasks may share it.
 select x.id, x.kind
-  from (select id, kind, unique_key from {schema}.job where id = any(%(ids)s::bigint[])
-         union all
-        select id, kind, unique_key from {schema}.history where id = any(%(ids)s::bigint[])
-         union all
-        select id, kind, unique_key from {schema}.dead_letter where id = any(%(ids)s::bigint[])) x
+  from {schema}.jobs_of(%(ids)s::bigint[]) x
  where x.unique_key is null or starts_with(x.unique_key, 'celery:')
  order by x.id

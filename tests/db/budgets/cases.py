@@ -67,7 +67,7 @@ PLAIN = """
 """
 OF_ONE_JOB = """
     show_job job_names task_job task_created_at forecast_job stack_of payload_starts gathered_kinds await_results
-    try_send
+    try_send jobs_without_key
 """
 OPTIONS = [
     "delay => '1 hour'", "after => '{$running}'", "start_within => '1 day'", "finish_within => '1 day'",
