@@ -31,6 +31,7 @@ def samples():
         *(kind("name") for kind in with_name),
         *(kind(7) for kind in (e.JobUnknown, e.ResultGone, e.LeaseLost)),
         *(e.ResultNotStored(7, remedy) for remedy in ("result_for", "set_result")),
+        e.ResultMismatch(7, "reason"),
         *(e.JobsFailed("step", failed, 9) for failed in ([dead], [dead] * 6, [gone])),
         *(e.MessageRefused(7, reason, 1000) for reason in ("full", "dead", "done")),
         *(e.UniqueConflict("key", 7, more) for more in (0, 2)),

@@ -10,7 +10,7 @@ from typing import Any, assert_type
 from psycopg import AsyncConnection, Connection
 from sqlalchemy.ext.asyncio import AsyncSession
 
-from supervisor import AsyncJob, Handler, Job, JobBranch, NewJob, SyncJob, handler, workflow
+from supervisor import AsyncJob, Handler, Job, JobBranch, NewJob, SyncJob, handler, result_of, workflow
 
 
 async def charge(order_id: int, currency: str = "EUR") -> str:
@@ -70,6 +70,11 @@ async def fulfil(job: AsyncJob, order_id: int) -> None:
     assert_type(await job.step_transaction("a", book, order_id), int)
     assert_type(await job.step_transaction("a", book_sync, order_id), float)
     assert_type(await job.now(), datetime)
+    assert_type(await job.wait_for("a"), Any)
+    assert_type(await job.wait_for("a", 60, type=datetime), datetime)
+    assert_type((await job.wait_for_first(["a"], type=list[int])).value, list[int])
+    assert_type(await job.receive("a", type=int | None), int | None)
+    assert_type(await job.receive_until("a", len, type=str), list[str])
     assert_type(await job.gather("a", [label.new_job(one) for one in "ab"]), list[bytes])
     assert_type(await job.gather("a", [weigh.at(queue="q").new_job("a")]), list[float])
     assert_type(await job.gather("a", [describe.new_job("a")]), list[dict[str, Any]])
@@ -106,6 +111,9 @@ def fulfil_sync(job: SyncJob, order_id: int) -> int:
     assert_type(job.step("a", charge, order_id), str)
     assert_type(job.step_transaction("a", book_sync, order_id), float)
     assert_type(job.now(), datetime)
+    assert_type(job.wait_for("a", type=datetime), datetime)
+    assert_type(job.receive("a"), Any)
+    assert_type(job.wait_for_first(["a"]).value, Any)
     assert_type(job.gather("a", [label.new_job("a")]), list[bytes])
     branches = [job.spawn("a", count, one) for one in "ab"]
     assert_type(job.wait_all(branches), list[int])
@@ -166,3 +174,9 @@ def handlers_with_different_results_share_a_variable(urgent: bool) -> list[NewJo
     jobs: list[NewJob] = [render.new_job(7)]
     jobs.append(remind.new_job(7))
     return [*jobs, chosen.new_job(7)]
+
+
+async def typed_results(conn: Connection[Any], async_conn: AsyncConnection) -> None:
+    assert_type(result_of(conn, 7), Any)
+    assert_type(result_of(conn, 7, type=datetime), datetime)
+    assert_type(await result_of(async_conn, 7, type=list[int]), list[int])

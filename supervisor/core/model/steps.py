@@ -237,11 +237,11 @@ class StepName(NamedTuple):
 USE_RUN_AGENT: Final = "write `await run_agent(job, agent.run(...))` (see docs/agents.md#use-pydantic-ai)"
 
 
-class Signal(NamedTuple):
+class Signal[T = Any](NamedTuple):
     """The name and value of the signal that ended `job.wait_for_first`."""
 
     name: str
-    value: Any
+    value: T
 
 
 @dataclass(frozen=True, slots=True)

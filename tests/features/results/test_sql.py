@@ -16,7 +16,7 @@ from supervisor.core.db.arrays import numbers, texts
 from supervisor.core.db.statements import statement
 from supervisor.core.model.outcome import DISCARDED
 from supervisor.core.model.return_values import promises_value
-from supervisor.errors import InvalidJob, JobCancelled, JobUnknown, ResultNotStored
+from supervisor.errors import CannotWait, InvalidJob, JobCancelled, JobUnknown, ResultMismatch, ResultNotStored
 from tests.db.shared import own_db, shares_db
 from tests.support.blocks import EMPTY_WRITE
 from tests.support.database import Database
@@ -495,3 +495,22 @@ def test_the_test_helpers_record_a_value_that_is_returned_after_the_commit(db: D
     assert result_of(conn, nothing.id, timeout=0) is None
     with pytest.raises(ResultNotStored, match="result_for"):
         result_of(conn, seven.id, timeout=0)
+
+
+async def test_a_result_is_returned_as_the_type_that_is_asked_for(db: Database) -> None:
+    @handler("results.typed", result_for=60)
+    def days() -> dict[str, timedelta]:
+        return {"left": timedelta(days=1)}
+
+    conn = db.connect()
+    job = days.enqueue(conn)
+    await asyncio.to_thread(testing.drain, conn)
+    expected = dict[str, timedelta]
+    assert job.result(conn) == {"left": "P1D"}
+    assert job.result(conn, type=expected) == await result_of(db.conninfo, job, type=expected) == days()
+    with Results(db.conninfo) as results:
+        assert results.wait(job, type=expected) == days()
+    with pytest.raises(ResultMismatch, match=r"\.left does not fit"):
+        result_of(conn, job, type=dict[str, int])
+    with pytest.raises(CannotWait, match="no JSON form"):
+        result_of(conn, job, type=threading.Thread)

@@ -21,13 +21,14 @@ Elsewhere: storing results (results/result_writer.py); listening (queries.py); t
 from __future__ import annotations
 
 import asyncio
+import json
 import threading
 import time
 from collections.abc import Callable, Coroutine
 from contextlib import AsyncExitStack, ExitStack
 from datetime import timedelta
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self, overload
+from typing import TYPE_CHECKING, Any, Final, Self, TypeForm, overload
 
 from supervisor.core import adapters
 from supervisor.core.client.inheriting import calling_run
@@ -36,7 +37,9 @@ from supervisor.core.db.statements import queue_schema
 from supervisor.core.features.results import queries as results_sql
 from supervisor.core.model.job_options import Enqueued, install_result_waiter, unwrap_id
 from supervisor.core.runtime.platform import loops
-from supervisor.errors import CannotWait, InvalidJob
+from supervisor.errors import CannotWait, InvalidJob, ResultMismatch
+lazy from supervisor.core.model.expected_types import codec_for
+lazy from supervisor.core.model.return_values import Unstorable
 
 if TYPE_CHECKING:
     from supervisor.core.model.connections import AsyncSource, SyncSource
@@ -51,20 +54,49 @@ _MIN_POOL_TIMEOUT_S: Final = 0.25
 
 @overload
 def result_of(
-    source: SyncSource, job: Enqueued | int, *, timeout: float | timedelta | None = None, schema: str | None = None
+    source: SyncSource,
+    job: Enqueued | int,
+    *,
+    type: None = None,
+    timeout: float | timedelta | None = None,
+    schema: str | None = None,
 ) -> Any: ...
 @overload
 def result_of(
-    source: AsyncSource, job: Enqueued | int, *, timeout: float | timedelta | None = None, schema: str | None = None
+    source: AsyncSource,
+    job: Enqueued | int,
+    *,
+    type: None = None,
+    timeout: float | timedelta | None = None,
+    schema: str | None = None,
 ) -> Coroutine[Any, Any, Any]: ...
+@overload
+def result_of[T](
+    source: SyncSource,
+    job: Enqueued | int,
+    *,
+    type: TypeForm[T],
+    timeout: float | timedelta | None = None,
+    schema: str | None = None,
+) -> T: ...
+@overload
+def result_of[T](
+    source: AsyncSource,
+    job: Enqueued | int,
+    *,
+    type: TypeForm[T],
+    timeout: float | timedelta | None = None,
+    schema: str | None = None,
+) -> Coroutine[Any, Any, T]: ...
 def result_of(
     source: SyncSource | AsyncSource,
     job: Enqueued | int,
     *,
+    type: TypeForm[Any] | None = None,
     timeout: float | timedelta | None = None,
     schema: str | None = None,
 ) -> Any:
-    """Wait for a job to finish, and return its handler's return value as plain JSON data.
+    """Wait for a job to finish, and return its handler's return value.
 
     The handler must declare `result_for`, which sets how long its results are kept. The `jobs` view shows the expiry
     time as `result_until`. The result of a child job (`job.gather`) is kept for at least 30 days, and until its
@@ -78,6 +110,7 @@ def result_of(
             or a `Results`. Await the call unless this is a synchronous connection or pool. A connection must not be in
             a transaction, and must not be used for anything else during the wait.
         job: An `Enqueued` or a job id.
+        type: The type to return the value as, such as a model. By default, it is plain JSON data.
         timeout: The maximum time to wait, in seconds or as a `timedelta`. `None` waits indefinitely.
         schema: The PostgreSQL schema of the queue. The default is `SUPERVISOR_SCHEMA`, or else `"supervisor"`.
 
@@ -91,6 +124,7 @@ def result_of(
         ResultGone: The job succeeded, but its result has expired. This is a subclass of `JobUnknown`.
         ResultNotStored: The job succeeded, but its handler has no `result_for`, or returned its value after
             `job.transaction()` had committed. This is a subclass of `ResultGone`.
+        ResultMismatch: The job succeeded, but its result does not fit `type`.
         TimeoutError: The job did not finish in time, or the pool had no free connection. The job itself is not
             affected.
         CannotWait: `source` cannot be used for waiting, for example because it is in a transaction. A job that was
@@ -102,18 +136,39 @@ def result_of(
     """
     job_id = id_of(job)
     if isinstance(source, Results):
-        return source.of(job_id, timeout=timeout)
+        return source.of(job_id, type=type, timeout=timeout)
     schema_name = queue_schema(schema)
     seconds = seconds_of(timeout)
     if isinstance(source, str):
-        return _over_address(source, schema_name, job_id, seconds)
+        return _over_address(source, schema_name, job_id, seconds, type)
+    read = _reader(job_id, type)
     is_async_pool = results_sql.pool_is_async(source)
     if is_async_pool is None:
-        return _wait_on_connection(source, schema_name, job_id, seconds)
-    return (_over_pool_async if is_async_pool else _wait_on_pool)(source, schema_name, job_id, seconds)
+        return _wait_on_connection(source, schema_name, job_id, seconds, read)
+    return (_over_pool_async if is_async_pool else _wait_on_pool)(source, schema_name, job_id, seconds, read)
 
 
-def _wait_on_connection(conn: object, schema: str, job_id: int, timeout: float | None) -> Any:
+def _reader(job_id: int, expected: Any) -> results_sql.ReadResult:
+    """The function that reads the job's result as the type *expected*, or as plain JSON for None. Raises CannotWait."""
+    if expected is None:
+        return json.loads
+    try:
+        codec = codec_for(expected)
+    except Unstorable as error:
+        raise CannotWait(str(error)) from None
+
+    def read(text: str) -> Any:
+        try:
+            return codec.decode(text)
+        except Unstorable as error:
+            raise ResultMismatch(job_id, str(error)) from None
+
+    return read
+
+
+def _wait_on_connection(
+    conn: object, schema: str, job_id: int, timeout: float | None, read: results_sql.ReadResult
+) -> Any:
     name = type(conn).__name__
     try:
         listener = adapters.of(conn).listener
@@ -124,7 +179,7 @@ def _wait_on_connection(conn: object, schema: str, job_id: int, timeout: float |
             f"a {name} cannot be listened on: it has no connection of psycopg or asyncpg outside of a transaction. "
             "Give such a connection, a psycopg pool, a connection string or Results"
         )
-    return listener.run(results_sql.result(listener, schema, job_id, timeout, _calling_kind(timeout)))
+    return listener.run(results_sql.result(listener, schema, job_id, timeout, _calling_kind(timeout), read))
 
 
 def _calling_kind(timeout: float | None) -> str | None:
@@ -132,20 +187,22 @@ def _calling_kind(timeout: float | None) -> str | None:
     return None if timeout == 0 or (run := calling_run()) is None else str(run.job.kind)
 
 
-def _wait_on_pool(pool: Any, schema: str, job_id: int, timeout: float | None) -> Any:
+def _wait_on_pool(pool: Any, schema: str, job_id: int, timeout: float | None, read: results_sql.ReadResult) -> Any:
     with ExitStack() as stack:
         with PoolWait(timeout) as wait:
             conn = stack.enter_context(pool.connection(wait.seconds))
         wait.check(job_id)
-        return _wait_on_connection(conn, schema, job_id, wait.left_s)
+        return _wait_on_connection(conn, schema, job_id, wait.left_s, read)
 
 
-async def _over_pool_async(pool: Any, schema: str, job_id: int, timeout: float | None) -> Any:
+async def _over_pool_async(
+    pool: Any, schema: str, job_id: int, timeout: float | None, read: results_sql.ReadResult
+) -> Any:
     async with AsyncExitStack() as stack:
         with PoolWait(timeout) as wait:
             conn = await stack.enter_async_context(pool.connection(wait.seconds))
         wait.check(job_id)
-        return await _wait_on_connection(conn, schema, job_id, wait.left_s)
+        return await _wait_on_connection(conn, schema, job_id, wait.left_s, read)
 
 
 class PoolWait:
@@ -173,9 +230,9 @@ class PoolWait:
             raise TimeoutError(f"the pool had no free connection for {self._timeout:g} s to wait for job {job_id}")
 
 
-async def _over_address(address: str, schema: str, job_id: int, timeout: float | None) -> Any:
+async def _over_address(address: str, schema: str, job_id: int, timeout: float | None, expected: Any) -> Any:
     async with Results(address, schema=schema) as results:
-        return await results.of(job_id, timeout=timeout)
+        return await results.of(job_id, type=expected, timeout=timeout)
 
 
 class Results:
@@ -209,17 +266,29 @@ class Results:
         self._thread: threading.Thread | None = None
         self._caller_loop: asyncio.AbstractEventLoop | None = None  # a caller's loop on which the driver cannot listen
 
-    async def of(self, job: Enqueued | int, *, timeout: float | timedelta | None = None) -> Any:
+    @overload
+    async def of(self, job: Enqueued | int, *, type: None = None, timeout: float | timedelta | None = None) -> Any: ...
+    @overload
+    async def of[T](self, job: Enqueued | int, *, type: TypeForm[T], timeout: float | timedelta | None = None) -> T: ...
+    async def of(
+        self, job: Enqueued | int, *, type: TypeForm[Any] | None = None, timeout: float | timedelta | None = None
+    ) -> Any:
         """Wait for a job to finish, and return its result. See `result_of` for details and exceptions."""
         job_id, seconds = id_of(job), seconds_of(timeout)
-        kind = _calling_kind(seconds)
-        return await self._run_async(lambda hub: hub.wait(job_id, seconds, kind))
+        kind, read = _calling_kind(seconds), _reader(job_id, type)
+        return await self._run_async(lambda hub: hub.wait(job_id, seconds, kind, read))
 
-    def wait(self, job: Enqueued | int, *, timeout: float | timedelta | None = None) -> Any:
+    @overload
+    def wait(self, job: Enqueued | int, *, type: None = None, timeout: float | timedelta | None = None) -> Any: ...
+    @overload
+    def wait[T](self, job: Enqueued | int, *, type: TypeForm[T], timeout: float | timedelta | None = None) -> T: ...
+    def wait(
+        self, job: Enqueued | int, *, type: TypeForm[Any] | None = None, timeout: float | timedelta | None = None
+    ) -> Any:
         """Block the calling thread until a job finishes, and return its result. See `result_of`."""
         job_id, seconds = id_of(job), seconds_of(timeout)
-        kind = _calling_kind(seconds)
-        return self._run_blocking(lambda hub: hub.wait(job_id, seconds, kind))
+        kind, read = _calling_kind(seconds), _reader(job_id, type)
+        return self._run_blocking(lambda hub: hub.wait(job_id, seconds, kind, read))
 
     @property
     def _is_awaited(self) -> bool:

@@ -1,0 +1,29 @@
+"""Chooses the codec for the option `type=` of a wait for a signal, a message or a result."""
+
+from collections.abc import Hashable
+from functools import lru_cache
+from typing import Any
+
+from supervisor.core.model.return_values import ReturnCodec
+
+
+def codec_for(expected: Any) -> ReturnCodec:
+    """Return the codec of the type *expected*. Raises Unstorable if it has no JSON form."""
+    try:
+        hash(expected)
+    except TypeError:  # `Annotated` may hold anything
+        return _codec(expected)
+    return _cached_codec(expected, repr(expected))
+
+
+@lru_cache(1024)
+def _cached_codec(expected: Hashable, spelling: str) -> ReturnCodec:
+    """The *spelling* tells `A | B` from `B | A`, which are equal, but may read a value differently."""
+    return _codec(expected)
+
+
+def _codec(expected: Any) -> ReturnCodec:
+    def returns() -> None: ...
+
+    returns.__annotations__ = {"return": expected}
+    return ReturnCodec(returns)
