@@ -76,5 +76,5 @@ def isolated(job: SyncJob, given: Sets) -> None:
 
 
 @handler("sets.seed", result_for=60)
-def seed() -> tuple[str | None, int]:
-    return os.environ.get("PYTHONHASHSEED"), hash("seed")
+def seed() -> tuple[str | None, int, bool]:
+    return os.environ.get("PYTHONHASHSEED"), hash("seed"), "PYTHONUNBUFFERED" in os.environ

@@ -47,15 +47,18 @@ def test_a_loop_over_sets_replays_after_a_restart_in_a_check_and_in_a_dry_run(db
     db.wait_for("select count(*)::int from supervisor.jobs where status = 'done'", 2, 60)
 
 
-@pytest.mark.parametrize("own_seed", ["", "random", "7"])
-def test_the_users_own_seed_wins_and_handlers_do_not_see_ours(db, service, own_seed):
+AS_PIPX = ("sh", "-c", 'exec "$0" -E "$@"')
+
+
+@pytest.mark.parametrize(("own_seed", "under"), [("", ()), ("random", ()), ("7", ()), ("", AS_PIPX)])
+def test_the_users_own_seed_wins_and_handlers_see_the_users_environment(db, service, own_seed, under):
     conn = db.connect()
     job = enqueue(conn, "sets.seed", {})
-    service(handlers=MODULE, processes=1, env={"PYTHONHASHSEED": own_seed})
+    service(handlers=MODULE, processes=1, env={"PYTHONHASHSEED": own_seed}, under=under)
     seed = own_seed if own_seed == "7" else hash_seed_sql.read(conn, db.schema)
     command = [sys.executable, "-S", "-c", "print(hash('seed'))"]
     expected = int(subprocess.check_output(command, env={**os.environ, "PYTHONHASHSEED": seed}))
-    assert result_of(conn, job, timeout=30) == [own_seed or None, expected]
+    assert result_of(conn, job, timeout=30) == [own_seed or None, expected, True]
 
 
 def test_a_check_before_the_migration_finds_no_seed(db):

@@ -13,11 +13,13 @@ Elsewhere: reading the seed (core/db/queries/hash_seed.py).
 """
 
 import os
+import sys
 from typing import Final
 
 _VARIABLE: Final = "PYTHONHASHSEED"
 _USERS_VARIABLE: Final = "_SUPERVISOR_USERS_HASH_SEED"
 """The user's value of _VARIABLE, while that has ours."""
+_HIDDEN_PREFIX: Final = "_SUPERVISOR_HIDDEN_"
 _RANDOM: Final = "random"
 
 
@@ -29,8 +31,24 @@ def variables(seed: str | None) -> dict[str, str]:
     return {_VARIABLE: seed or _RANDOM, _USERS_VARIABLE: users_seed}
 
 
+def restart_without_option_e() -> None:
+    """Start this program again if it has `python -E`, as pipx gives it. Workers would inherit that, and get no seed.
+
+    The variables that the option has made Python ignore are hidden from it until `forget`.
+    """
+    if sys.orig_argv[1:2] != ["-E"]:
+        return
+    environment = {
+        (_HIDDEN_PREFIX + name if name.startswith("PYTHON") and name != _VARIABLE else name): value
+        for name, value in os.environ.items()
+    }
+    os.execve(sys.executable, [sys.orig_argv[0], *sys.orig_argv[2:]], environment)  # noqa: S606 - it starts only itself
+
+
 def forget() -> None:
     """In the new interpreter: restore the user's environment."""
+    for name in [name for name in os.environ if name.startswith(_HIDDEN_PREFIX)]:
+        os.environ[name.removeprefix(_HIDDEN_PREFIX)] = os.environ.pop(name)
     if (users_seed := os.environ.pop(_USERS_VARIABLE, None)) is not None:
         os.environ.pop(_VARIABLE, None)
         if users_seed:

@@ -89,11 +89,11 @@ this_worker.run_options = this_worker.RunOptions(*json.loads(os.environ.pop(OPTI
 _python_path = os.environ.pop(PATH_VARIABLE, None)
 _metrics_dir = os.environ.pop(METRICS_VARIABLE, None)
 _imports_after_fork = _in_spare or (_metrics_dir is not None and Path(_metrics_dir, IMPORT_AFTER_FORK_MARKER).exists())
-hash_seed.forget()
 if _python_path is not None:  # processes that handlers start get the user's own PYTHONPATH
     os.environ.pop("PYTHONPATH", None)
     if _python_path:
         os.environ["PYTHONPATH"] = _python_path
+hash_seed.forget()
 if _metrics_dir is not None and not _in_spare:
     # Handlers may create metrics while they are imported. After the fork, these write to the files of each worker.
     metrics.setup(_metrics_dir, metrics.FORK_SERVER)
