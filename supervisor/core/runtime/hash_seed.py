@@ -16,19 +16,19 @@ import os
 import sys
 from typing import Final
 
-_VARIABLE: Final = "PYTHONHASHSEED"
+VARIABLE: Final = "PYTHONHASHSEED"
 _USERS_VARIABLE: Final = "_SUPERVISOR_USERS_HASH_SEED"
-"""The user's value of _VARIABLE, while that has ours."""
+"""The user's value of VARIABLE, while that has ours."""
 _HIDDEN_PREFIX: Final = "_SUPERVISOR_HIDDEN_"
-_RANDOM: Final = "random"
+RANDOM: Final = "random"
 
 
 def variables(seed: str | None) -> dict[str, str]:
     """The environment variables that give a new interpreter *seed*, or a random one for None."""
-    users_seed = os.environ.get(_USERS_VARIABLE, os.environ.get(_VARIABLE, ""))
-    if users_seed not in ("", _RANDOM):
+    users_seed = os.environ.get(_USERS_VARIABLE, os.environ.get(VARIABLE, ""))
+    if users_seed not in ("", RANDOM):
         return {}
-    return {_VARIABLE: seed or _RANDOM, _USERS_VARIABLE: users_seed}
+    return {VARIABLE: seed or RANDOM, _USERS_VARIABLE: users_seed}
 
 
 def restart_without_option_e() -> None:
@@ -39,7 +39,7 @@ def restart_without_option_e() -> None:
     if sys.orig_argv[1:2] != ["-E"]:
         return
     environment = {
-        (_HIDDEN_PREFIX + name if name.startswith("PYTHON") and name != _VARIABLE else name): value
+        (_HIDDEN_PREFIX + name if name.startswith("PYTHON") and name != VARIABLE else name): value
         for name, value in os.environ.items()
     }
     os.execve(sys.executable, [sys.orig_argv[0], *sys.orig_argv[2:]], environment)  # noqa: S606 - it starts only itself
@@ -50,6 +50,6 @@ def forget() -> None:
     for name in [name for name in os.environ if name.startswith(_HIDDEN_PREFIX)]:
         os.environ[name.removeprefix(_HIDDEN_PREFIX)] = os.environ.pop(name)
     if (users_seed := os.environ.pop(_USERS_VARIABLE, None)) is not None:
-        os.environ.pop(_VARIABLE, None)
+        os.environ.pop(VARIABLE, None)
         if users_seed:
-            os.environ[_VARIABLE] = users_seed
+            os.environ[VARIABLE] = users_seed

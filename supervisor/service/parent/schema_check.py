@@ -4,7 +4,6 @@ Elsewhere: which schema versions are compatible (core/db/schema/migrate.py).
 """
 
 import asyncio
-import os
 from typing import Final
 
 from supervisor.core.db.connections.driver_check import check_driver
@@ -15,12 +14,13 @@ from supervisor.core.db.queries import hash_seed as hash_seed_sql
 from supervisor.core.db.queries import parent as parent_sql
 from supervisor.core.db.schema import naming
 from supervisor.core.db.schema.migrate import check_version
-from supervisor.core.runtime import hash_seed, id_ranges
+from supervisor.core.runtime import id_ranges
 from supervisor.core.runtime.log import get_logger
 from supervisor.core.runtime.pauses import RetryDelays, wait_at_most
 from supervisor.errors import DatabaseUnavailable, SchemaMissing, SchemaTooNew
 from supervisor.service.parent.health import Degraded, HealthState
 from supervisor.service.parent.periodic import Periodic
+from supervisor.service.parent.workers.processes import inherited_seed
 
 _SCHEMA_MISSING_SQLSTATES: Final = ("42P01", "42703", "3F000")
 
@@ -79,7 +79,7 @@ async def wait_for_schema(
                     reason="this Citus coordinator commits a node's rows before the queue's: a crash can lose a job",
                     remedy="run `supervisor migrate`",
                 )
-            os.environ.update(hash_seed.variables(seed))  # no fork server or spare has been started yet
+            inherited_seed.fill(seed)  # no fork server or spare has been started yet
             return True
         health.tick()
         await wait_at_most(until, pauses.next_s())

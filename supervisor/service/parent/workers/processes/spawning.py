@@ -22,12 +22,12 @@ from typing import Any, ClassVar, Final
 
 from supervisor.core import patches
 from supervisor.core.patches import worker_processes
-from supervisor.core.runtime import hash_seed
 from supervisor.core.runtime.log import get_logger
 from supervisor.core.runtime.platform import this_process
 from supervisor.core.runtime.platform.packets import open_pair
 from supervisor.core.runtime.platform.process_handle import ProcessHandle
 from supervisor.core.runtime.this_worker import RunOptions
+from supervisor.service.parent.workers.processes import inherited_seed
 from supervisor.service.parent.workers.processes.working_directory import WorkingDirectory
 from supervisor.service.wire import subprocess_tags
 from supervisor.service.wire.scoreboard import Scoreboard
@@ -160,9 +160,9 @@ class Spawner(abc.ABC):
                 PATH_VARIABLE: os.environ.get(PATH_VARIABLE, os.environ.get("PYTHONPATH", "")),
                 patches.VARIABLE: ",".join(patches.switched_off()),
                 "PYTHONPATH": os.pathsep.join(entry or os.getcwd() for entry in sys.path),
-                **hash_seed.variables(None),  # a later change of their values is safe, as it does not move the list
             }
         )
+        inherited_seed.reserve()
         self._directory = WorkingDirectory()
         self._metrics_dir = metrics_dir
         self._spawn_lock = asyncio.Lock()
