@@ -5,11 +5,22 @@ only where its type is needed.
 """
 
 import inspect
-from annotationlib import Format, get_annotations
+from annotationlib import Format, call_annotate_function, get_annotations
 from collections.abc import Callable
 from contextlib import suppress
-from types import SimpleNamespace
-from typing import Any, TypeAliasType, get_type_hints
+from types import CodeType, FunctionType, LazyImportType, SimpleNamespace
+from typing import (
+    Any,
+    Literal,
+    LiteralString,
+    Self,
+    TypeAliasType,
+    TypeGuard,
+    TypeIs,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
 
 
 def inspect_signature(fn: Callable[..., object], *, follow_wrapped: bool = True) -> inspect.Signature:
@@ -18,15 +29,34 @@ def inspect_signature(fn: Callable[..., object], *, follow_wrapped: bool = True)
 
 
 def raw_annotations_of(fn: Callable[..., object]) -> dict[str, Any]:
-    """Return the annotations of *fn*, which may be strings or forward references."""
+    """Return the annotations of *fn*, which may be strings or forward references. No lazy import is resolved."""
+    annotate = getattr(fn, "__annotate__", None)
+    if type(annotate) is FunctionType and CodeType not in map(type, annotate.__code__.co_consts):
+        code, namespace = annotate.__code__, annotate.__globals__
+        used = {name: namespace[name] for name in code.co_names if name in namespace}
+        if len(loaded := {name: value for name, value in used.items() if type(value) is not LazyImportType}) < len(
+            used
+        ):
+            without_imports = FunctionType(code, loaded, None, annotate.__defaults__, annotate.__closure__)
+            return call_annotate_function(without_imports, Format.FORWARDREF)
     return get_annotations(fn, format=Format.FORWARDREF)
 
 
-def resolve_annotations(raw_annotations: dict[str, Any], fn: Callable[..., object]) -> dict[str, Any]:
-    """Evaluate some of the annotations of *fn*. Raises NameError for a name that does not exist at run time."""
+def resolve_annotations(raw_annotations: dict[str, Any], fn: Callable[..., object], cls: Any = Self) -> dict[str, Any]:
+    """Evaluate some of the annotations of *fn*, a method of *cls*. Raises NameError for a name that does not exist."""
     type_parameters = {parameter.__name__: parameter for parameter in getattr(fn, "__type_params__", ())}
     owner = SimpleNamespace(__annotations__=raw_annotations)
-    return get_type_hints(owner, getattr(fn, "__globals__", {}), type_parameters or None, include_extras=True)
+    hints = get_type_hints(owner, getattr(fn, "__globals__", {}), type_parameters or None, include_extras=True)
+    return {name: _run_time_type(hint, cls) for name, hint in hints.items()}
+
+
+def _run_time_type(annotation: Any, cls: Any) -> Any:
+    """Replace the forms that only type checkers understand with the types of their values."""
+    origin, parts = get_origin(annotation), get_args(annotation)
+    if annotation is Self or annotation is LiteralString or origin is TypeIs or origin is TypeGuard:
+        return cls if annotation is Self else str if annotation is LiteralString else bool
+    new_parts = parts if origin is Literal else tuple(_run_time_type(part, cls) for part in parts)
+    return annotation if all(new is old for new, old in zip(new_parts, parts, strict=True)) else origin[new_parts]
 
 
 def without_alias(annotation: Any) -> Any:

@@ -33,7 +33,7 @@ from pydantic import BaseModel, RootModel, TypeAdapter
 from supervisor.core.model.annotations import inspect_signature, without_alias
 from supervisor.core.model.hooks import StartHook, start_hooks_by_parameter
 from supervisor.core.model.job import Job
-from supervisor.core.model.payload import JsonText
+from supervisor.core.model.payload import JsonText, NotedJson
 from supervisor.core.model.run_services import JobTransaction
 from supervisor.core.model.signature import SIGNATURE_ATTRIBUTE, Signature, annotations_of, read_signature
 from supervisor.core.runtime import encryption
@@ -153,15 +153,16 @@ class BatchSignature(Signature):
             text = self.item_signature.encode({"item": values})
         except InvalidJob as error:
             raise InvalidJob(error.field.replace("payload.item", "payload", 1), error.reason) from None
-        return JsonText(text[len(_ITEM_PREFIX) : -1])
+        item_text = text[len(_ITEM_PREFIX) : -1]
+        return NotedJson.of(item_text, text.unset) if isinstance(text, NotedJson) else JsonText(item_text)
 
-    def item(self, text: str | bytes) -> Any:
+    def item(self, text: str | bytes, headers: str = "{}") -> Any:
         """Decode the payload *text* into an item. Raises PayloadInvalid or UnknownArguments."""
         decoded = text if isinstance(text, str) else text.decode()
         if decoded.startswith(encryption.START):
             decoded = encryption.unseal(decoded)
         try:
-            return self.item_signature.bind(f"{_ITEM_PREFIX}{decoded}}}", None)["item"]
+            return self.item_signature.bind(f"{_ITEM_PREFIX}{decoded}}}", None, None, headers)["item"]
         except PayloadInvalid as error:
             raise type(error)(self.kind, re.sub(r"(^|[,:] )item\.", r"\1", error.reason)) from None
 
@@ -173,10 +174,14 @@ class BatchSignature(Signature):
         }
 
     def bind(
-        self, text: str | bytes, job: Job | None, hook_values: Mapping[StartHook[Any], Any] | None = None
+        self,
+        text: str | bytes,
+        job: Job | None,
+        hook_values: Mapping[StartHook[Any], Any] | None = None,
+        headers: str = "{}",
     ) -> dict[str, Any]:
         """Return the keyword arguments of a call for one job."""
-        return self.call_with(Batch([self.item(text)], [] if job is None else [job]), hook_values)
+        return self.call_with(Batch([self.item(text, headers)], [] if job is None else [job]), hook_values)
 
 
 def signature_of(kind: str, fn: Callable[..., object], batch: object) -> Signature:

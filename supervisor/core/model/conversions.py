@@ -2,26 +2,23 @@
 
     resolve_lazy_objects  the lazy results of Django and SQLAlchemy become lists, dicts and strings
     FetchedValue          the same, and keeps the value as it was, for a type that needs an iterator
-    has_same_data         whether a value has only changed its class, as from a tuple to a list, or from 0 to Decimal(0)
 
 Always true: neither library is imported here.
 
-Elsewhere: converting to a declared type (return_values.py); results that are refused (losses.py).
+Elsewhere: converting to a declared type (codec.py); results that are refused (changes.py).
 """
 
 import dataclasses
-from collections import deque
-from collections.abc import Callable, Collection, Iterator, Mapping, Set, ValuesView
+from collections.abc import Callable, Iterator
 from functools import lru_cache
 from itertools import tee
 from typing import Any, Final, get_origin
 
 from pydantic import BaseModel
 
-from supervisor.core.model.losses import has_iterator
+from supervisor.core.model.changes import SCALARS, has_iterator
 from supervisor.core.model.payload import MAX_DEPTH
 
-_SCALARS: Final = frozenset({str, int, float, bool, type(None)})
 #: What the instances of a class become, by its library and its name.
 _PLAIN_FORMS: Final = {
     ("django", "QuerySet"): "rows",
@@ -121,13 +118,13 @@ def _resolved(value: Any, spares: dict[int, Any]) -> Any:
 
 def _fetched(value: Any, depth: int, spares: dict[int, Any]) -> Any:
     cls: Any = type(value)
-    if cls in _SCALARS or depth > MAX_DEPTH:
+    if cls in SCALARS or depth > MAX_DEPTH:
         return value
     if cls in (list, tuple):
-        is_flat = _SCALARS.issuperset(map(type, value))
+        is_flat = SCALARS.issuperset(map(type, value))
         return value if is_flat else cls(_fetched(member, depth + 1, spares) for member in value)
     if cls is dict:
-        is_flat = _SCALARS.issuperset(map(type, value.values()))
+        is_flat = SCALARS.issuperset(map(type, value.values()))
         return value if is_flat else {key: _fetched(member, depth + 1, spares) for key, member in value.items()}
     if (form := _plain_form(cls)) is not None:
         spares[id(value)] = value
@@ -144,24 +141,3 @@ def _fetched(value: Any, depth: int, spares: dict[int, Any]) -> Any:
         case "id":
             return value.id
     return value
-
-
-def has_same_data(value: Any, other: Any) -> bool:
-    """Return whether *other* has all the data of *value*, although perhaps in other classes."""
-    if isinstance(value, BaseModel) or dataclasses.is_dataclass(value):
-        names = type(value).model_fields if isinstance(value, BaseModel) else value.__dataclass_fields__
-        return type(other) is type(value) and all(
-            has_same_data(getattr(value, name), getattr(other, name)) for name in names
-        )
-    if isinstance(value, Mapping):
-        same_keys = isinstance(other, Mapping) and value.keys() == other.keys()
-        return same_keys and all(has_same_data(member, other[key]) for key, member in value.items())
-    if isinstance(value, list | tuple | deque | Set | ValuesView | range):
-        if isinstance(other, str | bytes | Mapping) or not isinstance(other, Collection) or len(value) != len(other):
-            return False
-        return (
-            all(member in other for member in value)
-            if isinstance(other, Set)
-            else all(map(has_same_data, value, other, strict=True))
-        )
-    return bool(value == other) and isinstance(value, bool) == isinstance(other, bool)

@@ -50,7 +50,7 @@ from supervisor.core.model.options import (
     merge_handler_and_job_options,
 )
 from supervisor.core.model.parameters import item_fields_of, parameters_of
-from supervisor.core.model.payload import JsonText, check_key, check_name, check_text
+from supervisor.core.model.payload import JsonText, NotedJson, check_key, check_name, check_text
 from supervisor.core.model.retry_on import RetryOn, check_retry_on
 from supervisor.core.model.return_values import (
     DEFAULT_MAX_BYTES,
@@ -60,10 +60,11 @@ from supervisor.core.model.return_values import (
 )
 from supervisor.core.model.signature import Signature
 from supervisor.core.model.sources import may_call_steps
-from supervisor.core.model.steps import COMPENSATION_SUFFIX, HANDLER_MARK, WORKFLOW_MARK
+from supervisor.core.model.steps import COMPENSATION_SUFFIX, HANDLER_MARK, UNSET_HEADER, WORKFLOW_MARK
 from supervisor.core.model.task_rules import TaskRules
 from supervisor.core.runtime.advice import warn
 from supervisor.errors import InvalidHandler, InvalidJob, InvalidSchedule, InvalidStep
+lazy from supervisor.core.model import unset_fields
 
 if TYPE_CHECKING:
     from pydantic import BaseModel
@@ -331,6 +332,8 @@ class Handler[**P](BoundHandler[P]):
                     self.kind, f"schedule {schedule.expression!r}: {error.field}: {error.reason}"
                 ) from None
             unique_key = keys.pop("unique_key", self.unique_key)
+            if isinstance(payload, NotedJson):  # it is written in the source, so it is no secret
+                keys["headers"] = {UNSET_HEADER: unset_fields.as_header(payload.unset, is_secret=False)}
             entries[name] = CronEntry(
                 name, self.kind, schedule.expression, schedule.tz, check_missed(schedule.missed), payload,
                 self.queue, self.priority, self.max_attempts, self.max_crashes, unique_key,
@@ -392,11 +395,12 @@ class Handler[**P](BoundHandler[P]):
         payload_text: str | bytes,
         job: Job | None = None,
         made: Mapping[StartHook[Any], Any] | None = None,
+        headers: str = "{}",
     ) -> dict[str, Any]:
         """Decode a payload into keyword arguments for `fn`. *made* has the values of start hooks. Raises
         PayloadInvalid, whose message never quotes a value.
         """
-        return self.signature.bind(payload_text, job, made)
+        return self.signature.bind(payload_text, job, made, headers)
 
     def _can_continue(self, origin: str) -> bool:
         """Return whether it may run a job whose first step has this *origin*, which is empty for release 0.2.0.

@@ -18,7 +18,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
-from supervisor.core.model.steps import INHERITED_HEADER, RESOLVED_HEADER, SEED_HEADER, STARTED_HEADER
+from supervisor.core.model.steps import INHERITED_HEADER, RESOLVED_HEADER, SEED_HEADER, STARTED_HEADER, UNSET_HEADER
 from supervisor.errors import InvalidJob
 
 _TRACE_AND_CRON_HEADERS: Final = frozenset({"traceparent", "tracestate", "baggage", "sentry-trace", "schedule", "tick"})
@@ -38,6 +38,7 @@ MARKERS: Final = frozenset(
         STARTED_HEADER,
         RESOLVED_HEADER,
         SEED_HEADER,
+        UNSET_HEADER,
     }
 )
 

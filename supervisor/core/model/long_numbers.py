@@ -2,7 +2,7 @@
 
     JSON text --read_float--> LongNumber --as_marker, without_markers--> jsonb --keeping_decimals--> Decimal
 
-Always true: a parameter of any other type gets the nearest float, as from any reader of JSON.
+Always true: a Decimal gets all digits or refuses the number. Any other type gets the nearest float.
 
 Elsewhere: parsing and encoding (payload.py); a handler's parameters (signature.py).
 """
@@ -11,19 +11,19 @@ import json
 import math
 import os
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from decimal import Decimal
-from functools import reduce
-from operator import getitem
+from functools import cache, partial
 from typing import Any, Final
 
-type _Path = tuple[str | int, ...]
+from pydantic_core import SchemaValidator, core_schema
 
 #: Every float of at least this magnitude is an integer.
 FLOAT_IS_INTEGER: Final = 2.0**53
 
 _MAY_BE_ROUNDED: Final = re.compile(r"[0-9][0-9.]{15}")  # a float holds any number of 15 digits
+_NOT_SCHEMAS: Final = ("default", "metadata", "serialization", "expected", "members", "config")
 _MAX_CHARS: Final = 1000  # jsonb can store each number of this length that is within the range of floats
 MARKER: Final = os.urandom(16).hex().encode()
 _MARKED: Final = re.compile(b'"%s([^"]+)"' % MARKER)
@@ -81,67 +81,76 @@ def _with_markers(value: object) -> object:
     return value.as_marker() if isinstance(value, LongNumber) else value
 
 
-def keeping_decimals(model: Any) -> Callable[..., Any]:
-    """Return the JSON validator of a pydantic *model*. By itself, it reads a number for a Decimal through a float.
+def schemas_in(schema: object) -> Iterator[dict[str, Any]]:
+    """Yield the parts of one of pydantic's core schemas."""
+    if type(schema) is dict and type(schema.get("type")) is str:
+        yield schema
+    for part in schema.values() if type(schema) is dict else schema if type(schema) in (list, tuple) else ():  # type: ignore[attr-defined]
+        yield from schemas_in(part)
 
-    If that has rounded a number, the text is validated again with a string in its place. The user's validators and
-    constraints may treat that string differently, so the second result counts only if it has exactly those numbers.
+
+def keeping_decimals(schema: Any, validate_json: Callable[..., Any], config: Any) -> Callable[..., Any]:
+    """Improve *validate_json*, the validator of *schema*, which reads a number for a Decimal through a float.
+
+    For a text with long numbers, a copy of the schema turns that float into a LongNumber again.
     """
-    validate_json: Callable[..., Any] = model.__pydantic_validator__.validate_json
-    if not _has_decimal(model.__pydantic_core_schema__):
+    if not any(part["type"] == "decimal" for part in schemas_in(schema)):
         return validate_json
 
     def read(text: str | bytes, **options: bool) -> Any:
-        validated = validate_json(text, **options)
         if not _MAY_BE_ROUNDED.search(text if isinstance(text, str) else text.decode()):
-            return validated
-        document = loads(text)
-        rounded = {
-            path: number.digits
-            for path, number in _long_numbers(document, ())
-            if _decimal_at(validated, path) == Decimal(float.__repr__(number))
-        }
-        if not rounded:
-            return validated
-        for (*parents, last), digits in rounded.items():
-            reduce(getitem, parents, document)[last] = digits
-        try:
-            exact = validate_json(json.dumps(document), **options)
-        except Exception:  # a validator takes only numbers, or a constraint only the rounded one
-            return validated
-        is_exact = all(_decimal_at(exact, path) == Decimal(digits) for path, digits in rounded.items())
-        return exact if is_exact else validated
+            return validate_json(text, **options)
+        spellings: list[str] = []
+        with suppress(ValueError, RecursionError):  # pydantic reports such a text
+            json.loads(text, parse_float=spellings.append)
+        numbers = [*map(read_float, {*spellings})]
+        if LongNumber not in map(type, numbers):
+            return validate_json(text, **options)
+        taken, short = {*numbers}, {number for number in numbers if type(number) is float}
+        exact: dict[float, float] = {}
+
+        @cache
+        def stand_in(digits: str) -> float:
+            """The nearest float. If that is also the one of other digits, a neighbour that the text does not have."""
+            if type(number := read_float(digits)) is not LongNumber:
+                return number
+            if (key := float(digits)) in short or key in exact:
+                while key in taken or key in exact:
+                    key = math.nextafter(key, 0)
+            exact[key] = number
+            return key
+
+        source = json.dumps(json.loads(text, parse_float=stand_in))
+        return SchemaValidator(_with_digits(schema, exact), config, _use_prebuilt=False).validate_json(
+            source, **options
+        )
 
     return read
 
 
-def _has_decimal(schema: object) -> bool:
-    if isinstance(schema, dict):
-        return schema.get("type") == "decimal" or any(map(_has_decimal, schema.values()))
-    return isinstance(schema, list | tuple) and any(map(_has_decimal, schema))
+def _with_digits(schema: Any, exact: dict[float, float], *, is_inner: bool = False) -> Any:
+    """Copy *schema*, so that each Decimal gets the *exact* number for a float, and the other types the nearest."""
+    if type(schema) in (list, tuple):
+        return type(schema)(_with_digits(part, exact) for part in schema)
+    if type(schema) is not dict:
+        return schema
+    kind, core = schema.get("type"), schema
+    while str(core.get("type")).startswith(("function-", "nullable")) and "schema" in core:
+        core = core["schema"]
+    is_decimal = core.get("type") == "decimal" or core.get("custom_init") is True
+    copy = {
+        name: part if name in _NOT_SCHEMAS and type(kind) is str else _with_digits(part, exact, is_inner=is_decimal)
+        for name, part in schema.items()
+    } | ({"strict": False} if kind == "decimal" else {})
+    if is_inner or not (is_decimal or kind in ("float", "any")):
+        return copy
+    restore = partial(_restored, exact if is_decimal else {key: float(number) for key, number in exact.items()})
+    return core_schema.no_info_before_validator_function(restore, copy, ref=copy.pop("ref", None))
 
 
-def _long_numbers(document: object, path: _Path) -> Iterator[tuple[_Path, LongNumber]]:
-    if isinstance(document, LongNumber):
-        yield path, document
-    elif isinstance(document, dict | list):
-        for key, member in document.items() if isinstance(document, dict) else enumerate(document):
-            yield from _long_numbers(member, (*path, key))
-
-
-def _decimal_at(value: Any, path: _Path) -> Decimal | None:
-    """The Decimal that the member of the JSON text at *path* has become in the validated *value*, if any."""
-    for key in path:
-        value = _member(value, key)
-        while getattr(value, "__pydantic_root_model__", False):
-            value = value.root
-    return value if isinstance(value, Decimal) and value.is_finite() else None
-
-
-def _member(value: Any, key: str | int) -> Any:
-    if isinstance(key, int):
-        return value[key] if isinstance(value, Sequence) and key < len(value) else None
-    if isinstance(value, Mapping):
-        return value[key] if key in value else next((value[name] for name in value if str(name) == key), None)
-    fields = getattr(type(value), "__pydantic_fields__", {})
-    return getattr(value, next((name for name in fields if fields[name].validation_alias == key), key), None)
+def _restored(numbers: dict[float, float], value: Any) -> Any:
+    if type(value) is dict:
+        return {name: _restored(numbers, member) for name, member in value.items()}
+    if type(value) is list:
+        return [_restored(numbers, member) for member in value]
+    return numbers.get(value, value) if type(value) is float else value

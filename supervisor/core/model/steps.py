@@ -34,6 +34,8 @@ ROUND_HEADER: Final = "supervisor-round"
 """The header that counts a job's calls of `job.restart`."""
 SEED_HEADER: Final = "supervisor-seed"
 """On a job that the queue has created: its id, and what its idempotency keys are derived from (features/causes/)."""
+UNSET_HEADER: Final = "supervisor-unset"
+"""Says which fields of the models in the payload were not set (unset_fields.py)."""
 CALLER_HEADER: Final = "supervisor-caller"
 """Tells `enqueue` which job calls it: a session, the job's id or a batch's ids with commas, and the label of a step.
 

@@ -120,7 +120,11 @@ class DjangoTaskSignature(TaskSignature):
         object.__setattr__(self, "provided", self.parameters.provided)
 
     def bind(
-        self, text: str | bytes, job: Job | None, hook_values: Mapping[StartHook[Any], Any] | None = None
+        self,
+        text: str | bytes,
+        job: Job | None,
+        hook_values: Mapping[StartHook[Any], Any] | None = None,
+        headers: str = "{}",
     ) -> dict[str, Any]:
         """Return the keyword arguments for the task's wrapper. `provided` has the values of start hooks."""
         values = Signature.bind(self, text, job)

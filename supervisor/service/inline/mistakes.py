@@ -4,20 +4,25 @@ Always true: a worker never asks. A name is reported as unknown only if all code
 """
 
 import ast
+import builtins
+import inspect
 import random
 import uuid
 from collections.abc import Iterable, Iterator, Sequence
 from fnmatch import fnmatchcase
-from functools import cache
+from functools import cache, partial
 from glob import escape
 from itertools import chain, islice, starmap
-from types import FunctionType
+from types import FunctionType, MethodType
 from typing import Final
 
 from supervisor.core.model.annotations import inspect_signature
+from supervisor.core.model.codec import Unstorable, why_unusable
 from supervisor.core.model.handler import Handler
+from supervisor.core.model.return_values import ReturnCodec
 from supervisor.core.model.sources import JOB_TYPES, name_of, resolve_global, sources_of
 from supervisor.core.model.steps import USE_RUN_AGENT
+lazy from supervisor.workflows.values.forms import form_of
 
 _STEP_METHODS: Final = ("step", "step_transaction")
 _EFFECTS: Final = ("enqueue", "signal", "send", "publish")
@@ -63,6 +68,25 @@ def mistakes_in(handler: Handler[...]) -> list[str]:
     return unknown_names + [
         f"{source.path}:{line}: {advice}" for source, findings in findings_by_source for line, advice in findings
     ]
+
+
+def unreadable_types_in(handler: Handler[...]) -> Iterator[str]:
+    """The return types of *handler*, and of its steps and child jobs, that cannot be stored. A run would end there."""
+    if handler.returns is not None and (problem := _type_problem(handler)):
+        yield problem
+    for source in starmap(_Source, sources_of(handler.written) if handler.expects_steps else ()):
+        yield from (f"{source.path}:{line}: {advice}" for line, advice in source.unreadable_types())
+
+
+def _type_problem(function: object) -> str | None:
+    try:
+        if type(function) is Handler:
+            ReturnCodec(function.fn, per_batch_item=function.batch is not None).check_defined()
+        elif type(function) in (FunctionType, MethodType, partial):
+            form_of(function)  # type: ignore[arg-type]
+    except Unstorable as error:
+        return str(error)
+    return None
 
 
 @cache
@@ -198,6 +222,43 @@ class _Source:
                 changed = _outer_variables_changed_by(function, outside) - _variables_assigned_from(call, outside)
                 for name in sorted(changed & _variables_read(outside, call)):
                     yield call.lineno, f"a replay would miss how {function.name} changes {name!r}: return the new value"
+
+    def unreadable_types(self) -> Iterator[tuple[int, str]]:
+        """The functions of steps, and the handlers of child jobs, whose results could not be stored."""
+        nested = {node.name: node for node in self._nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)}
+        code = self._function.__code__
+        local_names = {*code.co_varnames, *code.co_cellvars, *code.co_freevars}
+        for call in (call for call in self._calls if len(call.args) > 1 and self._has_job([call.func])):
+            functions = [call.args[1]] if name_of(call.func) in _STEP_METHODS else []
+            if name_of(call.func) == "gather":
+                functions = [node for node in ast.walk(call.args[1]) if type(self._resolve_global(node)) is Handler]
+            for node in functions:
+                while isinstance(node, ast.Call) and name_of(node.func) in ("partial", "sync_to_async") and node.args:
+                    node = node.args[0]
+                if isinstance(node, ast.Name) and node.id in nested:
+                    problem = self._missing_name_in(nested[node.id], local_names)
+                else:
+                    problem = None if _base_variable(node) in local_names else _type_problem(self._resolve_method(node))
+                if problem:
+                    yield call.lineno, f"the result of {ast.unparse(node)} cannot be stored: {problem}"
+
+    def _resolve_method(self, node: ast.AST) -> object:
+        """Like `_resolve_global`, but also for a method of a global object. No code of that object runs."""
+        if (found := self._resolve_global(node)) is not None or not isinstance(node, ast.Attribute):
+            return found
+        owner = self._resolve_global(node.value)
+        member = None if owner is None else inspect.getattr_static(owner, node.attr, None)
+        member = member.__func__ if type(member) in (classmethod, staticmethod) else member  # type: ignore[union-attr]
+        return MethodType(member, owner) if type(member) is FunctionType else None
+
+    def _missing_name_in(self, function: ast.FunctionDef | ast.AsyncFunctionDef, local_names: set[str]) -> str | None:
+        """Why the return type of a nested *function*, which does not exist before a run, could not be evaluated."""
+        known = {*local_names, *self._function.__globals__, *vars(builtins), *_variables_bound(self._nodes)}
+        known |= {node.asname or node.name.partition(".")[0] for node in self._nodes if isinstance(node, ast.alias)}
+        known |= {node.name for node in self._nodes if isinstance(node, ast.ClassDef | ast.TypeVar)}
+        names = [node.id for node in ast.walk(function.returns or ast.Pass()) if isinstance(node, ast.Name)]
+        missing = next((name for name in names if name not in known), None)
+        return missing and f"its return type {why_unusable(NameError(name=missing))}"
 
     def in_loops(self) -> Iterator[tuple[int, str]]:
         """The waits that would get the same signal in each turn of a loop. A timeout or an item may be the reason."""

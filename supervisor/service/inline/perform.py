@@ -209,7 +209,9 @@ class InlineRun:
     def _call_sync_handler(self, handler: Handler[...]) -> Any:
         """Call a plain handler, and return what it returns."""
         self.run.leave_unless_replayable()
-        arguments = handler.bind(self.run.job.payload, self.run.context, self._shared.hooks.start_values)
+        arguments = handler.bind(
+            self.run.job.payload, self.run.context, self._shared.hooks.start_values, self.run.job.headers
+        )
         if self._cancel:
             self.run.stop("cancel")
         try:
@@ -276,7 +278,7 @@ class InlineRun:
 
         async def call() -> Any:
             run.leave_unless_replayable()
-            arguments = handler.bind(run.job.payload, run.context, self._shared.hooks.start_values)
+            arguments = handler.bind(run.job.payload, run.context, self._shared.hooks.start_values, run.job.headers)
             return _single_result(run, await run.call(handler, arguments))
 
         async def timed(hooks: RunningHooks) -> None:

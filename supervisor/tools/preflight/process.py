@@ -25,13 +25,13 @@ from supervisor.core import adapters
 from supervisor.core.db.queries import operator as operator_sql
 from supervisor.core.db.queries import preflight as preflight_sql
 from supervisor.core.db.queries.preflight import StoredJob
+from supervisor.core.model.codec import Unstorable
 from supervisor.core.model.finders import find_handler, settings_checks
 from supervisor.core.model.handler import registry
-from supervisor.core.model.return_values import Unstorable
 from supervisor.core.runtime import encryption, hash_seed, log
 from supervisor.core.runtime.platform import has_proc, loops
 from supervisor.errors import CannotDecrypt, HandlersFailed, PayloadInvalid, SupervisorError
-from supervisor.service.inline.mistakes import mistakes_in, warnings_in
+from supervisor.service.inline.mistakes import mistakes_in, unreadable_types_in, warnings_in
 from supervisor.service.worker.starting.fork_hazards import PreImportSnapshot, describe_hazards
 from supervisor.service.worker.starting.handler_import import import_handlers
 from supervisor.service.worker.starting.sharing import ForkSafetyCheck, has_celery
@@ -138,7 +138,7 @@ def _check_handlers(fork_obstacles: list[str]) -> Findings:
     for handler in dict.fromkeys(registry().values()):
         for reason in why_not_strict(handler):
             findings.add("handlers", handler.kind, Incompatibility("unsupported", reason), [])
-        for mistake in mistakes_in(handler):
+        for mistake in (*mistakes_in(handler), *unreadable_types_in(handler)):
             findings.add("handlers", handler.kind, Incompatibility("workflow", mistake), [])
         for file, line, advice in warnings_in(handler):
             findings.add("handlers", handler.kind, Incompatibility("clock", f"{file}:{line}: {advice}"), [])

@@ -134,16 +134,18 @@ class Waits:
             if call.kind == "message" and finished and call.branch.parent:  # it may have lost a race against those
                 self._next_poll_at = 0.0
                 break
-            state, value = answer.ends or "", answer.value
+            state, value, notes = answer.ends or "", answer.value, None
             if call.jobs is not None and call in self.open:
                 children = await self._store.gathered(self._run, call.stored.name, call.stored.number)
                 state, value = gather.outcome(self._run, call.name, call.jobs, children)
+                notes = gather.notes_of(children)
             if call in self.open or call in self.timers:  # it may have been cancelled meanwhile
                 self.discard(call)
                 if call.step is None:
                     self._journal.begin(call)
                 ran_s = call.took_s + time.monotonic() - call.asked_at
                 call.ends(state, value, ran_s, _TIMEOUT_ERROR_TEXT if isinstance(call, Timer) else None)
+                call.step = call.stored.with_note(notes)
                 finished.append(call)
             if call.kind == "message":
                 self._next_poll_at = 0.0  # check again for the remaining waits, including others on this topic

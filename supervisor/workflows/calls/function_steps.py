@@ -5,12 +5,12 @@ from functools import partial
 from typing import Any, NoReturn
 
 from supervisor.core.model.backoff import Backoff, BackoffFunction
+from supervisor.core.model.changes import PLAIN_DATA_HINT
+from supervisor.core.model.codec import Unstorable
 from supervisor.core.model.items import Item
 from supervisor.core.model.job_options import MAX_DELAY_S, Seconds, check_int, check_seconds, check_timeout
-from supervisor.core.model.losses import PLAIN_DATA_HINT
 from supervisor.core.model.new_job import MAX_ATTEMPTS_LIMIT
 from supervisor.core.model.options import MAX_TIMEOUT_S
-from supervisor.core.model.return_values import Unstorable
 from supervisor.errors import StepTimeout
 from supervisor.workflows.calls.caller import StepCaller
 from supervisor.workflows.calls.step import StepFunction

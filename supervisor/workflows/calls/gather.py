@@ -25,17 +25,20 @@ from typing import TYPE_CHECKING, Any, Final
 
 from pydantic_core import from_json, to_json
 
+from supervisor.core.model.codec import Unstorable
 from supervisor.core.model.handler import Handler, registry
 from supervisor.core.model.new_job import NewJob
-from supervisor.core.model.return_values import ReturnCodec, Unstorable, returns_nothing
+from supervisor.core.model.return_values import ReturnCodec, returns_nothing
 from supervisor.core.model.steps import MAX_CHILD_JOBS, MAX_CHILD_RESULTS_BYTES, PARENT_HEADER
 from supervisor.core.runtime.log import get_logger
 from supervisor.core.runtime.suggestions import retry_preview_command
 from supervisor.errors import FailedJob, InvalidJob, InvalidStep, JobsFailed
 from supervisor.workflows.host import HostedRun, Store
+lazy from supervisor.core.model import unset_fields
 
 if TYPE_CHECKING:
     from supervisor.workflows.queries.gathering import GatheredJob
+    from supervisor.workflows.queries.steps import StoredStep
 
 _STORED_APART_PREFIX: Final = '{"apart":'
 _MAX_TOTAL_ERROR_CHARS: Final = 2 * 1024 * 1024
@@ -63,7 +66,7 @@ def check(run: HostedRun, name: str, jobs: Sequence[NewJob]) -> None:
     handlers = registry()
     for kind in {job.kind for job in jobs} & handlers.keys():
         try:
-            result_codec(handlers[kind])
+            result_codec(handlers[kind]).check_defined()
         except Unstorable as error:
             raise InvalidStep(run.job.kind, name, f"the results of {kind!r} cannot be stored: {error}") from error
 
@@ -96,6 +99,11 @@ def outcome(run: HostedRun, name: str, jobs: Sequence[NewJob], children: Sequenc
         head = to_json({"failed": failed, "total": len(children), "places": places}).decode()
         return "failed", f'{head[:-1]},"results":{_encode_step_value([children[place] for place in places])}}}'
     return "done", _encode_step_value(children)
+
+
+def notes_of(children: Sequence[GatheredJob]) -> dict[str, Any]:
+    """The notes of the unset fields in the results of *children*, by their positions."""
+    return {str(place): unset_fields.read(child.unset) for place, child in enumerate(children) if child.unset}
 
 
 def _encode_step_value(children: Sequence[GatheredJob]) -> str:
@@ -134,19 +142,21 @@ async def inline_results(store: Store, run: HostedRun, name: str, number: int, t
     return _results_json(children)
 
 
-def decode_results(run: HostedRun, name: str, state: str, text: str, handlers: Mapping[str, Handler[...]]) -> list[Any]:
+def decode_results(
+    run: HostedRun, name: str, step: StoredStep, text: str, handlers: Mapping[str, Handler[...]]
+) -> list[Any]:
     """Decode the *text* from `inline_results`. Each result gets the return type of its handler in *handlers*, if any.
 
     Raises:
         JobsFailed: The step has failed.
         InvalidStep: A result no longer fits the return annotation of its handler.
     """
-    stored = from_json(text)
-    if state == "failed":
+    stored, notes = from_json(text), (step.identity or {}).get("unset") or {}
+    if step.state == "failed":
         failure = JobsFailed(name, [FailedJob(*fields) for fields in stored["failed"]], stored["total"])
         for place, (kind, result) in zip(stored.get("places", ()), stored.get("results", ()), strict=True):
             try:
-                failure.results[place] = _decode_result(kind, result, handlers)
+                failure.results[place] = _decode_result(kind, result, notes.get(str(place)), handlers)
             except Unstorable as error:  # the workflow may not need it
                 log.warning("result.changed", kind=kind, reason=str(error), did="passes the result as plain JSON")
                 failure.results[place] = result
@@ -156,14 +166,18 @@ def decode_results(run: HostedRun, name: str, state: str, text: str, handlers: M
             run.job.kind, name, f"its recorded value is not a list of results. To recover, {_rerun_advice(run, name)}"
         )
     try:
-        return [_decode_result(kind, result, handlers) for kind, result in stored]
+        return [
+            _decode_result(kind, result, notes.get(str(place)), handlers) for place, (kind, result) in enumerate(stored)
+        ]
     except Unstorable as error:
         reason = f"{error}. Change the type back, or {_rerun_advice(run, name)}"
         raise InvalidStep(run.job.kind, name, reason) from error
 
 
-def _decode_result(kind: str, result: object, handlers: Mapping[str, Handler[...]]) -> Any:
-    return result_codec(handlers[kind]).decode(to_json(result).decode()) if kind in handlers else result
+def _decode_result(kind: str, result: object, note: Any, handlers: Mapping[str, Handler[...]]) -> Any:
+    return (
+        result_codec(handlers[kind]).decode(to_json(result).decode(), note, is_own=True) if kind in handlers else result
+    )
 
 
 def _has_result(job: GatheredJob) -> bool:

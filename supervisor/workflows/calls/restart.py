@@ -10,12 +10,16 @@ open transaction, or would drop recorded steps that the replay has not reached.
 Elsewhere: whether a restart takes effect (core/model/run_policy.py); storing it (workflows/branches/ending.py).
 """
 
+import json
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from supervisor.core.model.payload import NotedJson
 from supervisor.core.model.run_policy import Ending
-from supervisor.core.model.steps import ROUND_HEADER, restart_count_of
+from supervisor.core.model.steps import ROUND_HEADER, UNSET_HEADER, restart_count_of
+from supervisor.errors import InvalidJob
 from supervisor.workflows.branches.conductor import Conductor
+lazy from supervisor.core.model import unset_fields
 
 
 class RestartCall(NamedTuple):
@@ -41,10 +45,14 @@ def prepare(conductor: Conductor, arguments: Mapping[str, object]) -> RestartCal
     was_told = run.was_told
     headers: dict[str, object] = {}
     if was_told and not (journal is not None and (journal.size or journal.past)):
-        arguments = handler.signature.with_arguments(run.job.payload, arguments)
+        arguments = handler.signature.with_arguments(run.job.payload, run.job.headers, arguments)
     else:
         headers[ROUND_HEADER] = restart_count_of(run.job.headers) + 1
     job = handler.from_payload(arguments)
+    if reason := handler.signature.refusal(json.loads(job.payload_json)):
+        raise InvalidJob("arguments", reason)
+    if isinstance(job.payload_json, NotedJson):
+        headers[UNSET_HEADER] = unset_fields.as_header(job.payload_json.unset)
     is_unchanged = run.stop_reason == "timeout" and handler.signature.is_same_call(run.job.payload, job.payload_json)
     discards_work = run.finishing_conn is not None or (journal is not None and journal.wanted is not None)
     return RestartCall(

@@ -147,7 +147,8 @@ def _comparable_data(value: Any, depth: int, defaults: _Defaults, rules: _Rules,
             rules.show(_comparable_data(member, depth + 1, defaults, rules, whole=whole)) for member in members
         )
     if issubclass(value_type, BaseModel):  # only fields that were set: a default, such as the time, may differ per run
-        field_values = {name: vars(value).get(name) for name in value.model_fields_set}
+        names = value.model_fields_set  # a decoded model counts with every field that its JSON has
+        field_values = {name: vars(value).get(name) for name in (*names, *getattr(names, "unset", ()))}
         if value_type in DIGESTED_FIELDS:
             field_values = rules.select(value_type, field_values)
         return _comparable_data(field_values, depth, defaults, rules, whole=whole)

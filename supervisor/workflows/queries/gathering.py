@@ -20,6 +20,7 @@ class GatheredJob(NamedTuple):
         value: Its result as JSON text, or None if none is stored.
         is_result_pending: Whether its worker has yet to store the result.
         lossless_result_json: Its result as a step would record it, if *value* may have lost something.
+        unset: The note of the fields in that result that were not set, as it is stored.
     """
 
     id: int
@@ -30,6 +31,7 @@ class GatheredJob(NamedTuple):
     error: str | None
     is_result_pending: bool = False
     lossless_result_json: str | None = None
+    unset: str | None = None
 
 
 class Deadlock(NamedTuple):

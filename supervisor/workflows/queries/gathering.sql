@@ -8,7 +8,8 @@ select m.id
 
 
 -- gathered_results: the rows of gathered_ends (workflows/sql/child_jobs.sql), each with the exact form of its result.
-select e.*, (select r.exact::text from {schema}.result r where r.job_id = e.id)
+select e.*, (select r.exact::text from {schema}.result r where r.job_id = e.id),
+       (select r.unset::text from {schema}.result r where r.job_id = e.id)
   from {schema}.gathered_ends(%(id)s::bigint, %(members)s::bigint[]) e
 
 

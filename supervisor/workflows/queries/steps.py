@@ -90,6 +90,12 @@ class StoredStep(NamedTuple):
     last_error: str | None = None
     identity: Identity | None = None
 
+    def with_note(self, note: object) -> StoredStep:
+        """Return the step with the *note* of the unset fields in its value, or without one."""
+        if not note and "unset" not in (self.identity or ()):
+            return self
+        return self._replace(identity={**(self.identity or {}), "unset": note})
+
 
 _EMPTY_FIELDS: Final = (None,) * len(StoredStep._fields)
 

@@ -259,7 +259,7 @@ begin
     perform {schema}.forget_received(p_id);
     perform {schema}.detach_streams(p_id, false);
     perform {schema}.delete_steps(array[p_id]);
-    update {schema}.job j set payload = p_payload::jsonb, headers = j.headers || p_headers::jsonb where j.id = p_id;
+    update {schema}.job j set payload = p_payload::jsonb, headers = (j.headers - {unset_header}) || p_headers::jsonb where j.id = p_id;
     return true;
 end
 $fn$;

@@ -2,40 +2,38 @@
 
 from collections.abc import Callable
 from functools import lru_cache, partial
+from inspect import isfunction, ismethod
 from types import FunctionType
 from typing import Any, Final
 
-from supervisor.core.model.annotations import inspect_signature
+from supervisor.core.model.annotations import inspect_signature, raw_annotations_of
+from supervisor.core.model.codec import Codec
 from supervisor.core.model.return_values import ReturnCodec
 
-
-def _anything() -> Any: ...
-
-
-ANYTHING: Final = ReturnCodec(_anything)
+ANYTHING: Final = Codec(Any, "its return type")
 """The codec for plain JSON."""
 
 
-@lru_cache(1024)
-def _cached_form(function: Callable[..., Any]) -> ReturnCodec:
-    return ReturnCodec(function)
+def _form(function: Callable[..., Any]) -> Codec:
+    if (isfunction(function) or ismethod(function)) and "return" not in raw_annotations_of(function):
+        return ANYTHING
+    (codec := ReturnCodec(function)).check_defined()
+    return codec
 
 
-def form_of(function: Callable[..., Any]) -> ReturnCodec:
+_cached_form: Final = lru_cache(1024)(_form)
+
+
+def form_of(function: Callable[..., Any]) -> Codec:
     """Return the codec for the results of *function*. Raises Unstorable."""
     while type(function) is partial:  # each call has a new one
         function = function.func
-    try:
-        if "return" not in function.__annotations__:
-            return ANYTHING
-    except AttributeError:
-        pass  # an object that can be called, or a function written in C
-    except NameError:
-        pass  # Python evaluates all annotations here. `ReturnCodec` reads only the one that is needed
+    if type(function) is FunctionType and function.__annotate__ is None and "return" not in function.__annotations__:
+        return ANYTHING
     try:
         return _cached_form(function)
     except TypeError:  # an object that cannot be hashed
-        return ReturnCodec(function)
+        return _form(function)
 
 
 def _takes_session(function: Callable[..., Any]) -> bool:

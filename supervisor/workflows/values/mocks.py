@@ -15,8 +15,9 @@ from copy import deepcopy
 from functools import partial
 from typing import Any, Final
 
+from supervisor.core.model.codec import Codec, Encoded, Unstorable
 from supervisor.core.model.payload import JsonText
-from supervisor.core.model.return_values import ReturnCodec, Unstorable
+from supervisor.core.model.return_values import ReturnCodec
 from supervisor.core.model.steps import MAX_STEP_BYTES
 from supervisor.workflows.values.forms import ANYTHING
 
@@ -24,7 +25,7 @@ _results: Final[dict[tuple[str, str], Any]] = {}
 """The results without a declared type, by step name and JSON text. A replay may run under another mock."""
 
 
-def wrap_mock(function: Callable[..., Any], step: str, *, in_workflow: bool) -> tuple[Any, ReturnCodec] | None:
+def wrap_mock(function: Callable[..., Any], step: str, *, in_workflow: bool) -> tuple[Any, Codec] | None:
     """If *function* calls a mock, return an ordinary function for it, and the codec for its results."""
     inner: Any = function
     while isinstance(inner, partial):
@@ -50,7 +51,7 @@ def _is_mock(value: object) -> bool:
     return module is not None and issubclass(type(value), module.NonCallableMock)
 
 
-def _declared(patched: Any) -> ReturnCodec | None:
+def _declared(patched: Any) -> Codec | None:
     """Return the codec of the real function, or None if its annotation is a string that only its module can resolve."""
     signature = getattr(patched, "__signature__", None)
     if not isinstance(signature, inspect.Signature) or signature.return_annotation is signature.empty:
@@ -67,10 +68,10 @@ def _declared(patched: Any) -> ReturnCodec | None:
         raise
 
 
-class _MockResults(ReturnCodec):
+class _MockResults(Codec):
     """The codec for a mock. Plain JSON is accepted whatever type is declared, because a test may not use it."""
 
-    def __init__(self, step: str, declared: ReturnCodec | None) -> None:
+    def __init__(self, step: str, declared: Codec | None) -> None:
         self._step, self._declared = step, declared
 
     def encode_simple(self, value: object) -> str | None:
@@ -96,13 +97,17 @@ class _MockResults(ReturnCodec):
         """Return *value* as the declared type. Raises Unfit."""
         return (self._declared or ANYTHING).converted(value)
 
-    def decode(self, text: str) -> Any:
+    def with_unset_fields(self, value: object, text: str, decoded: Any) -> Encoded:
+        """Give *decoded* the unset fields of *value*."""
+        return (self._declared or ANYTHING).with_unset_fields(value, text, decoded)
+
+    def decode(self, text: str, note: Any = None, *, is_own: bool = False) -> Any:
         """Return the result that was stored as *text*."""
         if _is_mock(result := _results.get((self._step, text))):
             return result
         if self._declared is not None:
             with suppress(Unstorable):
-                return self._declared.decode(text)
+                return self._declared.decode(text, note)
         elif result is not None:
             return deepcopy(result)
         return ANYTHING.decode(text)

@@ -335,6 +335,7 @@ CASES = [
     *each("schedules schedule_counts", prefix=None, grows=ROWS),  # they are about all schedules
     case("cron_in_use", grows=ROWS),  # the same; only a misleading expression is looked up
     case("job_to_correct", "correct_job", id="$dead", arguments='{"a": 1}', remove="[]", retry=True),
+    case("note_unset_fields", id="$dead", header='"{}"'),
     case("store_correction", id="$dead", changed='["a"]', before="{}", after="{}", retry=False),
     case(f"select correct_job({_NEW}, jsonb_build_object('a', 1), queue => 'other', retry => true)"),
     case("select enqueue('k', jsonb_build_object('a', 1), tags => array['{a}'])"),

@@ -1,7 +1,13 @@
 -- job_to_correct: lock a job that can be corrected, and read it. See functions/083_edit_job.sql.
 --
--- Returns  its kind, its payload, and the arguments that its handler's keys and tags name.
-select j.kind, j.payload::text, coalesce(j.declared -> 'arguments', '{}')::text from {schema}.job_to_correct(%(id)s::bigint) j
+-- Returns  its kind, its payload, the arguments that its handler's keys and tags name, and its headers.
+select j.kind, j.payload::text, coalesce(j.declared -> 'arguments', '{}')::text,
+       coalesce((select v.headers::text from {schema}.jobs_of(array[%(id)s::bigint]) v), '{}')
+  from {schema}.job_to_correct(%(id)s::bigint) j
+
+
+-- note_unset_fields: replace the header that lists a job's unset fields. See functions/083_edit_job.sql.
+select {schema}.note_unset_fields(%(id)s::bigint, %(header)s::jsonb)
 
 
 -- correct_job: a command of an operator. See functions/083_edit_job.sql.

@@ -15,7 +15,7 @@ from string import Template
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from supervisor.core.db.fetch import FetchedRow, rows_sync
-from supervisor.core.db.schema.constants import ENCRYPTED
+from supervisor.core.db.schema.constants import ENCRYPTED, ENCRYPTED_NOTES, EncryptedColumn
 from supervisor.core.db.statements import statement
 from supervisor.errors import CannotDecrypt
 
@@ -51,9 +51,17 @@ def keys_by_supervisor(conn: Connection, schema: str) -> list[tuple[str, list[st
 
 def reencrypt_store(conn: Connection, schema: str, store: str, keyring: Keyring, old_keys: Collection[str]) -> int:
     """Re-encrypt the values in *store* that use the keys *old_keys*, in one pass. Return how many rows changed."""
+    notes = [ENCRYPTED_NOTES[store]] if store in ENCRYPTED_NOTES else []
+    # Only values are counted, so their notes go first, and once more for the rows that were locked or have moved.
+    columns = (*notes, ENCRYPTED[store], *notes)
+    return [_reencrypt_column(conn, schema, column, keyring, old_keys) for column in columns][len(notes)]
 
+
+def _reencrypt_column(
+    conn: Connection, schema: str, column: EncryptedColumn, keyring: Keyring, old_keys: Collection[str]
+) -> int:
     def send(name: str, **parameters: object) -> list[FetchedRow]:
-        text = Template(statement(name, schema).decode()).substitute(ENCRYPTED[store]._asdict()).encode()
+        text = Template(statement(name, schema).decode()).substitute(column._asdict()).encode()
         return conn.execute(text, parameters or None, prepare=False).fetchall()
 
     [(pages,)] = send("store_pages")

@@ -47,6 +47,7 @@ from supervisor.core.model.steps import (
     ROUND_HEADER,
     SEED_HEADER,
     STARTED_HEADER,
+    UNSET_HEADER,
     WHEN_DEAD_JOB_HEADER,
     WHEN_DEAD_SOURCE_JOB_HEADER,
 )
@@ -142,6 +143,13 @@ ENCRYPTED: Final = {
 }
 """Every column that may hold encrypted values, by display name. `supervisor keys` reads and rewrites these."""
 
+ENCRYPTED_NOTES: Final = {
+    **{name: ENCRYPTED[name]._replace(column="headers") for name in ("jobs", "dead jobs", "finished jobs")},
+    "schedules": ENCRYPTED["schedules"]._replace(column="options"),
+    "results of child jobs": ENCRYPTED["results of child jobs"]._replace(column="unset"),
+}
+"""The columns with notes of unset fields, by the store of their values. They are rewritten with it, but not counted."""
+
 _GATE_NUMBERS: Final = [str(number) for number in GATES.values()]
 _QUOTED_GATES: Final = {number: f"'{name}'" for name, number in GATES.items()}
 _GATES_BY_NUMBER: Final = [_QUOTED_GATES.get(number, "null") for number in range(1, max(_QUOTED_GATES) + 1)]
@@ -234,6 +242,7 @@ PLACEHOLDERS: Final = {
     "pinned_scans": "set plan_cache_mode = force_generic_plan set enable_seqscan = off set enable_bitmapscan = off "
     "set jit = off",
     "pinned_joins": "{pinned_scans} set enable_hashjoin = off set enable_mergejoin = off",
+    "unset_header": f"'{UNSET_HEADER}'",
     "result_id_header": f"'{RESULT_ID_HEADER}'",
     "due_by_header": f"'{DUE_BY_HEADER}'",
     "paused_prefix": f"'{PAUSED_PREFIX}'",

@@ -125,6 +125,7 @@ class Run:
         "rate_cost",
         "reached_at",
         "result",
+        "result_note",
         "root",
         "stack",
         "start_record_wait_s",
@@ -193,6 +194,7 @@ class Run:
         self.result: str | None = None
         """The result that the handler returned or set, as JSON. It is stored when the job finishes."""
         self.exact_result: str | None = None
+        self.result_note: str | None = None
         """The same for the workflow that gathers the job, if `result` may lose something."""
         self.rate_cost: int | None = None
         """How much of its key's rate limit it has used, if its handler has reported that."""
@@ -342,7 +344,7 @@ class Run:
         if not self._is_gathered:
             self.result = returns.encode(value)
             return
-        self.result, self.exact_result = returns.encode_for_workflow(value)
+        self.result, self.exact_result, self.result_note = returns.encode_for_workflow(value)
 
     def returned(self, value: object) -> Outcome:
         """Return the outcome for a handler that returned *value*, and keep the value if results are stored.
@@ -445,6 +447,8 @@ class Run:
         text, exact = seal(self.result or "null"), self.exact_result and seal(self.exact_result)
         if NUL_ESCAPE in text:
             text, exact = without_nul(text), exact or text
+        if exact is not None and self.result_note is not None:
+            exact += EXACT_RESULT_SEPARATOR + seal(self.result_note)
         return text if exact is None else text + EXACT_RESULT_SEPARATOR + exact, kept_s
 
     @property

@@ -37,6 +37,23 @@ begin
 end
 $fn$;
 
+-- note_unset_fields: replace the header that lists the unset fields of a job that is being edited. Internal.
+--
+-- Params   p_header: its value (core/model/unset_fields.py). Null removes it.
+create or replace function {schema}.note_unset_fields(p_id bigint, p_header jsonb) returns boolean
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+declare
+    c_new constant jsonb := jsonb_strip_nulls(jsonb_build_object({unset_header}, p_header));
+begin
+    if ({schema}.job_to_correct(p_id)).status = 'queued' then
+        update {schema}.job j set headers = (j.headers - {unset_header}) || c_new where j.id = p_id;
+    else
+        update {schema}.dead_letter d set headers = (d.headers - {unset_header}) || c_new where d.id = p_id;
+    end if;
+    return found;
+end
+$fn$;
+
 -- check_arguments: reject a payload that does not fit the handler parameters that a supervisor has stored. Internal.
 --
 -- Params   p_changed: only the types of these arguments are checked.

@@ -34,6 +34,7 @@ begin
     while v_remaining_ids <> '{}' loop
         select jsonb_agg(jsonb_strip_nulls(jsonb_build_object(
                    'id', e.id, 'kind', e.kind, 'status', e.status,
+                   'unset', (select {schema}.as_stored(r.unset::text) from {schema}.result r where v_wants_exact and r.job_id = e.id),
                    'stored', case when v_jobs = '[]' and octet_length(e.value) <= 8 * 1024 * 1024 then {schema}.as_stored(
                        coalesce((select r.exact::text from {schema}.result r where v_wants_exact and r.job_id = e.id), e.value)) end)))
           into v_batch from {schema}.gathered_ends(p_id, v_remaining_ids) e;
@@ -128,6 +129,7 @@ create or replace function {schema}.as_ended(p_job {schema}.dead_letter) returns
 language sql stable as $fn$
     select {schema}.ended_steps(p_job.id, {max_ended_bytes} - octet_length(p_job.payload::text)) || jsonb_build_object(
         'id', p_job.id, 'kind', p_job.kind, 'status', p_job.status, 'reason', p_job.reason, 'error', p_job.last_error, 'payload', p_job.payload)
+        || jsonb_strip_nulls(jsonb_build_object('unset', p_job.headers -> {unset_header}))
 $fn$;
 
 -- passed_on: the headers that a failure handler inherits from its job: all except the queue's internal ones. Internal.

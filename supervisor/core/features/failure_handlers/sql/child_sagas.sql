@@ -53,7 +53,7 @@ declare
 begin
     perform from {schema}.job j where j.id = any (p_ids) and j.lease = p_session order by j.id for update;
     for r in
-        select j.id, j.kind, j.payload, {failure_handlers.parent_of(j)} as workflow from {schema}.job j
+        select j.id, j.kind, j.payload, j.headers, {failure_handlers.parent_of(j)} as workflow from {schema}.job j
          where j.id = any (p_ids) and j.lease = p_session and j.claims = p_claims[array_position(p_ids, j.id)] order by j.id
     loop
         continue when not ({schema}.is_saga(r.id) and {schema}.is_saga(r.workflow));
@@ -61,7 +61,8 @@ begin
            set member = coalesce(l.member, '{}') || jsonb_build_object('sagas', {schema}.entries_of(
                    {schema}.ended_steps(r.id, {max_ended_bytes} - octet_length(r.payload::text)) || jsonb_build_object(
                        'id', r.id, 'kind', r.kind, 'payload', r.payload, 'jobs', {schema}.ended_jobs(r.id),
-                       'done_s', extract(epoch from clock_timestamp())), true))
+                       'done_s', extract(epoch from clock_timestamp()))
+                   || jsonb_strip_nulls(jsonb_build_object('unset', r.headers -> {unset_header})), true))
          where l.parent = r.id and l.child + 0 = r.workflow;
     end loop;
 end

@@ -21,5 +21,6 @@ when 'awaited' then
         select x.ctid from {schema}.awaited x where x.until < $now limit $limit for update skip locked));
 
 
--- both_forms(text): the columns value and exact for a text of finish_with_results.
-coalesce(nullif(split_part($text, {exact_separator}, 1), ''), 'null')::jsonb, nullif(split_part($text, {exact_separator}, 2), '')::json
+-- both_forms(text): the columns value, exact and unset for a text of finish_with_results.
+coalesce(nullif(split_part($text, {exact_separator}, 1), ''), 'null')::jsonb, nullif(split_part($text, {exact_separator}, 2), '')::json,
+nullif(split_part($text, {exact_separator}, 3), '')::json

@@ -47,14 +47,14 @@ begin
           from gone g
          where p_keep > 0),
     stored_results as (
-        insert into {schema}.result as r (job_id, value, exact, stored_at, expires_at, owed_by, owed_claims)
+        insert into {schema}.result as r (job_id, value, exact, unset, stored_at, expires_at, owed_by, owed_claims)
         select g.id, {results.both_forms(p_values[g.place])},
                v_now, v_now + make_interval(secs => p_for_s[g.place]),
                case when p_values[g.place] = '' then p_session end, case when p_values[g.place] = '' then p_claims[g.place] end
           from gone g
          where p_values[g.place] is not null
             on conflict (job_id) do update
-           set value = excluded.value, exact = excluded.exact, stored_at = excluded.stored_at, expires_at = excluded.expires_at)
+           set value = excluded.value, exact = excluded.exact, unset = excluded.unset, stored_at = excluded.stored_at, expires_at = excluded.expires_at)
     select coalesce(array_agg(g.id), '{}'), array_agg(g.id) filter (where g.gated), array_agg(g.started_at) filter (where g.gated)
       into v_acked, v_gated, v_started from gone g;
     if p_keep = 0 and 0 = any (p_for_s) then
@@ -67,7 +67,7 @@ begin
     if cardinality(v_acked) < cardinality(p_ids) then
         return query
         update {schema}.result r
-           set (value, exact) = ({results.both_forms(o.value)}), owed_by = case when o.value = '' then 0 end
+           set (value, exact, unset) = ({results.both_forms(o.value)}), owed_by = case when o.value = '' then 0 end
           from unnest(p_ids, p_claims, p_values) as o (id, claims, value)
          where r.job_id = o.id and r.owed_claims = o.claims and o.value is not null and o.id <> all (v_acked)
         returning r.job_id;
