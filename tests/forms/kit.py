@@ -14,7 +14,7 @@ from enum import Enum
 from functools import cache, partial, singledispatch, update_wrapper, wraps
 from threading import Lock
 from types import MappingProxyType, MethodType
-from typing import Annotated, Any, Literal, NamedTuple, Optional
+from typing import Annotated, Any, Literal, LiteralString, NamedTuple, Optional
 from uuid import UUID
 
 import django
@@ -47,6 +47,14 @@ class Hotel(BaseModel):
 
 class Aliased(BaseModel):
     user_id: int = Field(alias="userId")
+
+
+type Json = dict[str, Json] | list[Json] | str | int | None
+
+
+class Patch(BaseModel):
+    name: str | None = None
+    tags: list[str] = Field(default_factory=list)
 
 
 class Page(BaseModel):

@@ -19,7 +19,8 @@ from hypothesis import strategies as st
 from pydantic import BaseModel, ConfigDict, Field, PrivateAttr, SecretStr, field_serializer
 
 from supervisor import handler
-from supervisor.core.model.return_values import ReturnCodec, Unstorable
+from supervisor.core.model.codec import Unstorable
+from supervisor.core.model.return_values import ReturnCodec
 from supervisor.errors import InvalidJob
 
 handler_module = importlib.import_module("supervisor.core.model.handler")

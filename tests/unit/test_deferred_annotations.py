@@ -28,5 +28,5 @@ def test_a_return_type_may_be_missing() -> None:
 
 
 def test_a_missing_type_of_a_parameter_is_named() -> None:
-    with pytest.raises(InvalidHandler, match="name 'Missing', which is not there at run time"):
+    with pytest.raises(InvalidHandler, match="names 'Missing', which is not there at run time"):
         signature.read_signature("k", function("(n: list[Missing]) -> None"))

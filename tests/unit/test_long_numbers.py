@@ -12,6 +12,7 @@ from supervisor import NewJob
 from supervisor.core.model import long_numbers
 from supervisor.core.model.signature import read_signature
 from supervisor.dashboard.correction import _differ
+from supervisor.errors import PayloadInvalid
 
 LONG = "1.000000000000000001"
 
@@ -74,15 +75,34 @@ def from_german(value):
 
 
 @pytest.mark.parametrize(
-    "annotation",
+    ("annotation", "expected"),
     [
-        Annotated[Decimal, BeforeValidator(from_german)],
-        Annotated[Decimal, BeforeValidator(lambda value: round(value, 2))],
-        Annotated[Decimal, Field(decimal_places=2)],
-        str | Decimal,
+        (Annotated[Decimal, BeforeValidator(from_german)], "19.989999999999998"),
+        (Annotated[Decimal, BeforeValidator(lambda value: round(value, 2))], "19.99"),
+        (Annotated[Decimal, Field(strict=True)], "19.989999999999998"),
+        (str | Decimal, "19.989999999999998"),
     ],
 )
-def test_a_type_that_treats_the_digits_differently_gets_the_rounded_number(annotation):
-    def charge(amount: annotation) -> None: ...
+def test_a_number_is_validated_once_and_rounded_only_by_its_own_type(annotation, expected):
+    calls = []
 
-    assert read_signature("charge", charge).bind('{"amount": 19.989999999999998}', None) == {"amount": Decimal("19.99")}
+    def charge(amount: annotation, note: Annotated[str, BeforeValidator(lambda text: calls.append(text) or text)]): ...
+
+    values = read_signature("charge", charge).bind('{"amount": 19.989999999999998, "note": "a"}', None)
+    assert (values["amount"], calls) == (Decimal(expected), ["a"])
+
+
+def test_a_constraint_refuses_a_number_that_would_fit_only_if_it_were_rounded():
+    def charge(amount: Annotated[Decimal, Field(decimal_places=2)]) -> None: ...
+
+    with pytest.raises(PayloadInvalid, match=r"amount \(decimal_max_places\)"):
+        read_signature("charge", charge).bind(f'{{"amount": {LONG}}}', None)
+
+
+def test_numbers_with_the_same_nearest_float_stay_apart():
+    def split(shares: set[Decimal], rate: float, extra: Any) -> None: ...
+
+    numbers = ["1.0", LONG, "1.000000000000000002"]
+    text = f'{{"shares": [{", ".join(numbers)}], "rate": {LONG}, "extra": [{LONG}]}}'
+    expected = {"shares": {*map(Decimal, numbers)}, "rate": 1.0, "extra": [1.0]}
+    assert read_signature("split", split).bind(text, None) == expected

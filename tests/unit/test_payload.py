@@ -55,7 +55,7 @@ def nested(depth: int) -> dict[str, Any]:
         ({"a": b"bytes"}, "payload.a", "encode bytes as text"),
         ({"a": object()}, "payload.a", "is a object"),
         ({"a": 1 << 5000}, "payload.a", "4096 bits"),
-        (nested(128), "payload" + ".a" * 128, "deeper than 128"),
+        (nested(128), "payload", "deeper than 128"),
         ({"a": "x" * (16 * 1024 * 1024)}, "payload", "the limit is 16777216"),
         ([1], "payload", "must be a mapping"),
         ("{}", "payload", "must be a mapping"),

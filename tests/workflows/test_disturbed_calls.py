@@ -8,7 +8,7 @@ from itertools import product
 import pytest
 
 from supervisor import Job
-from supervisor.core.model.losses import first_loss, first_type_change, is_same_plain_data
+from supervisor.core.model.changes import WORKFLOW_STEP, _change, _has_same_plain_types
 from supervisor.errors import LeaseLost
 from supervisor.service.inline.job_services import ConnectionStore
 from supervisor.workflows.journal.keys import Keys, Use
@@ -128,6 +128,6 @@ def test_the_key_of_a_step_without_an_item_is_the_one_that_the_general_rules_cho
 def test_plain_data_skips_only_checks_that_would_find_nothing():
     scalars = [None, True, 1, 1.0, "1", date(2020, 1, 1), (1,)]
     values = [*scalars, *([one] for one in scalars), *({"a": [one]} for one in scalars), {1: 1}, {"1": 1}, [], {}]
-    plain = [pair for pair in product(values, values) if is_same_plain_data(*pair)]
+    plain = [pair for pair in product(values, values) if _has_same_plain_types(*pair)]
     assert len(plain) == 3 * 5 + 4
-    assert not any(first_type_change(*pair) or first_loss(*pair) for pair in plain)
+    assert not any(_change(*pair, WORKFLOW_STEP, None) for pair in plain)

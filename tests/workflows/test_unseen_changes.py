@@ -58,7 +58,7 @@ def taxed():
     ("payment", "total", "said"),
     [
         (Payment(), Total(1), None),
-        (Declined(), Total(1), "the value[0] is a Declined, and would come back as a Payment"),
+        (Declined(), Total(1), "the value[0] is of type Declined, and would arrive as Payment"),
         (Payment(token="hunter2"), Total(1), "the value[0].token is a secret"),
         (Payment(note="hunter2"), Total(1), "the value[0].note is excluded from serialization"),
         (Payment(), taxed(), "the value[1].gross is excluded from serialization or from __init__"),

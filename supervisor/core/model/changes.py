@@ -58,7 +58,7 @@ _COLLECTIONS: Final = (list, tuple, deque, Set, ValuesView, range)
 class Shape(NamedTuple):
     """What the comparison needs of a class. Only a model or a dataclass has *fields*, each with its annotation."""
 
-    fields: Mapping[str, object] | None
+    fields: dict[str, object] | None
     excluded: Container[str]
     is_secret: bool
     is_orm: bool
@@ -198,9 +198,7 @@ def _change_in_mapping(sent: Any, received: Any, rule: Rule, declared: object) -
         change = None if "data" in rule else _change(key, new_key, rule, declared)
         if (change := change or _change(member, received[new_key], rule, declared)) is not None:
             hint = _ROW_HINT if "class" in rule and not change[0] and change[1].startswith("is of type") else ""
-            is_shown = rule is ARGUMENT and isinstance(
-                key, str
-            )  # the other rules' errors are stored, and keys are data
+            is_shown = rule is ARGUMENT and isinstance(key, str)  # keys are data, and other errors are stored
             return (f".{key}" if is_shown else "[...]") + change[0], change[1] + hint
     return None
 

@@ -207,7 +207,7 @@ def why_unwritable(value: object, error: Exception) -> tuple[str, str] | None:
         return "", TOO_DEEP
     message = str(error) if isinstance(error, PydanticSerializationError) else ""
     found = find_part(value, lambda part: f"unknown type: {type(part)!r}" in message, {})
-    return found and (found[0], f"is {with_article(type(found[1]).__name__)}, which has no JSON form")  # type: ignore[no-any-return]
+    return found and (found[0], f"is {with_article(type(found[1]).__name__)}, which has no JSON form")
 
 
 def _has_same_containers(declared: Any, decoded: Any) -> bool:

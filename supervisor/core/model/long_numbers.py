@@ -97,7 +97,7 @@ def keeping_decimals(schema: Any, validate_json: Callable[..., Any], config: Any
     if not any(part["type"] == "decimal" for part in schemas_in(schema)):
         return validate_json
 
-    def read(text: str | bytes, **options: bool) -> Any:
+    def read(text: str | bytes, **options: Any) -> Any:
         if not _MAY_BE_ROUNDED.search(text if isinstance(text, str) else text.decode()):
             return validate_json(text, **options)
         spellings: list[str] = []

@@ -114,7 +114,7 @@ def as_header(notes: Mapping[str, Note], *, is_secret: bool = True) -> Any:
 
 
 def read(stored: Any) -> Any:
-    """Parse a stored header or note. It is empty if an earlier release, which does not rotate it, has retired its key."""
+    """Parse a stored header or note. It is empty if its key is gone, because an earlier release has rotated keys."""
     with suppress(CannotDecrypt):
         text = encryption.unseal(json.dumps(stored) if isinstance(stored, dict) else stored or "{}")
         return from_json(text if text[0] in "{[" else zlib.decompress(b64decode(text)))

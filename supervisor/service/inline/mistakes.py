@@ -229,7 +229,7 @@ class _Source:
         code = self._function.__code__
         local_names = {*code.co_varnames, *code.co_cellvars, *code.co_freevars}
         for call in (call for call in self._calls if len(call.args) > 1 and self._has_job([call.func])):
-            functions = [call.args[1]] if name_of(call.func) in _STEP_METHODS else []
+            functions: list[ast.AST] = [call.args[1]] if name_of(call.func) in _STEP_METHODS else []
             if name_of(call.func) == "gather":
                 functions = [node for node in ast.walk(call.args[1]) if type(self._resolve_global(node)) is Handler]
             for node in functions:

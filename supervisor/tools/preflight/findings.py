@@ -110,6 +110,7 @@ RULES: Final = {
     ),
     "workflow": Rule("problem", "would lose or repeat an effect", "change the workflow as described above"),
     "unsupported": Rule("problem", "would fail at a line that cannot be replayed", "change that line"),
+    "type": Rule("problem", "would fail at a result that cannot be stored", "change the return annotation"),
     "unchecked": Rule("problem", "could not be checked", "fix the error that stopped the check, or raise --time-limit"),
     "unknown": Rule(
         "warning",

@@ -138,7 +138,9 @@ def _check_handlers(fork_obstacles: list[str]) -> Findings:
     for handler in dict.fromkeys(registry().values()):
         for reason in why_not_strict(handler):
             findings.add("handlers", handler.kind, Incompatibility("unsupported", reason), [])
-        for mistake in (*mistakes_in(handler), *unreadable_types_in(handler)):
+        for problem in unreadable_types_in(handler):
+            findings.add("handlers", handler.kind, Incompatibility("type", problem), [])
+        for mistake in mistakes_in(handler):
             findings.add("handlers", handler.kind, Incompatibility("workflow", mistake), [])
         for file, line, advice in warnings_in(handler):
             findings.add("handlers", handler.kind, Incompatibility("clock", f"{file}:{line}: {advice}"), [])

@@ -68,6 +68,8 @@ class Identity(TypedDict, total=False):
     result: str
     hidden: list[str]
     worded: bool
+    unset: Any
+    """The note of the fields in the step's value that were not set. A gather has one for each child's position."""
 
 
 class StoredStep(NamedTuple):
@@ -90,7 +92,7 @@ class StoredStep(NamedTuple):
     last_error: str | None = None
     identity: Identity | None = None
 
-    def with_note(self, note: object) -> StoredStep:
+    def with_note(self, note: Any) -> StoredStep:
         """Return the step with the *note* of the unset fields in its value, or without one."""
         if not note and "unset" not in (self.identity or ()):
             return self

@@ -1,0 +1,118 @@
+"""Each form of type works, or is refused by its name before a job depends on it."""
+
+from functools import partial
+from typing import TYPE_CHECKING, Annotated, Any, LiteralString, Never, Self, TypedDict, TypeIs
+
+import pytest
+from pydantic import BaseModel, Field
+
+from supervisor import SyncJob, handler, workflow
+from supervisor.core.model.codec import Unstorable
+from supervisor.core.model.signature import read_signature
+from supervisor.errors import InvalidHandler, InvalidJob
+from supervisor.service.inline.mistakes import unreadable_types_in
+from supervisor.workflows.values.forms import form_of
+from tests.support.registry import own_registry  # noqa: F401
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+type Json = dict[str, Json] | list[Json] | str | int | None
+MISSING = sentinel("MISSING")
+
+
+class Node(TypedDict):
+    children: list[Node]
+
+
+class Renamed(BaseModel):
+    user_id: int = Field(validation_alias="userId")
+
+
+class Cart(BaseModel):
+    total: int
+
+    def doubled(self) -> list[Self]:
+        return [self, self]
+
+    def parcels(self) -> Sequence[int]: ...
+
+
+class Unfinished(BaseModel):
+    parts: Sequence[int]
+
+
+CART = Cart(total=1)
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (Json, {"a": [1, None]}),
+        (Node, {"children": [{"children": []}]}),
+        (list[LiteralString], ["a"]),
+        (Annotated[int, {"unit": "s"}], 7),
+        (Renamed, Renamed(userId=7)),
+    ],
+)
+def test_a_type_works_for_arguments_and_for_results(annotation, value):
+    def echo(value: annotation) -> annotation: ...
+
+    signature = read_signature("echo", echo)
+    assert signature.bind(signature.encode({"value": value}), None) == {"value": value}
+    assert form_of(echo).converted(value) == value
+
+
+def test_a_step_may_return_what_only_type_checkers_understand():
+    def is_paid(order: int[str]) -> TypeIs[int]: ...
+    def fail() -> Never: ...
+
+    annotations = [form_of(step).annotation for step in (CART.doubled, Cart.doubled, is_paid, fail)]
+    assert annotations == [list[Cart], list[Cart], bool, None]
+
+
+def test_a_lazy_import_for_the_parameters_of_a_step_stays_unresolved():
+    namespace = {"Cart": Cart}
+    source = (
+        "lazy from absent import Client\nlazy from decimal import Decimal\ndef step(a: Client) -> list[Decimal]: ..."
+    )
+    exec(source, namespace)
+    assert str(form_of(namespace["step"]).annotation) == "list[decimal.Decimal]"
+
+
+def test_what_cannot_work_is_refused_by_name():
+    def patch(name: str | MISSING = MISSING) -> None: ...
+    def load() -> Unfinished: ...
+    def render(context: dict[str, Any]) -> None: ...
+    def method(self, order: int) -> None: ...
+
+    with pytest.raises(InvalidHandler, match="uses MISSING, which has no JSON form"):
+        read_signature("patch", patch)
+    with pytest.raises(InvalidHandler, match="use a function"):
+        read_signature("method", method)
+    with pytest.raises(Unstorable, match="names 'Sequence'"):
+        form_of(load)
+    with pytest.raises(InvalidJob, match=r"payload\.context\.users\[0\]: is an object, which has no JSON form"):
+        read_signature("render", render).encode({"context": {"users": [object()]}})
+
+
+def parcels(order: int) -> Sequence[int]: ...
+def count(order: Sequence[int]) -> int: ...
+
+
+def test_the_check_finds_each_step_whose_return_type_cannot_be_read():
+    @workflow("fulfil")
+    def fulfil(job: SyncJob) -> None:
+        def nested() -> Sequence[int]: ...
+
+        job.step("count", count, [7])
+        job.step("parcels", partial(parcels, 7))
+        job.step("method", CART.parcels)
+        job.step("nested", nested)
+
+    @handler("load", result_for=60)
+    def load() -> Unfinished: ...
+
+    problems = [*unreadable_types_in(fulfil), *unreadable_types_in(load)]
+    assert len(problems) == 4
+    assert all("names 'Sequence'" in problem for problem in problems)

@@ -1,0 +1,211 @@
+"""A pydantic model arrives with the fields set that it was sent with, and its stored JSON has all of them."""
+
+import copy
+import json
+import pickle
+from typing import Any
+
+import pytest
+from cryptography.fernet import Fernet
+from pydantic import BaseModel, Field
+
+from supervisor import (
+    Batch,
+    Cron,
+    Ended,
+    NewJob,
+    Reject,
+    SyncJob,
+    correct_job,
+    enqueue,
+    handler,
+    workflow,
+)
+from supervisor.core.db.queries.encryption_keys import reencrypt_store
+from supervisor.core.model.steps import UNSET_HEADER
+from supervisor.core.runtime import encryption
+from supervisor.errors import InvalidJob
+from supervisor.schedules import add_schedule
+from supervisor.testing import drain, run
+from supervisor.workflows.journal.arguments import digest_of_data
+from tests.support.encryption_keys import encrypt
+from tests.support.registry import own_registry  # noqa: F401
+
+
+class Patch(BaseModel):
+    name: str | None = None
+    email: str | None = None
+    tags: list[str] = Field(default_factory=list)
+
+
+NAME = {"name": "new"}
+WHOLE = {"name": "new", "email": None, "tags": []}
+
+
+def given(model):
+    return model.model_dump(exclude_unset=True)
+
+
+@pytest.fixture
+def seen():
+    return []
+
+
+@pytest.fixture
+def update(seen):
+    @handler("update")
+    def update(job: SyncJob, account: int, changes: Patch) -> None:
+        assert UNSET_HEADER not in job.headers
+        seen.append(given(changes))
+
+    return update
+
+
+@pytest.fixture(params=["plain", "encrypted"])
+def conn(request, db, monkeypatch):
+    if request.param == "encrypted":
+        encrypt(monkeypatch)
+    return db.connect()
+
+
+def test_each_way_of_enqueueing_keeps_the_unset_fields(conn, update, seen):
+    @handler("update.many", batch=10)
+    def update_many(patches: Batch[Patch]) -> None:
+        seen.extend(map(given, patches))
+
+    job = update.enqueue(conn, 1, Patch(**NAME))
+    update.enqueue_many(conn, [{"account": 2, "changes": NAME}, {"account": 3, "changes": Patch(**WHOLE)}])
+    update_many.enqueue(conn, Patch(**NAME))
+    [(payload, headers)] = conn.execute(
+        "select payload::text, headers::text from supervisor.job where id = %s", [job.id]
+    )
+    drain(conn)
+    run(update, 4, Patch(**NAME))
+
+    assert json.loads(encryption.unseal(payload)) == {"account": 1, "changes": WHOLE}
+    assert ("email" in headers) == (encryption.keyring() is None)
+    assert seen == [NAME, NAME, WHOLE, NAME, NAME]
+
+
+def test_steps_children_and_compensations_keep_the_unset_fields(conn, seen):
+    @handler("child")
+    def child(changes: Patch) -> list[Patch]:
+        return (Patch(), changes)
+
+    def read(*_: object) -> Patch:
+        return Patch(**NAME)
+
+    def undo(result: Patch, changes: Patch) -> None:
+        seen.append(("undo", given(result), given(changes)))
+
+    def undo_child(result: list[Patch]) -> None:
+        seen.append(("undo child", *map(given, result)))
+
+    @workflow("flow", compensate={"read": undo, "all": undo_child})
+    def flow(job: SyncJob, changes: Patch) -> None:
+        values = [job.step("read", read, changes), job.step_transaction("write", read)]
+        values += job.gather("all", [child.new_job(changes)])[0]
+        job.sleep("pause", 60)
+        seen.append([*map(given, values)])
+        raise Reject("no")
+
+    flow.enqueue(conn, Patch(**NAME))
+    drain(conn, scheduled=True)
+
+    assert seen == [[NAME, NAME, {}, NAME], ("undo child", {}, NAME), ("undo", NAME, NAME)]
+
+
+def test_an_edit_changes_only_the_fields_of_the_arguments_that_it_names(conn, update, seen):
+    for edit in ({"account": 2}, {"changes": WHOLE}, {"changes": Patch(email="a")}, {"changes": {"tags": ["b"]}}):
+        correct_job(conn, update.enqueue(conn, 1, Patch(**NAME)), edit)
+    drain(conn)
+
+    assert seen == [NAME, WHOLE, {"email": "a"}, {"tags": ["b"]}]
+
+
+def test_a_replaced_or_restarted_job_has_the_fields_of_its_new_arguments(conn, update, seen):
+    @workflow("rounds")
+    def rounds(job: SyncJob, changes: Patch, left: int) -> None:
+        seen.append(given(changes))
+        if left:
+            job.restart(changes=Patch(**(WHOLE if left == 2 else NAME)), left=left - 1)
+
+    for changes in (NAME, WHOLE):
+        update.at(unique_key="7", on_conflict="replace").enqueue(conn, 1, Patch(**changes))
+    drain(conn)
+    rounds.enqueue(conn, Patch(**NAME), 2)
+    drain(conn)
+
+    assert seen == [WHOLE, NAME, WHOLE, NAME]
+
+
+def test_a_stopped_run_hands_on_the_unset_fields_of_an_argument_that_it_omits(update):
+    stored = update.new_job(1, Patch(**NAME)).sealed()
+    arguments = update.signature.with_arguments(stored.payload_json, stored.headers_json, {"account": 2})
+    assert given(arguments["changes"]) == NAME
+
+
+def test_a_note_applies_to_no_other_value_and_no_other_job(db, update, seen):
+    @handler("clean")
+    def clean(ended: Ended) -> None: ...
+
+    @handler("fail", when_dead=clean)
+    def fail(changes: Patch) -> None:
+        raise Reject("no")
+
+    conn = db.connect()
+    job = update.enqueue(conn, 1, Patch(**NAME))
+    [(headers,)] = conn.execute("select headers from supervisor.job")
+    conn.execute(
+        """update supervisor.job set payload = jsonb_set(payload, '{changes,email}', '"a"') where id = %s""", [job.id]
+    )
+    enqueue(conn, "update", {"account": 1, "changes": WHOLE}, headers=headers)
+    fail.enqueue(conn, Patch())
+    drain(conn)
+
+    assert seen == [WHOLE | {"email": "a"}, WHOLE]
+    assert not conn.execute(
+        "select from supervisor.jobs where kind = 'clean' and headers ? %s", [UNSET_HEADER]
+    ).fetchall()
+
+
+def test_the_notes_survive_a_key_rotation(db, monkeypatch, update, seen):
+    encrypt(monkeypatch)
+    old, new = (Fernet.generate_key().decode() for _ in range(2))
+    conn = db.connect()
+    encryption.use(old)
+    update.enqueue(conn, 1, Patch(**NAME))
+    ring = encryption.Keyring(f"{new},{old}")
+    assert reencrypt_store(conn, "supervisor", "jobs", ring, ring.ids[1:]) == 1
+    encryption.use(new)
+    drain(conn)
+
+    assert seen == [NAME]
+
+
+def test_a_schedule_keeps_the_unset_fields_and_refuses_wrong_arguments(db, update):
+    @handler("nightly", cron=Cron("0 3 * * *", payload={"changes": Patch(**NAME)}))
+    def nightly(changes: Patch) -> None: ...
+
+    conn = db.connect()
+    add_schedule(conn, "daily", update, {"account": 1, "changes": Patch(**NAME)}, cron="0 3 * * *")
+    [added] = conn.execute("select payload::text, options::text from supervisor.schedule")
+    for owner, (payload, options) in (
+        (update, added),
+        (nightly, (nightly.entries[0].payload, nightly.entries[0].options)),
+    ):
+        assert given(owner.bind(payload, headers=json.dumps(json.loads(options)["headers"]))["changes"]) == NAME
+    with pytest.raises(InvalidJob, match="account"):
+        add_schedule(conn, "wrong", "update", {"changes": {}}, cron="0 3 * * *")
+
+
+def test_a_digest_counts_every_field_of_a_decoded_model_and_of_its_copies(update):
+    def digests(job: NewJob, headers: str) -> list[Any]:
+        model = update.bind(job.payload_json, headers=headers)["changes"]
+        forms = (model, model.model_copy(update={"email": "a"}), copy.deepcopy(model))
+        assert type(pickle.loads(pickle.dumps(model)).model_fields_set) is set
+        return [digest_of_data(7, (form,), None) for form in forms]
+
+    job = update.new_job(1, Patch(**NAME))
+    assert digests(job, job.sealed().headers_json) == digests(job, "{}")
+    assert UNSET_HEADER not in job.headers_json
