@@ -14,7 +14,7 @@ from uuid import UUID
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
-from pydantic import BaseModel, Field, field_validator
+from pydantic import BaseModel, Field, PlainSerializer, field_validator
 
 from supervisor import Backoff, Job, enqueue, handler
 from supervisor.core.model.handler import Handler, registry
@@ -332,13 +332,13 @@ def test_bad_arguments_are_refused_with_the_field() -> None:
 
 def test_a_type_that_does_not_read_back_what_it_writes_is_refused_at_enqueue() -> None:
     class OneWay(BaseModel):
-        a: int = Field(validation_alias="in", serialization_alias="out")
+        a: Annotated[int, PlainSerializer(lambda number: "many")]
 
     def work(value: Any) -> None: ...
 
     work.__annotations__["value"] = OneWay
     with pytest.raises(InvalidJob, match="does not read back"):
-        handler("k")(work).encode(value={"in": 1})
+        handler("k")(work).encode(value={"a": 1})
 
 
 @pytest.mark.parametrize(

@@ -47,7 +47,7 @@ def test_a_generated_value_arrives_unchanged_in_each_place_or_is_refused(db):
             job = travel.enqueue(conn, sent)
         except InvalidJob:
             continue
-        drain(conn, scheduled=True)
+        drain(conn, ahead=120)
         accepted += 1
         [(status, error)] = conn.execute("select status, last_error from supervisor.jobs where id = %s", [job.id])
         assert status == "done", (seed, error)

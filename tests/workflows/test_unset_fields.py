@@ -110,7 +110,7 @@ def test_steps_children_and_compensations_keep_the_unset_fields(conn, seen):
         raise Reject("no")
 
     flow.enqueue(conn, Patch(**NAME))
-    drain(conn, scheduled=True)
+    drain(conn, ahead=120)
 
     assert seen == [[NAME, NAME, {}, NAME], ("undo child", {}, NAME), ("undo", NAME, NAME)]
 
