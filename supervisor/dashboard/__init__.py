@@ -22,15 +22,12 @@ from __future__ import annotations
 
 import re
 from importlib.util import find_spec
-from typing import TYPE_CHECKING
 
 from supervisor.core.runtime.package import install_extra_command
 from supervisor.dashboard.users import DashboardUser, UserSource
 from supervisor.errors import SettingsInvalid
-
-if TYPE_CHECKING:
-    from supervisor.core.settings import Settings
-    from supervisor.dashboard.app import Dashboard
+lazy from supervisor.core.settings import Settings
+lazy from supervisor.dashboard.app import Dashboard
 
 __all__ = ["DEFAULT_PORT", "DashboardUser", "dashboard_app", "missing_packages", "require_packages"]
 

@@ -67,7 +67,7 @@ class Generator:
 
     def _union(self, part, depth, hashable):
         (first, make_first), (second, make_second) = part(), self.random.choice([part(), (None, lambda: None)])
-        return first | second, lambda: (make_first if self.random.random() < 0.5 else make_second)()
+        return first | second, lambda: make_first() if self.random.random() < 0.5 else make_second()
 
     def _recursive(self, part, depth, hashable):
         kind, make = part()

@@ -99,7 +99,7 @@ def find_part(value: Any, is_wanted: Callable[[Any], bool], seen: dict[int, Any]
     elif isinstance(value, Mapping):
         parts = value.items()
     elif isinstance(value, list | tuple | deque | Set):
-        parts = enumerate(value)
+        parts = () if SCALARS.issuperset(map(type, value)) else enumerate(value)
     for key, member in parts:
         if type(member) not in SCALARS and (found := find_part(member, is_wanted, seen, depth + 1)):
             return (f".{key}" if isinstance(key, str) else f"[{key if type(key) is int else '?'}]") + found[0], found[1]

@@ -68,8 +68,12 @@ class Codec:
         return any(schema["type"] == "model" for schema in schemas_in(dict(self._adapter.core_schema)))
 
     @cached_property
+    def _read(self) -> Callable[..., Any]:
+        return self._adapter.validator.validate_json
+
+    @cached_property
     def _read_all_digits(self) -> Callable[..., Any]:
-        return keeping_decimals(dict(self._adapter.core_schema), self._adapter.validate_json, CONFIG)
+        return keeping_decimals(dict(self._adapter.core_schema), self._read, CONFIG)
 
     def encode_simple(self, value: object) -> str | None:
         """Return the JSON text of None or an integer without using pydantic, if possible. Many steps return these."""
@@ -150,7 +154,7 @@ class Codec:
         try:
             declared = self._adapter.validate_python(value)
             text = to_json(self._adapter.dump_python(declared, mode="json", by_alias=True, warnings=False)).decode()
-            decoded = self._adapter.validate_json(text, by_alias=True, by_name=True)
+            decoded = self._read(text, by_alias=True, by_name=True)
             if first_change(value, decoded, CONVERSION) is None and _has_same_containers(declared, decoded):
                 return self.with_unset_fields(declared, text, decoded)[1]
         except Exception as error:  # validators and serializers are the user's code
@@ -165,7 +169,7 @@ class Codec:
             is_own: Whether `encode` has written the text, which then has no number that a float would round.
         """
         try:
-            read = self._adapter.validate_json if is_own else self._read_all_digits
+            read = self._read if is_own else self._read_all_digits
             value = read(text, by_alias=True, by_name=True)
         except ValidationError as error:
             first = error.errors(include_url=False, include_input=False, include_context=False)[0]

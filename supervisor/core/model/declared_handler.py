@@ -13,11 +13,12 @@ import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
 from typing import (
-    TYPE_CHECKING,
     Any,
     Final,
     Literal,
 )
+
+lazy from pydantic import BaseModel
 
 from supervisor.core.features.cron.intervals import check_jitter
 from supervisor.core.features.cron.pitfalls import warn_of_schedule
@@ -65,12 +66,7 @@ from supervisor.core.model.task_rules import TaskRules
 from supervisor.core.runtime.advice import warn
 from supervisor.errors import InvalidHandler, InvalidJob, InvalidSchedule, InvalidStep
 lazy from supervisor.core.model import unset_fields
-
-if TYPE_CHECKING:
-    from pydantic import BaseModel
-
-    from supervisor.core.model.compensation import Compensation
-
+lazy from supervisor.core.model.compensation import Compensation
 
 _MAX_KILL_AFTER_S: Final = 3600.0
 _DEFAULT_KILL_AFTER_S: Final = 5.0

@@ -28,7 +28,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import AsyncExitStack, ExitStack
 from datetime import timedelta
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self, TypeForm, overload
+from typing import Any, Final, Self, TypeForm, overload
 
 from supervisor.core import adapters
 from supervisor.core.client.inheriting import calling_run
@@ -38,13 +38,11 @@ from supervisor.core.features.results import queries as results_sql
 from supervisor.core.model.job_options import Enqueued, install_result_waiter, unwrap_id
 from supervisor.core.runtime.platform import loops
 from supervisor.errors import CannotWait, InvalidJob, ResultMismatch
+lazy from supervisor.core.model.codec import Unstorable
+lazy from supervisor.core.model.connections import AsyncSource, SyncSource
 lazy from supervisor.core.model.expected_types import codec_for
-lazy from supervisor.core.model.return_values import Unstorable
 
-if TYPE_CHECKING:
-    from supervisor.core.model.connections import AsyncSource, SyncSource
-
-    type _HubCall = Callable[[results_sql.ResultHub], Coroutine[Any, Any, Any]]
+type _HubCall = Callable[[results_sql.ResultHub], Coroutine[Any, Any, Any]]
 
 
 CONNECT_TIMEOUT_S: Final = 5.0
