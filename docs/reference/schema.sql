@@ -782,6 +782,7 @@ create table result (
     owed_by     bigint,
     owed_claims bigint,
     exact       json,
+    unset       json,
     primary key (job_id)
 );
 create index result_expires on result (expires_at);

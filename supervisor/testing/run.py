@@ -82,7 +82,7 @@ def _inline_run(job: NewJob, attempt: int, cancel: bool, steps: InMemoryStore) -
     now = time.time()
     if "progress_timeout" in job.more:  # as the database stores it
         job = job.with_header(PROGRESS_HEADER, job.more["progress_timeout"])
-    job = job.noting(job.payload_json)
+    job = job._noting(job.payload_json)
     claimed = ClaimedJob(
         id=0,
         token=1,

@@ -166,6 +166,8 @@ def _change_in_fields(sent: Any, names: Iterable[str], received: Any, rule: Rule
     if cls is not other and ("hidden" if isinstance(sent, other) else "data") in rule:
         remedy = f"Add {cls.__name__} to the declared type" if isinstance(sent, other) else "Add a field that differs"
         return "", f"is of type {cls.__name__}, and would arrive as {other.__name__}. {remedy}"
+    if cls is not other and rule is HANDLER_STEP:
+        return None
     fields, excluded, *_ = shape_of(sent.__class__)
     for name in names:
         member, arrived = getattr(sent, name, None), getattr(received, name, None)
@@ -194,7 +196,9 @@ def _change_in_mapping(sent: Any, received: Any, rule: Rule, declared: object) -
             return "", "has a key that would be lost" if lost else "would arrive with more keys"
         name = lost[0].__name__
         return "", f"has a key of type {name}, which would arrive as text: declare it, as in dict[{name}, ...]"
-    for (key, member), new_key in zip(sent.items(), keys if lost else map(keys.get, sent), strict=False):
+    for (key, member), new_key in zip(
+        sent.items(), keys if lost or "class" in rule else map(keys.get, sent), strict=False
+    ):
         change = None if "data" in rule else _change(key, new_key, rule, declared)
         if (change := change or _change(member, received[new_key], rule, declared)) is not None:
             hint = _ROW_HINT if "class" in rule and not change[0] and change[1].startswith("is of type") else ""
