@@ -22,12 +22,17 @@ from __future__ import annotations
 
 import re
 from importlib.util import find_spec
+from typing import TYPE_CHECKING, Any
 
 from supervisor.core.runtime.package import install_extra_command
 from supervisor.dashboard.users import DashboardUser, UserSource
 from supervisor.errors import SettingsInvalid
 lazy from supervisor.core.settings import Settings
-lazy from supervisor.dashboard.app import Dashboard
+
+if TYPE_CHECKING:
+    from supervisor.dashboard.app import Dashboard
+else:  # importing the class needs the optional packages
+    Dashboard = Any
 
 __all__ = ["DEFAULT_PORT", "DashboardUser", "dashboard_app", "missing_packages", "require_packages"]
 

@@ -1,12 +1,13 @@
 """Each form of type works, or is refused by its name before a job depends on it."""
 
 from functools import partial
-from typing import TYPE_CHECKING, Annotated, Any, LiteralString, Never, Self, TypedDict, TypeIs
+from typing import TYPE_CHECKING, Annotated, Any, LiteralString, Never, Self, TypedDict, TypeIs, get_type_hints
 
 import pytest
 from pydantic import BaseModel, Field
 
-from supervisor import SyncJob, handler, workflow
+from supervisor import Handler, SyncJob, enqueue, handler, result_of, workflow
+from supervisor.dashboard import dashboard_app
 from supervisor.core.model.codec import Unstorable
 from supervisor.core.model.signature import read_signature
 from supervisor.errors import InvalidHandler, InvalidJob
@@ -94,6 +95,11 @@ def test_what_cannot_work_is_refused_by_name():
         form_of(load)
     with pytest.raises(InvalidJob, match=r"payload\.context\.users\[0\]: is an object, which has no JSON form"):
         read_signature("render", render).encode({"context": {"users": [object()]}})
+
+
+@pytest.mark.parametrize("public", [enqueue, result_of, Handler, dashboard_app])
+def test_the_types_of_public_names_can_be_read(public):
+    assert get_type_hints(public)
 
 
 def parcels(order: int) -> Sequence[int]: ...

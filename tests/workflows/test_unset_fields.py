@@ -92,6 +92,10 @@ def test_steps_children_and_compensations_keep_the_unset_fields(conn, seen):
     def child(changes: Patch) -> list[Patch]:
         return (Patch(), changes)
 
+    @handler("plain")
+    def plain() -> int:
+        return 1
+
     def read(*_: object) -> Patch:
         return Patch(**NAME)
 
@@ -105,6 +109,7 @@ def test_steps_children_and_compensations_keep_the_unset_fields(conn, seen):
     def flow(job: SyncJob, changes: Patch) -> None:
         values = [job.step("read", read, changes), job.step_transaction("write", read)]
         values += job.gather("all", [child.new_job(changes)])[0]
+        job.gather("other", [plain.new_job()])
         job.sleep("pause", 60)
         seen.append([*map(given, values)])
         raise Reject("no")

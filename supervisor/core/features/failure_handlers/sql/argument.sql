@@ -34,7 +34,8 @@ begin
     while v_remaining_ids <> '{}' loop
         select jsonb_agg(jsonb_strip_nulls(jsonb_build_object(
                    'id', e.id, 'kind', e.kind, 'status', e.status,
-                   'unset', (select {schema}.as_stored(r.unset::text) from {schema}.result r where v_wants_exact and r.job_id = e.id),
+                   'unset', (select {schema}.as_stored(r.unset::text) from {schema}.result r
+                              where v_wants_exact and r.job_id = e.id and r.unset is not null),
                    'stored', case when v_jobs = '[]' and octet_length(e.value) <= 8 * 1024 * 1024 then {schema}.as_stored(
                        coalesce((select r.exact::text from {schema}.result r where v_wants_exact and r.job_id = e.id), e.value)) end)))
           into v_batch from {schema}.gathered_ends(p_id, v_remaining_ids) e;
