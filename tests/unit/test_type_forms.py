@@ -7,9 +7,9 @@ import pytest
 from pydantic import BaseModel, Field
 
 from supervisor import Handler, SyncJob, enqueue, handler, result_of, workflow
-from supervisor.dashboard import dashboard_app
 from supervisor.core.model.codec import Unstorable
 from supervisor.core.model.signature import read_signature
+from supervisor.dashboard import dashboard_app
 from supervisor.errors import InvalidHandler, InvalidJob
 from supervisor.service.inline.mistakes import unreadable_types_in
 from supervisor.workflows.values.forms import form_of
