@@ -91,10 +91,13 @@ def calling_jobs() -> list[int]:
 def caller(*, replaces: bool = False) -> str | None:
     """The value of CALLER_HEADER, or None outside a job.
 
-    Any job of a batch may be the cause, so a batch has a value only if it *replaces* jobs, which may be its own.
+    Any job of a batch may be the cause, so a batch has a value only if it *replaces* jobs, which may be its own. The
+    same holds for a worker's thread that has no job's context, and so may belong to any of its jobs.
     """
     run, session = _calling_run()
-    if run is None or (len(run.batch_runs or ()) > 1 and not replaces):
+    if run is None:
+        return f"{session} ? " if replaces and session else None
+    if len(run.batch_runs or ()) > 1 and not replaces:
         return None
     return f"{session} {','.join(map(str, calling_jobs()))} {getattr(inside_step.get(), 'label', '')}"
 

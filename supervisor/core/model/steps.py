@@ -40,6 +40,7 @@ CALLER_HEADER: Final = "supervisor-caller"
 """Tells `enqueue` which job calls it: a session, the job's id or a batch's ids with commas, and the label of a step.
 
 The database recognizes a job's own successor by it, and records a single job as a cause. It does not store the header.
+A `?` in place of the id stands for any job of the session.
 """
 FAILURES_HEADER: Final = "supervisor-failures:"
 """With `when_dead` or `on_failure`, the header that counts a job's failure handlers of that sort."""

@@ -9,6 +9,7 @@ import psycopg
 import pytest
 
 from supervisor import NewJob, enqueue, enqueue_batch, enqueue_many, handler, send_or_start
+from supervisor.core.client import inheriting
 from supervisor.core.client.inheriting import drained_run
 from supervisor.errors import InvalidHandler, UniqueConflict
 from tests.db.shared import shares_db
@@ -293,7 +294,7 @@ def test_a_job_that_snoozes_makes_way_for_its_successor_unless_others_wait_for_i
 def called_by(worker, *ids):
     """Enqueue as the handler of these jobs would."""
     runs = [SimpleNamespace(job=SimpleNamespace(id=job_id)) for job_id in ids]
-    with drained_run.set((SimpleNamespace(job=runs[0].job, batch_runs=runs), worker.session)):
+    with drained_run.set((SimpleNamespace(job=runs[0].job, batch_runs=runs, outcome=None, root=None), worker.session)):
         yield
 
 
@@ -323,6 +324,18 @@ def test_a_job_keeps_its_retries_if_the_latest_replacement_is_its_own(db, worker
     worker.settle(first, "failed", delay_s=0.0)
 
     assert next_run(worker).id == first.id
+
+
+@each_way
+@pytest.mark.parametrize("is_same_worker", [False, True])
+def test_a_thread_without_a_jobs_context_supersedes_no_job_of_its_worker(db, worker, call, monkeypatch, is_same_worker):
+    first = start(worker)
+    monkeypatch.setattr(inheriting, "worker_session", worker.session if is_same_worker else worker.session + 1)
+    successor = call(worker.conn, "a", {"n": 1}, on_conflict="replace")
+
+    worker.settle(first, "failed", delay_s=0.0)
+
+    assert next_run(worker).id == (first.id if is_same_worker else successor.id)
 
 
 def test_a_correction_supersedes_a_job_that_waits_for_a_retry_before_its_own_successor(db, worker):

@@ -78,14 +78,17 @@ $fn$;
 
 -- mark_own_successors: record that running jobs have enqueued or replaced p_ids themselves. Internal.
 --
--- Params   p_caller: as in CALLER_HEADER (core/model/steps.py).
+-- Params   p_caller: as in CALLER_HEADER (core/model/steps.py). If it names only a session, the successors of that
+--          session's jobs may be their own, so their caller becomes unknown.
 create or replace function {schema}.mark_own_successors(p_ids bigint[], p_caller text) returns void
 language plpgsql {pinned_joins} as $fn$
 declare
     c_callers constant bigint[] := string_to_array(substring(p_caller from '^[0-9]+ ([0-9]{1,18}(?:,[0-9]{1,18})*) '), ',');
+    c_session constant bigint := substring(p_caller from '^([0-9]{1,19}) [?] ');
 begin
-    update {schema}.job_after l set supersedes = false
-     where l.child = any (p_ids) and l.parent + 0 = any (c_callers) and l.supersedes;
+    update {schema}.job_after l set supersedes = case when c_session is null then false end
+     where l.child = any (p_ids) and l.supersedes
+       and (l.parent + 0 = any (c_callers) or (select j.lease from {schema}.job j where j.id = l.parent) = c_session);
 end
 $fn$;
 
