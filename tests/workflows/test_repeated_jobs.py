@@ -64,7 +64,9 @@ def test_a_job_that_an_earlier_release_began_continues(stage):
     stage.signal("packed").signal("delivered").done()
 
 
-@pytest.mark.parametrize("way", ["step", "unique key", "rolled back", "last", "no suspension", "middleware"])
+@pytest.mark.parametrize(
+    "way", ["step", "unique key", "held key", "rolled back", "last", "no suspension", "middleware"]
+)
 def test_a_job_that_no_replay_repeats_is_allowed(stage, monkeypatch, way):
     monkeypatch.setattr(hooks(), "around", [])
 
@@ -79,6 +81,8 @@ def test_a_job_that_no_replay_repeats_is_allowed(stage, monkeypatch, way):
             job.step("receipt", lambda: send_receipt(stage.conn))
         elif way == "unique key":
             send_receipt(stage.conn, unique_key="receipt:1")
+        elif way == "held key":
+            send_receipt(stage.conn, unique_key="receipt:1", unique_states=["queued"])
         elif way == "rolled back":
             with contextlib.suppress(KeyError), stage.conn.transaction():
                 send_receipt(stage.conn)

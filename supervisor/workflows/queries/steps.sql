@@ -39,8 +39,10 @@ select id, status, value, reason, last_error, attempts from {schema}.await_resul
 
 -- jobs_without_key: the id and kind of those jobs that exist and have no unique key.
 --
--- The key of a Celery task does not count, because tasks may share it.
+-- The key of a Celery task does not count, because tasks may share it. A successor has its key only in unique_hold, and
+-- so has a job whose unique_states lack `queued` or `running`.
 select x.id, x.kind
   from {schema}.jobs_of(%(ids)s::bigint[]) x
- where x.unique_key is null or starts_with(x.unique_key, 'celery:')
+ where starts_with(x.unique_key, 'celery:')
+    or x.unique_key is null and not exists (select from {schema}.unique_hold h where h.job_id = x.id offset 0)
  order by x.id
