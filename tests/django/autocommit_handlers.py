@@ -80,6 +80,21 @@ def in_sync_step(job: SyncJob, how: str | None = None) -> None:
     job.sleep("rest", 0.05)
 
 
+@workflow("a.async_step", max_attempts=1)
+async def in_async_step(job: AsyncJob, how: str | None = None) -> None:
+    async def act_in_thread() -> None:
+        await sync_to_async(act)(job.id, how)
+
+    await job.step("act", act_in_thread, attempts=2, backoff=lambda _: 0)
+    await job.sleep("rest", 0.05)
+
+
+@workflow("a.threaded_step", max_attempts=1)
+async def in_threaded_step(job: AsyncJob, how: str | None = None) -> None:
+    await job.step("act", sync_to_async(act), job.id, how)
+    await job.sleep("rest", 0.05)
+
+
 @handler("a.tidy", max_attempts=1)
 async def tidy(job: Job, started: str, until: str) -> None:
     await sync_to_async(spoil)("off")

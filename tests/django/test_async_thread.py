@@ -119,6 +119,16 @@ def test_the_projects_code_in_djangos_log_may_use_the_orm(db, start, extra):
     assert db.effects("logged")[0] >= 2
 
 
+def test_receivers_may_keep_a_transaction_open_around_a_task(db, start):
+    for kind in (DOUBLE, "tests.django.thread_handlers.do_nothing"):
+        enqueue(db, kind, max_attempts=1)
+
+    start("transaction")
+    db.wait_for("select count(*) from supervisor.jobs where status in ('done', 'dead')", 2)
+
+    assert (db.statuses(), db.effects("between the signals")) == ({"done": 2}, {0: 2})
+
+
 def test_the_error_of_a_receiver_is_logged_and_does_not_change_how_its_task_ends(db, start):
     [good] = enqueue(db, DOUBLE, max_attempts=1)
     running = start("failing receiver", log_level="debug")

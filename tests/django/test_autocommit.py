@@ -17,7 +17,9 @@ def start(service):
     )
 
 
-@pytest.mark.parametrize("kind", ["a.sync", "a.batch", "a.async", "a.to_thread", "a.step", "a.sync_step"])
+@pytest.mark.parametrize(
+    "kind", ["a.sync", "a.batch", "a.async", "a.to_thread", "a.step", "a.sync_step", "a.async_step", "a.threaded_step"]
+)
 def test_the_next_job_commits_its_writes_and_the_job_that_left_the_transaction_fails(db, start, kind):
     ids = enqueue_all(
         db,

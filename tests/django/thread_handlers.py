@@ -10,6 +10,7 @@ from typing import Any
 
 import django
 from asgiref.sync import async_to_sync, sync_to_async
+from django.db import transaction
 
 from supervisor import Batch, Job, handler, middleware
 
@@ -73,8 +74,22 @@ async def hang_as_task() -> None:
     await sync_to_async(write_and_wait)(0)
 
 
+@task
+def do_nothing() -> None: ...
+
+
+declare(do_nothing)
 declare(double)
 declare(hang_as_task)
+
+
+def begin_transaction(**_: Any) -> None:
+    transaction.set_autocommit(False)
+    write(0, "between the signals")
+
+
+def commit_transaction(**_: Any) -> None:
+    transaction.commit()
 
 
 def note_thread(**_: Any) -> None:
@@ -133,6 +148,9 @@ if EXTRA == "receiver":
     interface.task_started.connect(note_thread)
 elif EXTRA == "middleware":
     middleware(query_first)
+elif EXTRA == "transaction":
+    interface.task_started.connect(begin_transaction)
+    interface.task_finished.connect(commit_transaction)
 elif EXTRA == "failing receiver":
     interface.task_finished.connect(fail_to_receive)
 for name in ("django.tasks", "django_tasks"):

@@ -125,9 +125,10 @@ def in_transaction(thread: ThreadConnections) -> list[Any]:
 
 
 def refuse_open_transaction() -> None:
-    """Raise RuntimeError if `end` would discard work of the calling thread, or an atomic block."""
+    """Roll back and raise RuntimeError if the calling thread has uncommitted work, or an open atomic block."""
     for wrapper in in_transaction(this_thread()):
         if wrapper.in_atomic_block or _status(wrapper.connection) == _FAILED or _has_written(wrapper):
+            _release(wrapper, is_in_transaction=True)  # or a step's next attempt would write into it
             raise RuntimeError(
                 f"the job has left Django's connection {wrapper.alias!r} in a transaction, which was rolled back. "
                 "Use transaction.atomic() in a with statement, inside one synchronous function"
