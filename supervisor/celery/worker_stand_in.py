@@ -74,7 +74,7 @@ class _TaskConsumer(SimpleNamespace):
 class WorkerStandIn:
     """The worker of *app*. It is also its own `consumer` and `controller`."""
 
-    pool_cls = "solo"  # with "prefork", Celery would close Django's connection pools after each task
+    pool_cls = "solo"  # with "prefork", Celery would close Django's pools, which other jobs may be using
 
     def __init__(self, app: Any) -> None:
         run_options = this_worker.run_options

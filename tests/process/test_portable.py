@@ -9,7 +9,6 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-import psycopg
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
@@ -181,15 +180,16 @@ def test_the_subprocesses_of_a_process_of_multiprocessing_end_with_it(
     def lives(pid: int) -> bool:
         return bool((found := proc.look(pid)) and found.alive)
 
-    (cancelled, of_run), (_, of_pool), (_, of_server) = map(started, ("spawn", "pool", "forkserver"))
+    (spawned, of_run), (_, of_pool), (forked, of_server) = map(started, ("spawn", "pool", "forkserver"))
     try:
-        with psycopg.connect(db.conninfo, autocommit=True) as conn:
-            cancel_jobs(conn, [cancelled])
-        wait_until(lambda: not lives(of_run), 15, "the program of the cancelled run has ended")
-        assert (lives(of_pool), lives(of_server)) == (True, True)
+        for cancelled, pid in (spawned, of_run), (forked, of_server):
+            assert lives(pid)
+            cancel_jobs(db.connect(), [cancelled])
+            wait_until(lambda pid=pid: not lives(pid), 15, "the program of the cancelled run has ended")
+        assert lives(of_pool)
 
         proc.kill(one.worker_pids()[0])
-        wait_until(lambda: not lives(of_pool) and not lives(of_server), 15, "the worker's programs have ended")
+        wait_until(lambda: not lives(of_pool), 15, "the worker's programs have ended")
     finally:
         for pid in (of_run, of_pool, of_server):
             if lives(pid):

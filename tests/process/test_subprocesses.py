@@ -25,7 +25,8 @@ ONE = {"handlers": MODULES, "processes": 1, "kill_after_s": 60, "retry_base_s": 
 @pytest.mark.parametrize(
     ("kind", "way"),
     [
-        *(("l.program", way) for way in ("run", "hidden", "deaf", "system", "posix_spawn", "fork", "spawn")),
+        *(("l.program", way) for way in ("run", "hidden", "deaf", "system", "posix_spawn")),
+        *(("l.program", way) for way in ("fork", "spawn", "forkserver")),
         *(("l.program_async", way) for way in ("loop", "thread")),
         ("l.program_batch", ""),
     ],
@@ -119,12 +120,13 @@ def test_a_run_whose_subprocess_was_ended_commits_nothing(db: Database, service:
 
 @pytest.mark.slow
 @shares_service
-def test_a_pool_of_all_jobs_survives_the_run_that_has_started_its_process(db: Database, service: Start) -> None:
+@pytest.mark.parametrize("kind", ["l.shared_pool", "l.helpers"])
+def test_a_pool_of_all_jobs_survives_the_run_that_has_started_it(db: Database, service: Start, kind: str) -> None:
     service(**ONE)
-    [first] = enqueue(db, "l.shared_pool", {"wait": True})
+    [first] = enqueue(db, kind, {"wait": True})
     wait_until(lambda: notes(db, first), 30, "the pool has answered")
     cancel(db, first)
-    [second] = enqueue(db, "l.shared_pool", {"wait": False}, max_attempts=1)
+    [second] = enqueue(db, kind, {"wait": False}, max_attempts=1)
     until(db, second, "done")
     assert notes(db, second) == notes(db, first)
 

@@ -21,6 +21,7 @@ from tests.support.handlers import record
 MODULES: Final = "tests.support.handlers,tests.support.leaving_handlers"
 FORK: Final = multiprocessing.get_context("fork")
 _pools: list[ProcessPoolExecutor] = []
+_helpers: list[Any] = []
 
 
 def _line(job: Job, before: str = "") -> str:
@@ -28,7 +29,7 @@ def _line(job: Job, before: str = "") -> str:
     return f"{before} echo $$ >> {os.environ['TMPDIR']}/pids-{job.id}; exec sleep 300"
 
 
-def _in_process(job: Job, method: Literal["fork", "spawn"]) -> None:
+def _in_process(job: Job, method: Literal["fork", "spawn", "forkserver"]) -> None:
     child = multiprocessing.get_context(method).Process(target=os.execv, args=("/bin/sh", ["sh", "-c", _line(job)]))
     child.start()
     child.join()
@@ -64,7 +65,7 @@ def program(job: Job, way: str) -> None:
             os.waitpid(os.posix_spawn("/bin/sh", ["sh", "-c", _line(job)], os.environ), 0)
         case "late":
             os.waitpid(os.posix_spawn("/bin/sh", ["sh", "-c", _LineOnceStopped(job)], os.environ), 0)
-        case "fork" | "spawn":
+        case "fork" | "spawn" | "forkserver":
             _in_process(job, way)
         case "step":
             job.step("convert", system, _line(job))
@@ -111,6 +112,19 @@ async def shared_pool(job: Job, wait: bool) -> None:
     if not _pools:
         _pools.append(ProcessPoolExecutor(1, FORK))
     record(job, str(await asyncio.get_running_loop().run_in_executor(_pools[0], os.getpid)))
+    await asyncio.sleep(300 if wait else 0)
+
+
+@handler("l.helpers")
+async def helpers(job: Job, wait: bool) -> None:
+    """Start what all jobs share with the default start method, and note the pids of those that live."""
+    if not _helpers:
+        with outlive("run"):
+            (process := multiprocessing.Process(target=time.sleep, args=(300,), daemon=True)).start()
+        _helpers.extend((process, ProcessPoolExecutor(1), multiprocessing.Manager()))
+    process, pool, manager = _helpers
+    in_pool = [await asyncio.wrap_future(pool.submit(function)) for function in (os.getpid, os.getppid)]
+    record(job, str((process.is_alive(), in_pool, manager.list([1])[0])))
     await asyncio.sleep(300 if wait else 0)
 
 

@@ -1,9 +1,9 @@
 """The messages with which jobs and slots pass between regular and extra workers. README.md shows their order.
 
-    regular worker -> parent   HandOver, Retiring, CallEnded
-    parent -> regular worker   Offer, HandedOver, Lent, CallEnded, Retire
+    regular worker -> parent   HandOver, Stuck, Retiring, CallEnded
+    parent -> regular worker   Offer, HandedOver, Lent, CallEnded, Retire, Resume
     parent -> extra worker     TakeOver, Retire, QueryAnswer
-    extra worker -> parent     TookOver, Takes, Retiring, CallEnded, ForwardQuery
+    extra worker -> parent     TookOver, Takes, Stuck, Retiring, CallEnded, ForwardQuery
 
 Elsewhere: all other messages, and the rules for every message (messages.py).
 """
@@ -74,6 +74,32 @@ class Takes:
 
     calls: int
     t: Literal["takes"] = "takes"
+
+    @property
+    def key(self) -> Hashable:
+        return self.t
+
+
+STUCK_THREAD: Final = "stuck_thread"
+"""The only limit that a worker may ignore: it goes on claiming if no replacement can start next to it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Stuck:
+    """A thread has outlived its attempt. The parent answers with Retire if there is room for a replacement."""
+
+    t: Literal["stuck"] = "stuck"
+
+    @property
+    def key(self) -> Hashable:
+        return self.t
+
+
+@dataclass(frozen=True, slots=True)
+class Resume:
+    """Claim again after a Retire for STUCK_THREAD, because the replacement could not start after all."""
+
+    t: Literal["resume"] = "resume"
 
     @property
     def key(self) -> Hashable:
@@ -214,7 +240,9 @@ class QueryAnswer:
 HandOverMessage = (
     Offer
     | Takes
+    | Stuck
     | Retire
+    | Resume
     | HandOver
     | TakeOver
     | TookOver

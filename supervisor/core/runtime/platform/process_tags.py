@@ -18,7 +18,7 @@ import functools
 import os
 import re
 from pathlib import Path
-from typing import ClassVar, Final
+from typing import Any, ClassVar, Final
 
 from supervisor.core.runtime.platform import has_proc, processes
 
@@ -44,6 +44,13 @@ class LimitTags:
         import resource
 
         resource.prlimit(pid, LIMIT, (tag, resource.getrlimit(LIMIT)[1]))
+
+    def call_to_take(self, tag: int) -> functools.partial[Any]:
+        """Return a call, which can be pickled, with which another process gives itself *tag*."""
+
+        import resource
+
+        return functools.partial(resource.prlimit, 0, LIMIT, (tag, resource.getrlimit(LIMIT)[1]))
 
     def note(self, pid: int, tag: int) -> None:
         """Do nothing: the subprocess has inherited its tag."""
@@ -88,6 +95,14 @@ class NotedTags:
 
     def set_tag(self, tag: int) -> None:
         """Do nothing: no child would inherit it."""
+
+    def call_to_take(self, tag: int) -> functools.partial[Any]:
+        return functools.partial(self._take, tag)
+
+    def _take(self, tag: int) -> None:
+        os.setsid()
+        with contextlib.suppress(OSError):  # the process must run even if it cannot be tracked
+            self.note(os.getpid(), tag)
 
     def note(self, pid: int, tag: int) -> None:
         """Give *tag* to the subprocess *pid*, which has just started."""

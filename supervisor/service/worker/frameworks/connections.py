@@ -64,6 +64,13 @@ def close_pools() -> None:
             wrapper.close_pool()
 
 
+def forget_pools() -> None:
+    """Make Django connect without its pools from now on."""
+    connections = django_connections()
+    for database in () if connections is None else connections.settings.values():
+        database["OPTIONS"].pop("pool", None)
+
+
 def atomic_blocks() -> list[tuple[Any, Any]]:
     """The `atomic()` blocks that this thread is in, as (connection, block) pairs."""
     connections = django_connections()
@@ -74,8 +81,7 @@ def atomic_blocks() -> list[tuple[Any, Any]]:
 def forget_connections() -> None:
     """In a fork: make Django and SQLAlchemy reconnect. Processes that share a socket receive each other's replies."""
     if (connections := django_connections()) is not None:
-        for database in connections.settings.values():
-            database["OPTIONS"].pop("pool", None)  # the pool has the worker's connections
+        forget_pools()  # they have the worker's connections
         for wrapper in connections.all(initialized_only=True):
             if wrapper.vendor != "sqlite":  # it has no socket, and may be in memory
                 _inherited_connections.append(wrapper.connection)

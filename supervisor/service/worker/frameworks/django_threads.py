@@ -184,7 +184,7 @@ def _interrupt(run: Run, *, closes: bool) -> None:
                 if closes:
                     shut_down_socket(driver)
 
-    for thread in _all_threads():
+    for thread in all_threads():
         if thread.run is run and thread.open():
             try:
                 threading.Thread(target=interrupt, args=(thread,), name="hang-up", daemon=True).start()
@@ -198,9 +198,10 @@ def _status(driver: Any) -> int | None:
 
 def open_count() -> int:
     """How many connections to PostgreSQL the threads of this process hold."""
-    return sum(len(thread.drivers()) for thread in _all_threads())
+    return sum(len(thread.drivers()) for thread in all_threads())
 
 
-def _all_threads() -> list[ThreadConnections]:
+def all_threads() -> list[ThreadConnections]:
+    """The connections of each living thread that has served a run, or has connected."""
     with _threads_lock:
         return list(_threads)

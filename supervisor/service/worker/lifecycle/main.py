@@ -41,13 +41,16 @@ from supervisor.core.runtime.platform.this_process import resident_bytes
 from supervisor.errors import DatabaseUnavailable
 from supervisor.service.wire.channel import Channel
 from supervisor.service.wire.hand_over_messages import (
+    STUCK_THREAD,
     CallEnded,
     HandedOver,
     Lent,
     Offer,
     QueryAnswer,
+    Resume,
     Retire,
     Retiring,
+    Stuck,
     TakeOver,
 )
 from supervisor.service.wire.messages import (
@@ -390,11 +393,33 @@ class Worker:
             return
         has_stopped = self._limits.reached is not None or self._draining.begun.is_set()
         if has_stopped and self._jobs.running and self._jobs.slots_used < self._jobs.slots:
-            self._has_retired = True
-            calls = self._lending.running_calls()
-            self._claim_loop.taken_calls = TakenCalls(self._send, lambda: None)
-            self._claim_loop.taken_calls.watched += calls
-            self._send(Retiring(calls, self._limits.reached))
+            self._retire(self._limits.reached)
+
+    def _retire(self, limit: str | None) -> None:
+        self._has_retired = True
+        calls = self._lending.running_calls()
+        self._claim_loop.taken_calls = TakenCalls(self._send, lambda: None)
+        self._claim_loop.taken_calls.watched += calls
+        self._send(Retiring(calls, limit))
+
+    def _check_stuck_threads(self) -> None:
+        """Only the end of this process stops a stuck thread. Ask for that in a way that costs other jobs nothing."""
+        stuck_count = len(self._calls.ends.stuck)
+        active_count = len(self._jobs.running) - stuck_count
+        if not active_count and (stuck_count or "retiring" in self._jobs.pause_reasons):
+            self._limits.mark_reached(STUCK_THREAD)
+        elif stuck_count and self._is_in_service():
+            self._send(Stuck())
+        self._limits.tick(active_count)
+
+    def _is_in_service(self) -> bool:
+        return self._jobs.pause_reasons.isdisjoint(("drain", "retiring"))
+
+    def _resume(self) -> None:
+        self._has_retired, self._claim_loop.taken_calls = False, None
+        self._jobs.pause_reasons.discard("retiring")
+        self._reports.woken()
+        self._claim_loop.wake()
 
     def _retire_if_unfit(self) -> None:
         if self._fitness is not None and (reason := self._fitness.reason_to_replace()) is not None:
@@ -470,6 +495,12 @@ class Worker:
             case Offer():
                 self._hand_overs.update_offer(message)
                 self._claim_loop.note_offer_changed(message)
+            case Retire() if message.limit == STUCK_THREAD and not self._is_extra:
+                if self._is_in_service():
+                    self._executor.stop_starting("retiring")
+                    self._retire(STUCK_THREAD)
+            case Resume():
+                self._resume()
             case Retire():
                 self._limits.mark_reached(message.limit)
                 self._limits.tick(len(self._jobs.running))
@@ -617,9 +648,7 @@ class Worker:
                 self._freezes.tick()
             if (gevent_problem := gevent_check.problem()) is not None:
                 self._replace_worker(gevent_problem)
-            if stuck_count := len(self._calls.ends.stuck):
-                self._limits.mark_reached("stuck_thread")
-            self._limits.tick(len(self._jobs.running) - stuck_count)
+            self._check_stuck_threads()
             self._retire_if_idle()
             self._counts.tick()
             self._executor.tick()

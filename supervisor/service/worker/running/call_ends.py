@@ -5,7 +5,8 @@
 
 Always true: the end of every call is noticed once, even without memory. A stopped run keeps its slot and its job until
 its subprocesses have exited. So does a run that did not succeed, until its calls of `asyncio.to_thread` have ended. If
-they outlast `kill_after`, the run is *stuck*: the worker is recycled, and the parent then stores the run's outcome.
+they outlast `kill_after`, the run is *stuck*. Its worker is recycled once that harms no other job (lifecycle/main.py),
+and the parent then stores the run's outcome.
 
 Elsewhere: a task that returns adds itself to `ended`, which saves a call for each job (executor.py).
 """
@@ -172,7 +173,7 @@ class CallEnds:
             **run.log_fields(),
             error=run.outcome and run.outcome.error,
             reason="the attempt has ended, but one of its calls in a thread was still running after kill_after",
-            did="stopped this worker from claiming; it ends when its other jobs have finished, and so does the attempt",
+            did="the job keeps its slot, and its retry waits, until the call ends or this worker can be recycled",
             remedy="give the blocking call its own timeout, because cancelling cannot stop it",
         )
         keys = {member.key for member in run.batch_runs or (run,)}

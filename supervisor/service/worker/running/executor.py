@@ -58,7 +58,7 @@ from supervisor.service.worker.state.claim_size import Capacity, prefetch_of
 from supervisor.service.worker.state.hand_overs import HandOvers
 from supervisor.service.worker.state.recycling import WorkerLimits
 from supervisor.service.worker.state.run import Run
-from supervisor.service.worker.state.worker_jobs import ReleaseReason, WorkerJobs
+from supervisor.service.worker.state.worker_jobs import PauseReason, ReleaseReason, WorkerJobs
 
 _LEASE_RECHECK_S = 0.05
 _STARVED_FOR_S = 0.5
@@ -194,7 +194,7 @@ class Executor:
             self._release_stuck()
         self._capacity.tick()
         if ORM_MODULE in sys.modules:
-            frameworks.tick(len(self.running), self.calls.timeouts.with_overdue_steps())
+            frameworks.tick(self.running.values(), self.calls.timeouts.with_overdue_steps())
         self._check_again()
 
     def _room_made(self) -> None:
@@ -286,9 +286,9 @@ class Executor:
             self._put_first([run for run in runs if run.job.queue in limited])
             runs = [run for run in runs if run.job.queue not in limited]
         self.jobs.backlog.extend(runs)
-        if "drain" in self.jobs.pause_reasons or "emptying" in self.jobs.pause_reasons:
+        if (pauses := self.jobs.pause_reasons) and (pauses := pauses & {"drain", "retiring", "emptying"}):
             # The claim was sent just before.
-            self.release(self.jobs.pop_waiting(), "drain" if "drain" in self.jobs.pause_reasons else "isolation")
+            self.release(self.jobs.pop_waiting(), "isolation" if pauses == {"emptying"} else "drain")
         self.fill_slots()
 
     def _put_first(self, runs: list[Run]) -> None:
@@ -615,9 +615,9 @@ class Executor:
         self.release(waiting := self.jobs.pop_waiting(lambda run: run.key == (job_id, token)), "cancel")
         return waiting[0] if waiting else None
 
-    def stop_starting(self) -> None:
+    def stop_starting(self, reason: PauseReason = "drain") -> None:
         """Start no more jobs, and release the waiting ones."""
-        self.jobs.pause_reasons.add("drain")
+        self.jobs.pause_reasons.add(reason)
         self.release(self._withdraw(lambda _: True), "drain")
 
     def forget(self, runs: list[Run]) -> None:

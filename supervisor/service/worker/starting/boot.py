@@ -23,8 +23,8 @@ import uvloop
 
 from supervisor.core import metrics
 from supervisor.core.model.handler import Handler, registry
-from supervisor.core.patches import exit_functions, uncaught_errors
-from supervisor.core.runtime import exit_codes, log, this_worker
+from supervisor.core.patches import exit_functions, programs, uncaught_errors
+from supervisor.core.runtime import exit_codes, log, new_processes, this_worker
 from supervisor.core.runtime.log import get_logger
 from supervisor.core.runtime.platform.this_process import has_children, has_signal_handler, resident_bytes
 from supervisor.service.wire import subprocess_tags
@@ -36,6 +36,7 @@ from supervisor.service.wire.messages import (
 )
 from supervisor.service.wire.scoreboard import Scoreboard, WorkerState
 from supervisor.service.wire.worker_config import COMPANION, WorkerConfig
+from supervisor.service.worker.frameworks import django_processes
 from supervisor.service.worker.leftovers import forks, subprocesses
 from supervisor.service.worker.lifecycle import celery_companion
 from supervisor.service.worker.lifecycle.main import Worker
@@ -76,6 +77,7 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, sta
         companion = celery_companion.watch_parent(stack_socket, config.metrics_dir) if config.is_companion else None
         preload.adopt_handlers(board, is_companion=config.is_companion)
         log_levels.adopt_logging(settings)
+        new_processes.prepare_with(programs.calls_to_take_tag, django_processes.calls_to_set_up)
         uncaught_errors.install()
         failure = preload.failure
         if failure is not None:

@@ -3,7 +3,7 @@
     SUPERVISOR_MAX_JOBS, a framework's limit of tasks    counted at each start, so no job starts beyond the limit
     a framework's memory limit, SUPERVISOR_MAX_RSS_MB    checked after each task
     a task was interrupted                               the exception may have left the process in any state
-    a thread has outlived its attempt                    only the end of the process stops it (running/call_ends.py)
+    only threads that outlived their attempts are left   the end of the process stops them (running/call_ends.py)
 
 A worker that has reached a limit claims nothing more, and asks to be recycled when its last job has ended. If that
 leaves slots idle for longer than a tick, the parent starts its replacement early (main.py sends Retiring).

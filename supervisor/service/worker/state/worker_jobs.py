@@ -15,7 +15,7 @@ from typing import Literal
 from supervisor.service.worker.state.hand_overs import HandOvers
 from supervisor.service.worker.state.run import Run, RunKey
 
-PauseReason = Literal["drain", "starved", "reserving", "emptying", "completing_batch"]
+PauseReason = Literal["drain", "retiring", "starved", "reserving", "emptying", "completing_batch"]
 ReleaseReason = Literal["cancel", "drain", "isolation", "paced", "paused", "size", "starved", "stuck", "withdrawn"]
 
 
@@ -33,7 +33,7 @@ class WorkerJobs:
     calls: int = 0
     """The handler calls that use a slot, here or in extra workers."""
     pause_reasons: set[PauseReason] = field(default_factory=set)
-    """Why no job starts: a drain, a lack of threads or memory, a suspect's need for room, or an unfilled batch."""
+    """Why no job starts: a drain or a retirement, a lack of threads or memory, a suspect, or an unfilled batch."""
     may_start_suspect_here: bool = False
     """Whether the suspect for which a slot is reserved may start here. Otherwise it waits for an extra worker."""
     backlog_released_at: float = 0.0

@@ -98,6 +98,7 @@ class ExtraWorkers:
         processes.on_gone.add(self._on_extra_exit)
         fleet.on_hand_over.add(self._handle_message)
         fleet.on_ready.add(self._regular_ready)
+        fleet.on_resumed.add(lambda _: self._update_soon())
         fleet.on_lazy_hook_failed.add(self._lazy_hook_failed)
         fleet.on_culprit.add(self._quarantine_culprit)
         fleet.on_possible_culprits.add(self._narrow_down)

@@ -29,7 +29,8 @@ class Loans:
         self._loans: dict[CallKey, _Loan] = {}
         self._ended: list[_Loan] = []
         fleet.on_ready.add(lambda worker, _: self._send_loans(worker))
-        fleet.on_gone.add(self._on_worker_exit)
+        fleet.on_gone.add(self._end_retirement)
+        fleet.on_resumed.add(self._end_retirement)
 
     def begin(self, number: int, call: HandlerCall, *, suspect: bool) -> None:
         """Note that the worker with *number* has lent a slot to *call*."""
@@ -49,7 +50,7 @@ class Loans:
         """Tell the workers which of their slots have become free."""
         ended, self._ended = self._ended, []
         for loan in ended:
-            if (worker := self._fleet.regular_worker(loan.number)) is not None:
+            for worker in self._fleet.workers_with_slots(loan.number):
                 worker.send(CallEnded(loan.call.key))
 
     @property
@@ -70,7 +71,7 @@ class Loans:
             if loan.number == worker.number:
                 worker.send(Lent(loan.call))
 
-    def _on_worker_exit(self, worker: WorkerProcess) -> None:
+    def _end_retirement(self, worker: WorkerProcess) -> None:
         for key in [key for key, loan in self._loans.items() if loan.retiring is worker]:
             self.end(key)
         self.announce_free_slots()

@@ -24,6 +24,7 @@ class WorkerSlots:
         self._fleet = fleet
         self.count = settings.concurrency
         fleet.on_ready.add(lambda worker, _: self._send_slots(worker))
+        fleet.on_resumed.add(lambda worker: worker.send(Slots(self.count)))
 
     def set(self, count: int | None) -> None:
         """Give each worker *count* slots. None restores the value from the settings."""

@@ -52,7 +52,18 @@ from supervisor.service.parent.workers.watchdogs.recycling import Recycling
 from supervisor.service.parent.workers.watchdogs.recycling_warnings import limit_warnings, usable_memory_bytes
 from supervisor.service.parent.workers.watchdogs.stuck_workers import StuckWorkers
 from supervisor.service.wire import subprocess_tags
-from supervisor.service.wire.hand_over_messages import CallEnded, ForwardQuery, HandOver, Retiring, Takes, TookOver
+from supervisor.service.wire.hand_over_messages import (
+    STUCK_THREAD,
+    CallEnded,
+    ForwardQuery,
+    HandOver,
+    Resume,
+    Retire,
+    Retiring,
+    Stuck,
+    Takes,
+    TookOver,
+)
 from supervisor.service.wire.messages import (
     BootFailed,
     CompanionWanted,
@@ -117,7 +128,7 @@ class Fleet(FleetEvents):
         self._restart_budgets = defaultdict[int, RestartBudget](lambda: RestartBudget(settings))
         self._tasks: set[asyncio.Task[None]] = set()
         self.stopping = False
-        self.recycling = Recycling(settings, self._retire)
+        self.recycling = Recycling(settings, self._retire, self._resume)
         self._recovery = CrashRecovery(
             link,
             settings,
@@ -149,6 +160,11 @@ class Fleet(FleetEvents):
         """Return the regular worker with *number*, if its process exists."""
         worker = self._workers.get(number)
         return worker if worker is not None and worker.alive else None
+
+    def workers_with_slots(self, number: int) -> list[WorkerProcess]:
+        """Return the regular worker with *number*, and its predecessor for as long as that may be reinstated."""
+        workers = self._workers.get(number), self._predecessors.get(number)
+        return [worker for worker in workers if worker is not None and worker.alive]
 
     def extra_roles(self) -> list[Role]:
         """Return the role of each extra worker, including those that are being forked."""
@@ -296,9 +312,12 @@ class Fleet(FleetEvents):
         self._drain_if_stopping(worker)
         return worker
 
+    def _may_retire(self, worker: WorkerProcess) -> bool:
+        return not self.stopping and worker.state is not ProcessState.KILLED and self.make_room_to_retire()
+
     def _retire(self, worker: WorkerProcess) -> bool:
         """Make *worker* an extra worker and start its replacement, if there is room. Return whether there was."""
-        if self.stopping or worker.state is ProcessState.KILLED or not self.make_room_to_retire():
+        if not self._may_retire(worker):
             return False
         self._predecessors[worker.number] = self._workers.pop(worker.number)
         self._extras.append(worker)
@@ -308,6 +327,11 @@ class Fleet(FleetEvents):
         metrics().restarts.labels(worker.stop_reason or "recycle").inc()
         self._start_task(self._spawn(worker.number, 0.0))
         return True
+
+    def _resume(self, worker: WorkerProcess) -> None:
+        worker.retiring = False
+        worker.send(Resume())
+        self.on_resumed(worker)
 
     def _reinstate(self, number: int, reason: str) -> bool:
         """Undo a retirement whose replacement has failed to start: the two may need the same port, for example."""
@@ -382,6 +406,8 @@ class Fleet(FleetEvents):
                 worker.lingering[message.entry] = message
             case LimitReached():
                 self.recycling.recycle_at_limit(worker, message.limit)
+            case Stuck() if self._may_retire(worker):
+                worker.send(Retire(STUCK_THREAD))
             case Retiring():
                 worker.retiring, worker.hungry = True, False
                 self.on_hand_over(worker, message)

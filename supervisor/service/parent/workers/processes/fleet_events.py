@@ -15,6 +15,8 @@ class FleetEvents:
         """Called with a worker whose process has just started."""
         self.on_ready: Callbacks[[WorkerProcess, Ready]] = Callbacks()
         """Called with a regular worker that became ready, and its message about its handlers."""
+        self.on_resumed: Callbacks[[WorkerProcess]] = Callbacks()
+        """Called with a regular worker that claims again after it began to retire. It may have missed messages."""
         self.on_extra_ready: Callbacks[[WorkerProcess]] = Callbacks()
         """Called with an extra worker that became ready."""
         self.on_extra_failed: Callbacks[[str, bool]] = Callbacks()

@@ -10,10 +10,12 @@ import abc
 import asyncio
 import contextlib
 import json
+import multiprocessing.util
 import os
 import signal
 import socket
 import sys
+import tempfile
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from multiprocessing import resource_tracker
@@ -44,6 +46,9 @@ from supervisor.service.worker.starting.preload_names import (
 SPAWN_TIMEOUT_S: Final = 10.0
 FIRST_TIMEOUT_S: Final = 120.0
 _EXIT_CODE_TIMEOUT_S: Final = 0.5
+_MAX_TMPDIR_BYTES: Final = 70
+"""The path of a socket has at most 103 bytes on some systems, and `multiprocessing` adds 32 to this directory."""
+_SHORT_TMPDIR: Final = "/tmp"  # noqa: S108 - `multiprocessing` creates a private directory in it
 
 log = get_logger("spawn")
 
@@ -168,6 +173,7 @@ class Spawner(abc.ABC):
         self._spawn_lock = asyncio.Lock()
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="spawn")
         self._warm_server_pid: int | None = None  # the pid of a fork server that has forked a worker
+        _choose_socket_directory()
         this_process.raise_open_files_limit()
         subprocess_tags.set_directory(metrics_dir)
 
@@ -204,7 +210,9 @@ class Spawner(abc.ABC):
                     f"the new worker or {self._PROCESS_NAME} ended before it had read the settings"
                 ) from error
             except Exception as error:
-                raise SpawnFailed(f"{self._PROCESS_NAME} failed: {error!r}") from error
+                is_too_long = "AF_UNIX path too long" in str(error)
+                remedy = f". Set TMPDIR to a path of at most {_MAX_TMPDIR_BYTES} bytes" if is_too_long else ""
+                raise SpawnFailed(f"{self._PROCESS_NAME} failed: {error!r}{remedy}") from error
             self._warm_server_pid = self.pid
             return spawned
 
@@ -229,6 +237,21 @@ class Spawner(abc.ABC):
     @abc.abstractmethod
     def end(self) -> None:
         """Kill the fork server or spare. Workers keep running, and the next spawn starts a new one."""
+
+
+def _choose_socket_directory() -> None:
+    """Keep the sockets of `multiprocessing`, also those in workers, out of a long TMPDIR. Call it before any thread.
+
+    Python does that itself, but underestimates the length of their names by four bytes.
+    """
+    usual = tempfile.gettempdir()
+    if len(os.fsencode(usual)) > _MAX_TMPDIR_BYTES:
+        tempfile.tempdir = _SHORT_TMPDIR
+        try:
+            with contextlib.suppress(OSError):  # it is not writable
+                multiprocessing.util.get_temp_dir()
+        finally:
+            tempfile.tempdir = usual
 
 
 def start(

@@ -7,7 +7,8 @@
 
 A worker that starts no more jobs, but has idle slots, *retires*: it becomes an extra worker, and its replacement starts
 at once. If there is no room for an extra worker, it is *stalled*. The drain timeout then begins when jobs are waiting
-for it, and is called off if it can retire after all.
+for it, and is called off if it can retire after all. A worker that retires because of a stuck thread is never stalled:
+it *resumes* claiming, and asks again later.
 
 A worker that has grown too much may keep its jobs beyond the drain timeout, as long as it has stopped growing, the
 container has memory to spare, and it is not stalled. The leak is then probably in another kind.
@@ -38,7 +39,7 @@ from supervisor.core.runtime.stop_budget import KILL_AFTER_DRAIN_S
 from supervisor.core.settings import Settings
 from supervisor.service.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.service.parent.workers.processes.worker_states import ProcessState
-from supervisor.service.wire.hand_over_messages import Retire
+from supervisor.service.wire.hand_over_messages import STUCK_THREAD, Retire
 from supervisor.service.wire.worker_config import Role
 
 _AGE_JITTER: Final = (0.9, 1.1)
@@ -65,10 +66,18 @@ class _Oversize:
 
 
 class Recycling:
-    """Decides which worker is recycled next. *retire* replaces a worker early, and returns False if it cannot."""
+    """Decides which worker is recycled next.
 
-    def __init__(self, settings: Settings, retire: Callable[[WorkerProcess], bool]) -> None:
+    Args:
+        retire: Replaces a worker early, and returns False if it cannot.
+        resume: Lets a worker claim again.
+    """
+
+    def __init__(
+        self, settings: Settings, retire: Callable[[WorkerProcess], bool], resume: Callable[[WorkerProcess], None]
+    ) -> None:
         self._retire = retire
+        self._resume = resume
         self.has_memory: Callable[[], bool] = lambda: True
         """Returns whether the container has memory to spare."""
         self._oversized: dict[WorkerProcess, _Oversize] = {}
@@ -120,7 +129,10 @@ class Recycling:
 
     def _retire_or_stall(self, worker: WorkerProcess, limit: str | None) -> None:
         if not self._retire(worker):
-            self._stalled.setdefault(worker, _Stall(limit))
+            if limit == STUCK_THREAD and worker.state is ProcessState.READY:
+                self._resume(worker)
+            else:
+                self._stalled.setdefault(worker, _Stall(limit))
             return
         self._stalled.pop(worker, None)
         self._retired_at[worker] = time.monotonic()
@@ -129,7 +141,12 @@ class Recycling:
 
     def cancel_retirement(self, worker: WorkerProcess) -> None:
         """Note that a retired worker is a regular one again, because its replacement cannot start next to it."""
-        self._stalled[worker] = _Stall(self._logged_limits.get(worker) if worker.state is ProcessState.READY else None)
+        limit = self._logged_limits.get(worker) if worker.state is ProcessState.READY else None
+        if limit == STUCK_THREAD:
+            del self._logged_limits[worker]
+            self._resume(worker)
+        else:
+            self._stalled[worker] = _Stall(limit)
 
     @property
     def needs_poll(self) -> bool:
