@@ -21,4 +21,6 @@ class Listed:
         return re.search(self.cells, cell.name) is not None and set(aspects) <= set(self.aspects.split())
 
 
-LISTED: Final[tuple[Listed, ...]] = ()
+LISTED: Final[tuple[Listed, ...]] = (
+    Listed("argument Json = |LiteralString", "refused check run result jobs calls", "0.11.0 refused these types"),
+)

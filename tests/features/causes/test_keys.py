@@ -90,7 +90,7 @@ def billed(shop, tick=TICK):
 
 
 def test_a_scheduled_run_has_the_keys_of_its_tick_and_its_database(shop, server):
-    add_schedule(shop.conn, "first", "charge", cron="0 0 1 * *")
+    add_schedule(shop.conn, "first", "charge", {"customer": "bo"}, cron="0 0 1 * *")
     with shop.lost():
         lost = billed(shop)
     assert billed(shop) == lost != billed(shop, TICK.replace(month=3))
@@ -103,7 +103,7 @@ def test_a_scheduled_run_has_the_keys_of_its_tick_and_its_database(shop, server)
 
 
 def test_a_copy_of_the_database_gets_its_own_keys_by_the_manual(shop):
-    add_schedule(shop.conn, "first", "charge", cron="0 0 1 * *")
+    add_schedule(shop.conn, "first", "charge", {"customer": "bo"}, cron="0 0 1 * *")
     with shop.lost():
         original = billed(shop)
     [statement] = examples("reference/workflows.md", __file__)
@@ -261,7 +261,7 @@ def test_a_handler_sees_only_the_documented_headers(shop):
 
 
 def test_a_rollback_that_release_0_11_has_prepared_does_not_stop_derived_keys(db, shop):
-    add_schedule(shop.conn, "first", "charge", cron="0 0 1 * *")
+    add_schedule(shop.conn, "first", "charge", {"customer": "bo"}, cron="0 0 1 * *")
     db.execute("insert into supervisor.past_release values ('rollback', now() + interval '24 hours')")
     with shop.lost():
         lost = billed(shop)

@@ -156,12 +156,15 @@ def test_arguments_of_a_call_are_found_by_position_name_or_default(db: Database,
     )
 
 
-def test_an_unfillable_template_is_refused_when_declared_or_scheduled(db: Database, sync: Handler[...]) -> None:
+def test_an_unfillable_template_is_refused_when_declared_or_scheduled(
+    db: Database, sync: Handler[...], monkeypatch: pytest.MonkeyPatch
+) -> None:
     def takes(account: int) -> None: ...
 
     for key in ("{account}:{regoin}", "{account.id}", "{account:05d}", "{billing}:lock"):
         with pytest.raises(InvalidHandler, match=r"ordering_key.*braces must hold the name of an argument"):
             handler("keys.wrong", ordering_key=key)(takes)
+    monkeypatch.setattr("supervisor.core.features.cron.api.registry", dict)  # a producer without the handler
     with pytest.raises(InvalidSchedule, match=r"unique_key.*\{account\} cannot be filled"):
         add_schedule(db.connect(), "one", sync.kind, {}, cron="@daily")
 
