@@ -231,7 +231,7 @@ class _Trial:
             # Whatever an operator's retry leads to must be right too. A refusal counts even if the retry mends it.
             self.done_to_it.append(f"retry of the job, which was dead ({end.reason})")
             refusal = end if end.reason == "step" else None
-            self.do(retry_jobs(self.conn, [job_id]))
+            self.do(retry_jobs(self.conn, [job_id], dependent="keep"))
             job.status = self._to_the_end(runs, ledger)
             [end] = self._carry_out(_ended(job_id))
             job.refused_before = refusal and refusal.error
@@ -305,7 +305,7 @@ class _Trial:
         if self.runs in self._cuts.cancels:
             self.done_to_it.append(f"cancel and retry after run {self.runs}")
             self.do(cancel_jobs(self.conn, [job_id]))
-            self.do(retry_jobs(self.conn, [job_id]))
+            self.do(retry_jobs(self.conn, [job_id], dependent="keep"))
         for name in [name for name, after in self._unsent.items() if after <= self.runs]:
             self._send(name)
         if self.runs >= self._cuts.signals[0]:

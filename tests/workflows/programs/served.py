@@ -85,7 +85,7 @@ class Batch:
             [list(self._retried)],
         ).fetchall()
         for job, status, reason, error in ended:
-            retry_jobs(conn, [job])
+            retry_jobs(conn, [job], dependent="keep")
             if status == "dead":
                 self._retried[job] = error if reason == "step" else None
         return len(ended) + self._help_compensations(conn)
