@@ -1,4 +1,4 @@
-"""The first step of startup: wait for the database, and check that its schema is compatible, and get its hash seed.
+"""The first step of startup: wait for the database, check that its schema is compatible, and get its hash seed.
 
 Elsewhere: which schema versions are compatible (core/db/schema/migrate.py).
 """
@@ -14,13 +14,12 @@ from supervisor.core.db.queries import hash_seed as hash_seed_sql
 from supervisor.core.db.queries import parent as parent_sql
 from supervisor.core.db.schema import naming
 from supervisor.core.db.schema.migrate import check_version
-from supervisor.core.runtime import id_ranges
+from supervisor.core.runtime import id_ranges, inherited_seed
 from supervisor.core.runtime.log import get_logger
 from supervisor.core.runtime.pauses import RetryDelays, wait_at_most
 from supervisor.errors import DatabaseUnavailable, SchemaMissing, SchemaTooNew
 from supervisor.service.parent.health import Degraded, HealthState
 from supervisor.service.parent.periodic import Periodic
-from supervisor.service.parent.workers.processes import inherited_seed
 
 _SCHEMA_MISSING_SQLSTATES: Final = ("42P01", "42703", "3F000")
 

@@ -24,12 +24,12 @@ from typing import Any, ClassVar, Final
 
 from supervisor.core import patches
 from supervisor.core.patches import worker_processes
+from supervisor.core.runtime import inherited_seed
 from supervisor.core.runtime.log import get_logger
 from supervisor.core.runtime.platform import this_process
 from supervisor.core.runtime.platform.packets import open_pair
 from supervisor.core.runtime.platform.process_handle import ProcessHandle
 from supervisor.core.runtime.this_worker import RunOptions
-from supervisor.service.parent.workers.processes import inherited_seed
 from supervisor.service.parent.workers.processes.working_directory import WorkingDirectory
 from supervisor.service.wire import subprocess_tags
 from supervisor.service.wire.scoreboard import Scoreboard
