@@ -445,6 +445,17 @@ def test_a_discarded_value_is_missed_also_if_the_parent_of_a_dead_worker_finishe
         result_of(db.connect(), value.id, timeout=0)
 
 
+def test_a_poll_through_a_connection_string_reads_the_job_once(db: Database) -> None:
+    finished, queued = enqueue(db.connect(), 2)
+    holder = Holder(db)
+    holder.settle(holder.claim(1).jobs, "done")
+
+    with Results(db.conninfo) as results:
+        assert results.wait(finished, timeout=0) is None
+        with pytest.raises(TimeoutError, match=r"had not finished after 0 s$"):
+            results.wait(queued, timeout=0)
+
+
 @pytest.mark.parametrize(
     ("value", "for_s", "keep", "remedy"),
     [(None, 0, 1, "result_for"), (None, 0, 0, "result_for"), ("", 60, 1, "set_result")],
