@@ -4,6 +4,7 @@ import sys
 
 import httpx
 import pytest
+import requests
 
 from supervisor.core.model.outcome import Outcome
 from supervisor.core.runtime import secrets
@@ -32,6 +33,15 @@ def test_a_long_value_is_masked_also_in_the_forms_of_a_url(set_variable, name):
     assert secrets.may_hold_password(text)
 
 
+def test_an_odd_password_is_masked_as_http_clients_write_it(set_variable):
+    password = "a\\b 'c' \"ä\" [d]:0123456789"
+    set_variable("SHOP_PASSWORD", password)
+    url = f"https://shop.example.com/{password}/orders"
+
+    for written in (str(httpx.URL(url)), requests.Request("GET", url).prepare().url):
+        assert secrets.mask(written) == "https://shop.example.com/***/orders"
+
+
 def test_of_a_url_the_host_stays(set_variable):
     set_variable("CHAT_WEBHOOK_URL", f"https://chat.example.com/services/{SECRET}")
 
@@ -48,6 +58,7 @@ def test_of_a_url_the_host_stays(set_variable):
         ("TOKEN_URL", "https://login.example.com/oauth/token"),
         ("TOKEN_FILE", "/run/secrets/a-file-that-is-missing"),
         ("APPLICATION_CREDENTIALS", __file__),
+        ("APPLICATION_CREDENTIALS", "/etc/shop/a-missing-account.json"),
     ],
 )
 def test_other_values_stay(set_variable, name, value):

@@ -22,10 +22,14 @@ def secrets_in(environment: Mapping[str, str]) -> Iterator[str]:
     """Yield the secrets in *environment*."""
     for name, value in environment.items():
         words = re.findall(r"[A-Z]+", name.upper())
-        if _SECRET_WORDS.isdisjoint(words) or words[-1] in ("DIR", "FILE", "PATH") or os.path.exists(value):
+        if _SECRET_WORDS.isdisjoint(words) or words[-1] in ("DIR", "FILE", "PATH") or _names_file(value):
             continue
         parts = [value.strip()]
         if url := _URL.fullmatch(parts[0]):
             parts = [url["path"].rstrip("/"), *(pair.partition("=")[2] for pair in url["query"].split("&"))]
             parts += [unquote(part) for part in parts]
         yield from (part for part in parts if len(part) >= MIN_CHARS)
+
+
+def _names_file(value: str) -> bool:
+    return re.fullmatch(r"[.~]?/.*\.\w{2,5}", value) is not None or os.path.exists(value)

@@ -22,7 +22,7 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
-from urllib.parse import quote, unquote
+from urllib.parse import quote, quote_plus, unquote
 
 lazy from supervisor.core.runtime.environment_secrets import secrets_in
 
@@ -239,6 +239,7 @@ _MAX_FILE_CHARS: Final = 4 * 2**20
 _COMMON_WORDS: Final = ("postgres", "postgresql", "password", "passwd", "secret", "supervisor")
 _known: set[str] = set()  # the secrets that `mask` hides wherever they appear
 _of_environment: set[str] = set()
+_UNESCAPED_BY_CLIENTS: Final = ("/", "!$&'()*+,/:;=@", "!$%&'()*+,/:;=@[]", "!$%&'()*+,/:;=@[\\]^|")  # in a URL's path
 
 
 def file_text(path: str | os.PathLike[str]) -> str:
@@ -263,7 +264,8 @@ def remember(address: CheckedAddress) -> None:
 def remember_environment() -> None:
     """Make `mask` hide the secrets in the environment. Call this again after code that may have added variables."""
     for secret in secrets_in(os.environ):
-        _of_environment.update(_forms_of(secret), [quote(secret, errors="replace")])
+        in_urls = [quote(secret, safe, errors="replace") for safe in _UNESCAPED_BY_CLIENTS]
+        _of_environment.update(_forms_of(secret), in_urls, [quote_plus(secret, errors="replace")])
 
 
 def forget(address: CheckedAddress, *, keep: CheckedAddress) -> None:
