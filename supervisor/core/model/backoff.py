@@ -88,3 +88,8 @@ def evaluate_backoff(function: BackoffFunction, attempt: int) -> tuple[float | N
         return float(seconds), None
     except BaseException as error:
         return None, f"backoff function raised {type(error).__name__}"
+
+
+def cap_of(backoff: Backoff | BackoffFunction | None) -> float:
+    """The longest delay that a response's Retry-After may cause: the cap of *backoff*, or an hour if it has none."""
+    return (backoff if isinstance(backoff, Backoff) else Backoff()).cap

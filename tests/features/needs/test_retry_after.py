@@ -3,7 +3,7 @@
 import httpx
 import pytest
 
-from supervisor import Backoff, handler
+from supervisor import Backoff, Job, handler, workflow
 from supervisor.needs import needs, open_need
 from supervisor.testing import drain
 from tests.db.shared import shares_db
@@ -62,14 +62,29 @@ def test_a_job_that_is_charged_still_waits(db):
     assert 500 < due_in_s <= 600
 
 
+def call_provider() -> None:
+    request = httpx.Request("POST", "http://127.0.0.1/send")
+    httpx.Response(429, headers={"Retry-After": "86400"}, request=request).raise_for_status()
+
+
+def test_the_next_attempt_of_a_step_waits_too(db):
+    @workflow("retry_after.step", needs="mail")
+    def send(job: Job) -> None:
+        job.step("send", call_provider, attempts=3, backoff=Backoff(0, 900))
+
+    with db.connect(autocommit=False) as conn:
+        send.enqueue(conn)
+
+        [ran] = drain(conn)
+        assert 800 < ran.due_in_s <= 900
+        conn.rollback()
+
+
 @pytest.mark.parametrize(
     ("name", "backoff", "waits_s"), [("none", None, 3600), ("cap", Backoff(1, 900), 900), ("function", abs, 3600)]
 )
 def test_the_delay_is_at_most_the_cap_of_the_backoff_or_else_an_hour(db, name, backoff, waits_s):
-    @handler(f"retry_after.{name}", needs="mail", backoff=backoff)
-    def send() -> None:
-        request = httpx.Request("POST", "http://127.0.0.1/send")
-        httpx.Response(429, headers={"Retry-After": "86400"}, request=request).raise_for_status()
+    send = handler(f"retry_after.{name}", needs="mail", backoff=backoff)(call_provider)
 
     with db.connect(autocommit=False) as conn:
         send.enqueue(conn)

@@ -31,7 +31,7 @@ from supervisor.core.db.fetch import rows
 from supervisor.core.db.queries import run_ends as run_ends_sql
 from supervisor.core.db.queries import sessions as sessions_sql
 from supervisor.core.metrics import metrics
-from supervisor.core.model.backoff import Backoff, evaluate_backoff
+from supervisor.core.model.backoff import Backoff, cap_of, evaluate_backoff
 from supervisor.core.model.claims import AckRow, SettledJob, Settlement, WorkAnswer
 from supervisor.core.model.outcome import Outcome
 from supervisor.core.model.transitions import JobEvent
@@ -573,8 +573,7 @@ def settlement_of(run: Run, default: Backoff) -> Settlement:
         outcome = replace(outcome, delay=delay)
     chosen_backoff = backoff if isinstance(backoff, Backoff) else default
     if outcome.event == JobEvent.UNAVAILABLE and outcome.delay is not None and not outcome.reported:
-        # The delay is from a response's Retry-After. A function has no cap.
-        outcome = replace(outcome, delay=min(outcome.delay, (Backoff() if callable(backoff) else chosen_backoff).cap))
+        outcome = replace(outcome, delay=min(outcome.delay, cap_of(backoff or default)))
     if outcome.event == JobEvent.UNAVAILABLE and callable(backoff):  # the database may count it as a failure
         delay, _ = evaluate_backoff(backoff, run.job.attempt)
         chosen_backoff = default if delay is None else Backoff(delay, delay)
