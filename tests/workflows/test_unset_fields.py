@@ -3,11 +3,12 @@
 import copy
 import json
 import pickle
+from random import Random
 from typing import Any
 
 import pytest
 from cryptography.fernet import Fernet
-from pydantic import BaseModel, Field
+from pydantic import BaseModel, Field, create_model
 
 from supervisor import (
     Batch,
@@ -22,6 +23,8 @@ from supervisor import (
     workflow,
 )
 from supervisor.core.db.queries.encryption_keys import reencrypt_store
+from supervisor.core.model import unset_fields
+from supervisor.core.model.payload import MAX_HEADERS_BYTES
 from supervisor.core.model.steps import UNSET_HEADER
 from supervisor.core.runtime import encryption
 from supervisor.errors import InvalidJob
@@ -126,6 +129,53 @@ def test_an_edit_changes_only_the_fields_of_the_arguments_that_it_names(conn, up
     drain(conn)
 
     assert seen == [NAME, WHOLE, {"email": "a"}, {"tags": ["b"]}]
+
+
+def test_an_edit_of_a_batch_job_changes_only_the_fields_that_it_names(conn, seen):
+    class Item(BaseModel):
+        account: int = Field(0, alias="Account")
+        first: Patch = Patch()
+        second: Patch = Patch()
+
+    @handler("update.many", batch=10)
+    def update_many(items: Batch[Item]) -> None:
+        seen.extend(map(given, items))
+
+    edits = [{"Account": 2}, {"first": WHOLE}, {"second": Patch(email="a")}]
+    for edit in edits:
+        correct_job(conn, update_many.enqueue(conn, Item(first=Patch(**NAME))), edit)
+    if encryption.keyring() is None:
+        job = update_many.enqueue(conn, Item(first=Patch(**NAME)))
+        conn.execute("""select supervisor.correct_job(%s, '{"Account": 2}')""", [job.id])
+    drain(conn)
+
+    assert seen[:3] == [{"account": 2, "first": NAME}, {"first": WHOLE}, {"first": NAME, "second": {"email": "a"}}]
+    assert seen[3:] == seen[: encryption.keyring() is None]
+
+
+def test_the_note_does_not_count_towards_the_limit_of_the_headers(conn, seen):
+    wide = create_model("Wide", **{f"f{number}": (int, 0) for number in range(16)})
+    random = Random(0)
+    patches = [wide(**dict.fromkeys(random.sample([*wide.model_fields], 8), 1)) for _ in range(100)]
+
+    @handler("update.all")
+    def update_all(changes: list[wide]) -> None:
+        seen.extend(map(given, changes))
+
+    update_all.at(headers={"filler": "x" * (MAX_HEADERS_BYTES - 20)}).enqueue(conn, patches)
+    drain(conn)
+
+    assert seen == [*map(given, patches)]
+    with pytest.raises(InvalidJob, match="headers"):
+        update_all.at(headers={"filler": "x" * MAX_HEADERS_BYTES}).enqueue(conn, patches)
+
+
+def test_a_stored_payload_is_parsed_only_once(conn, monkeypatch, update):
+    update.enqueue(conn, 1, Patch(name="a, b: é"))
+    [(payload, headers)] = conn.execute("select payload::text, headers::text from supervisor.job")
+    monkeypatch.delattr(unset_fields, "_parsed")
+
+    assert given(update.bind(payload, headers=headers)["changes"]) == {"name": "a, b: é"}
 
 
 def test_a_replaced_or_restarted_job_has_the_fields_of_its_new_arguments(conn, update, seen):

@@ -36,8 +36,10 @@ from supervisor.core.model.job import Job
 from supervisor.core.model.payload import JsonText, NotedJson
 from supervisor.core.model.run_services import JobTransaction
 from supervisor.core.model.signature import SIGNATURE_ATTRIBUTE, Signature, annotations_of, read_signature
+from supervisor.core.model.steps import UNSET_HEADER
 from supervisor.core.runtime import encryption
 from supervisor.errors import InvalidHandler, InvalidJob, PayloadInvalid
+lazy from supervisor.core.model import unset_fields
 
 MAX_BATCH: Final = 1000
 _NOT_IN_A_WORKER: Final = "this batch is not in a worker: there is no transaction to finish its jobs in"
@@ -154,7 +156,10 @@ class BatchSignature(Signature):
         except InvalidJob as error:
             raise InvalidJob(error.field.replace("payload.item", "payload", 1), error.reason) from None
         item_text = text[len(_ITEM_PREFIX) : -1]
-        return NotedJson.of(item_text, text.unset) if isinstance(text, NotedJson) else JsonText(item_text)
+        if not isinstance(text, NotedJson):
+            return JsonText(item_text)
+        item = unset_fields.apply(self.item_signature.bind(text, None)["item"], text.unset["item"][1])
+        return unset_fields.with_item_notes(item_text, item)
 
     def item(self, text: str | bytes, headers: str = "{}") -> Any:
         """Decode the payload *text* into an item. Raises PayloadInvalid or UnknownArguments."""
@@ -162,9 +167,12 @@ class BatchSignature(Signature):
         if decoded.startswith(encryption.START):
             decoded = encryption.unseal(decoded)
         try:
-            return self.item_signature.bind(f"{_ITEM_PREFIX}{decoded}}}", None, None, headers)["item"]
+            item = self.item_signature.bind(f"{_ITEM_PREFIX}{decoded}}}", None)["item"]
         except PayloadInvalid as error:
             raise type(error)(self.kind, re.sub(r"(^|[,:] )item\.", r"\1", error.reason)) from None
+        if UNSET_HEADER in headers:
+            unset_fields.restore_arguments(item, decoded, unset_fields.notes_in(headers))
+        return item
 
     def call_with(self, batch: Batch[Any], hook_values: Mapping[StartHook[Any], Any] | None) -> dict[str, Any]:
         """Return the keyword arguments of the call for *batch*."""

@@ -21,7 +21,7 @@ Elsewhere: encoding and decoding (codec.py, signature.py); which JSON can be sto
 import dataclasses
 import typing
 from collections import deque
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Set, ValuesView
+from collections.abc import Callable, Iterable, Iterator, Mapping, Set, ValuesView
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from enum import Enum
@@ -59,7 +59,7 @@ class Shape(NamedTuple):
     """What the comparison needs of a class. Only a model or a dataclass has *fields*, each with its annotation."""
 
     fields: dict[str, object] | None
-    excluded: Container[str]
+    excluded: Set[str]
     is_secret: bool
     is_orm: bool
 

@@ -144,9 +144,9 @@ class Codec:
 
     def with_unset_fields(self, value: object, text: str, decoded: Any) -> Encoded:
         """Give *decoded*, the value of *text*, the unset fields of *value*."""
-        if not (self._has_models and (paths := unset_in(value, decoded))):
+        if not (self._has_models and (nodes := unset_in(value, decoded))):
             return text, decoded, None
-        note = note_of(paths, text)
+        note = note_of(nodes, text)
         return text, restore(decoded, text, note), note
 
     def converted(self, value: object) -> Any:

@@ -1,11 +1,10 @@
 """Records which fields of pydantic models were not set, and restores that. The JSON of a model has all of its fields.
 
-A *note* is stored beside a value: in a header for arguments, and with the step or the result for the others.
+A *note* is stored beside a value. It is `[checksum, nodes]`, and the last node describes the value. A node refers to
+another by its position from 1, or by 0 if nothing is unset there. Parts that are alike share a node.
 
-    [checksum, {path: [groups, choices]}]
-
-A path, such as ".lines[].address", selects models. *groups* are lists of field names, and *choices* has the index of
-a group for each of the models. Their order is the same in every process, and after jsonb has sorted the keys.
+    [["email"], [["address", 1]]]    a record: its unset fields, and the nodes of its members by name
+    [2, 0, 2]                        a collection: the nodes of its members, in an order that every process finds
 
 Always true: a note applies only to the JSON that has its checksum, whoever has copied the note or rewritten the value.
 A value without a note has every stored field set.
@@ -16,9 +15,11 @@ Elsewhere: the header (new_job.py); digests, which ignore notes (workflows/journ
 import json
 import zlib
 from base64 import b64decode, b64encode
-from collections import deque
-from collections.abc import Iterator, Mapping, Set
+from collections import defaultdict, deque
+from collections.abc import Mapping, Set
 from contextlib import suppress
+from itertools import groupby, repeat
+from operator import attrgetter
 from typing import Any, Final, Self
 
 from pydantic import BaseModel
@@ -32,7 +33,11 @@ from supervisor.errors import CannotDecrypt
 
 type Note = list[Any]
 
-_sorted_json: Final = json.JSONEncoder(sort_keys=True, check_circular=False, separators=(",", ":")).encode
+WHOLE: Final = "\0"
+"""Among the notes of a payload, the key for checksums of the whole payload. They spare parsing it a second time."""
+
+_COLLECTIONS: Final = (list, tuple, deque, Set)
+_fields_set_of: Final = attrgetter("__pydantic_fields_set__")
 _set_fields_set: Final = vars(BaseModel)["__pydantic_fields_set__"].__set__
 
 
@@ -54,55 +59,105 @@ class FieldsSet(set[str]):
         return repr({*self})
 
 
-def unset_in(sent: object, received: object) -> dict[str, Any]:
-    """Return the fields that are set in *received*, but were not in *sent*: the second part of a note."""
-    paths = {}
-    for path, originals, models in _models([sent], [received], ""):
-        groups: dict[frozenset[str], int] = {}
-        choices = [
-            groups.setdefault(frozenset(model.__pydantic_fields_set__ - original.__pydantic_fields_set__), len(groups))
-            for original, model in zip(originals, models, strict=True)
-        ]
-        if any(groups):
-            paths[path] = [[*map(sorted, groups)], choices]
-    return paths
+def unset_in(sent: object, received: object, *, is_typed: bool = True) -> list[Any]:
+    """Return the nodes for the models in *received*, as they were *sent*. Without a type, a dict may become a model."""
+    nodes: dict[Any, int] = {}
+
+    def number(old: Any, new: Any) -> int:
+        node: Any
+        if (shape := shape_of(new.__class__)).fields is not None or (not is_typed and isinstance(new, Mapping)):
+            news, olds, unset = _by_name(new), _by_name(old), []
+            if shape.fields and isinstance(new, BaseModel) and isinstance(old, BaseModel):
+                unset = sorted(shape.fields.keys() - old.__pydantic_fields_set__ - shape.excluded)
+            names = [name for name, member in news.items() if type(member) not in SCALARS]
+            parts = [
+                (name, n) for name in names if name not in shape.excluded and (n := number(olds.get(name), news[name]))
+            ]
+            node = (*unset,), (*parts,)
+        else:
+            node = tuple(
+                [0 if type(pair[1]) in SCALARS else number(*pair) for pair in zip(*_members(old, new), strict=True)]
+            )
+        return nodes.setdefault(node, len(nodes) + 1) if any(node) else 0
+
+    return [*nodes] if type(received) not in SCALARS and number(sent, received) else []
 
 
-def note_of(paths: dict[str, Any], text: str) -> Note:
-    """Return the note with the *paths* from `unset_in`, for the value whose JSON is *text*."""
-    return [zlib.crc32(text.encode()), paths]
+def note_of(nodes: list[Any], text: str) -> Note:
+    """Return the note with the *nodes* from `unset_in`, for the value whose JSON is *text*."""
+    return [zlib.crc32(text.encode()), nodes]
 
 
 def restore[T](value: T, text: str, note: Note | None) -> T:
     """Mark the fields of the decoded *value* that *note* lists as unset, if it is the note of the JSON *text*."""
-    if not note or note[0] != zlib.crc32(text.encode()):
-        return value
-    values = [value]
-    for path, _, models in _models(values, values, ""):
-        names, choices = note[1].get(path, ((), ()))
-        groups = [*map(frozenset, names)]
-        for model, choice in zip(models, choices if len(choices) == len(models) else (), strict=False):
-            if unset := groups[choice] & model.__pydantic_fields_set__:
-                fields_set = FieldsSet(model.__pydantic_fields_set__ - unset)
-                fields_set.unset = unset
-                _set_fields_set(model, fields_set)
+    return apply(value, note[1]) if note and note[0] == zlib.crc32(text.encode()) else value
+
+
+def apply[T](value: T, nodes: list[Any]) -> T:
+    """Mark the fields of *value* that *nodes* lists as unset. All the parts that share a node are handled at once."""
+    parts: defaultdict[int, list[Any]] = defaultdict(list, {len(nodes): [value]})
+    for number, node in reversed([*enumerate(nodes, 1)]):
+        values = parts.pop(number, [])
+        if type(node[0]) is int:
+            for members in (_members(collection, collection)[1] for collection in values):
+                for member, choice in zip(members, node if len(members) == len(node) else (), strict=False):
+                    parts[choice].append(member)
+            continue
+        for cls, records in groupby(values, type):
+            if node[0] and issubclass(cls, BaseModel):
+                for fields, models in groupby(records, _fields_set_of):
+                    _mark([*models], fields, frozenset(fields.intersection(node[0])))
+        for named in map(_by_name, values if node[1] else ()):
+            for name, choice in node[1]:
+                parts[choice].append(named.get(name))
     return value
 
 
-def with_notes(payload: str, unset: Mapping[str, dict[str, Any]]) -> NotedJson:
-    """Return *payload* with a note for each argument, given what `unset_in` has found in it."""
-    document = from_json(payload)
-    return NotedJson.of(payload, {name: note_of(paths, _canonical(document[name])) for name, paths in unset.items()})
+def _mark(models: list[Any], fields: set[str], unset: frozenset[str]) -> None:
+    sets = [*map(FieldsSet, repeat(fields - unset, len(models)))]
+    deque(map(vars(FieldsSet)["unset"].__set__, sets, repeat(unset), strict=False), 0)  # these loops run in C
+    deque(map(_set_fields_set, models, sets, strict=True), 0)
 
 
-def restore_arguments(values: Mapping[str, Any], payload: Mapping[str, Any], notes: Mapping[str, Note]) -> None:
-    """Apply *notes* to the *values* that were decoded from the parsed *payload*."""
-    for name in notes.keys() & values.keys() & payload.keys():
-        restore(values[name], _canonical(payload[name]), notes[name])
+def with_notes(payload: str, unset: Mapping[str, list[Any]]) -> NotedJson:
+    """Return *payload* with a note for each key of *unset*, which has the note without its checksum."""
+    document = _parsed(payload)
+    notes = {key: [_checksum(to_json(document.get(key))), *rest] for key, rest in unset.items()}
+    return NotedJson.of(payload, notes | {WHOLE: [*{_checksum(payload.encode()), _checksum(to_json(document))}]})
 
 
-def _canonical(document: object) -> str:
-    return _sorted_json(document).replace("-0.0", "0.0")  # the same text before and after jsonb
+def with_item_notes(payload: str, item: object) -> NotedJson:
+    """Like `with_notes` for the *item* of a batch. Each field has its own note, so that an edit keeps the others."""
+    keys, unset = from_json(payload), {}
+    fields = type(item).model_fields if isinstance(item, BaseModel) else {}
+    for name, member in _by_name(item).items():
+        alias = fields[name].serialization_alias if name in fields else None
+        key = alias if alias and alias in keys else name
+        is_unset = name in fields and name not in _fields_set_of(item)
+        if (nodes := unset_in(member, member)) or is_unset:
+            unset[key] = [nodes, name, is_unset]
+    return with_notes(payload, unset)
+
+
+def restore_arguments(values: Any, payload: str, notes: Mapping[str, Note]) -> None:
+    """Apply *notes* to the arguments or the item *values*, which were decoded from *payload*."""
+    document = None if _checksum(payload.encode()) in notes.get(WHOLE, ()) else _parsed(payload)
+    named, unset = _by_name(values), []
+    for key, note in notes.items():
+        if key != WHOLE and (document is None or note[0] == _checksum(to_json(document.get(key)))):
+            name, is_unset = note[2:] or (key, False)
+            apply(named.get(name), note[1])
+            unset += [name] * is_unset
+    apply(values, [(unset, ())] if unset else [])
+
+
+def _parsed(payload: str) -> Any:
+    """Parse *payload* with its keys in the order of jsonb, so that it is the same before and after it is stored."""
+    return json.loads(payload, object_hook=lambda value: {key: value[key] for key in sorted(sorted(value), key=len)})
+
+
+def _checksum(data: bytes) -> int:
+    return zlib.crc32(data.replace(b"-0.0", b"0.0").translate(None, b" "))  # what jsonb changes
 
 
 def as_header(notes: Mapping[str, Note], *, is_secret: bool = True) -> Any:
@@ -126,49 +181,32 @@ def notes_in(headers: str) -> Any:
     return read(from_json(headers).get(UNSET_HEADER))
 
 
-def _models(sent: list[Any], received: list[Any], path: str) -> Iterator[tuple[str, list[Any], list[Any]]]:
-    """Yield each path below the *received* values, with the models that were sent and received there."""
-    classes = dict.fromkeys(map(type, received))
-    for number, cls in enumerate(cls for cls in classes if cls not in SCALARS):
-        here, olds, news = f"{path}{number or ''}", sent, received
-        if len(classes) > 1:
-            places = [place for place, value in enumerate(received) if type(value) is cls]
-            olds, news = [sent[place] for place in places], [received[place] for place in places]
-        shape = shape_of(cls)
-        if shape.fields is not None:
-            names = [name for name in shape.fields if name not in shape.excluded]
-            if issubclass(cls, BaseModel):
-                if olds is not news:
-                    olds = [old if isinstance(old, BaseModel) else new for old, new in zip(olds, news, strict=True)]
-                yield here, olds, news
-                names += ["__pydantic_extra__"] if cls.model_config.get("extra") == "allow" else []
-            for name in names:
-                if not SCALARS.issuperset(map(type, members := _fields(news, name))):
-                    yield from _models(members if olds is news else _fields(olds, name), members, f"{here}.{name}")
-        elif issubclass(cls, (Mapping, list, tuple, deque, Set)):
-            pairs = [*map(_members, olds, news, strict=True)]
-            members = [member for _, part in pairs for member in part]
-            originals = members if olds is news else [member for part, _ in pairs for member in part]
-            yield from _models(originals, members, f"{here}[]")
-
-
-def _fields(records: list[Any], name: str) -> list[Any]:
-    try:
-        return [record.__dict__[name] for record in records]  # a deprecated field warns when it is read
-    except AttributeError, KeyError:
-        return [getattr(record, name, None) for record in records]
+def _by_name(record: Any) -> Mapping[str, Any]:
+    if isinstance(record, BaseModel):  # without getattr, because a deprecated field warns when it is read
+        fields = shape_of(record.__class__).fields or {}
+        values = (
+            record.__dict__
+            if record.__dict__.keys() <= fields.keys()
+            else {name: vars(record).get(name) for name in fields}
+        )
+        return values | record.__pydantic_extra__ if record.__pydantic_extra__ else values
+    if isinstance(record, Mapping):
+        return {_order(key): member for key, member in record.items()}
+    return {name: getattr(record, name, None) for name in shape_of(record.__class__).fields or ()}
 
 
 def _members(sent: Any, received: Any) -> tuple[Any, Any]:
     """Return the members of two collections in one order. If they do not correspond, both are those of *received*."""
     is_mapping = isinstance(received, Mapping)
+    if not (is_mapping or isinstance(received, _COLLECTIONS)):
+        return (), ()
     if SCALARS.issuperset(map(type, received.values() if is_mapping else received)):
         return (), ()
     if is_mapping:
         keys = sorted(received, key=_order)
         originals = sent if isinstance(sent, Mapping) else received
         return [originals.get(key) for key in keys], [received[key] for key in keys]
-    if not isinstance(sent, list | tuple | deque | Set) or len(sent) != len(received):
+    if not isinstance(sent, _COLLECTIONS) or len(sent) != len(received):
         sent = received
     return (sorted(sent, key=_order), sorted(received, key=_order)) if isinstance(received, Set) else (sent, received)
 

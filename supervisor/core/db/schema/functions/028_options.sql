@@ -61,7 +61,9 @@ language sql stable as $fn$
         when p_timeout_s <= 0 or p_timeout_s = 'NaN' then 'timeout must be above 0'
         when p_timeout_s > {max_timeout_s} then 'timeout must be at most 366 days'
         else coalesce({schema}.json_problem('payload', p_payload, {max_payload_bytes}),
-                      {schema}.json_problem('headers', p_headers, {max_headers_bytes}))
+                      case when not p_headers ? {unset_header} then {schema}.json_problem('headers', p_headers, {max_headers_bytes})
+                           else coalesce({schema}.json_problem('headers', p_headers - {unset_header}::text, {max_headers_bytes}),
+                                         {schema}.json_problem('headers', p_headers, {max_payload_bytes})) end)
     end
 $fn$;
 
