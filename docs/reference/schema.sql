@@ -482,7 +482,7 @@ create index message_latest_offer on message (job_id, topic, step) where not tak
 create index message_offered on message (job_id, topic) where not taken and step is not null;
 create index message_waiting on message (job_id, topic, id) where not taken;
 
--- A row is a migration that was applied.
+-- A row is a migration that was applied; the first has the database's salt and hash seed.
 create table migration (
     version      integer not null,
     name         text not null,

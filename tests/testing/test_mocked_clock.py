@@ -1,16 +1,16 @@
 """`drain` and `assert_enqueued` follow a clock that freezegun or time-machine has set."""
 
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta
 
+import freezegun
 import pytest
+import time_machine
 
-from supervisor import Backoff, Cron, Job, NewJob, SyncJob, enqueue, enqueue_many, handler, workflow
+from supervisor import Backoff, Cron, Job, NewJob, SyncJob, enqueue, enqueue_many, handler, signal, workflow
 from supervisor.testing import assert_enqueued, drain
 from tests.db.shared import shares_db
 
 pytestmark = shares_db
-
-freezegun, time_machine = pytest.importorskip("freezegun"), pytest.importorskip("time_machine")
 
 HOUR, SECOND = timedelta(hours=1), timedelta(seconds=1)
 CLOCKS = {"freezegun": freezegun.freeze_time, "time-machine": lambda at: time_machine.travel(at, tick=False)}
@@ -131,3 +131,24 @@ def test_schedules_tick_by_the_clock(conn, start, after):
     with after():
         drain(conn, ahead=24 * HOUR, schedules=[monthly])
     assert ticks == [start + 12 * HOUR]
+
+
+def test_steps_and_signals_may_have_the_types_that_the_clock_replaces(conn, after, start):
+    seen = []
+
+    def today() -> list[date]:
+        return [date.today()]  # noqa: DTZ011
+
+    def now() -> datetime:
+        return datetime.now(UTC)
+
+    @workflow("clock.typed")
+    def typed(job: SyncJob) -> None:
+        seen.extend([len(job.step("today", today)), job.step("now", now), job.wait_for("at", type=datetime)])
+
+    with after():
+        typed.enqueue(conn)
+        signal(conn, "at", start)
+
+        assert [(ran.status, ran.error) for ran in drain(conn)] == [("done", None)]
+    assert seen == [1, start, start]

@@ -47,15 +47,17 @@ def resolve_annotations(raw_annotations: dict[str, Any], fn: Callable[..., objec
     type_parameters = {parameter.__name__: parameter for parameter in getattr(fn, "__type_params__", ())}
     owner = SimpleNamespace(__annotations__=raw_annotations)
     hints = get_type_hints(owner, getattr(fn, "__globals__", {}), type_parameters or None, include_extras=True)
-    return {name: _run_time_type(hint, cls) for name, hint in hints.items()}
+    return {name: run_time_type(hint, cls) for name, hint in hints.items()}
 
 
-def _run_time_type(annotation: Any, cls: Any) -> Any:
+def run_time_type(annotation: Any, cls: Any = Self) -> Any:
     """Replace the forms that only type checkers understand with the types of their values."""
+    if issubclass(type(annotation), type) and annotation.__module__ == "freezegun.api":
+        return annotation.__bases__[0]  # freezegun replaces `date` and `datetime` in all modules
     origin, parts = get_origin(annotation), get_args(annotation)
     if annotation is Self or annotation is LiteralString or origin is TypeIs or origin is TypeGuard:
         return cls if annotation is Self else str if annotation is LiteralString else bool
-    new_parts = parts if origin is Literal else tuple(_run_time_type(part, cls) for part in parts)
+    new_parts = parts if origin is Literal else tuple(run_time_type(part, cls) for part in parts)
     return annotation if all(new is old for new, old in zip(new_parts, parts, strict=True)) else origin[new_parts]
 
 

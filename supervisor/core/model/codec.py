@@ -18,6 +18,7 @@ from typing import Any, Final
 from pydantic import ConfigDict, PydanticUserError, TypeAdapter, ValidationError
 from pydantic_core import PydanticSerializationError, to_json, to_jsonable_python
 
+from supervisor.core.model.annotations import run_time_type
 from supervisor.core.model.changes import CONVERSION, MASKED, Rule, find_part, first_change, has_iterator, shape_of
 from supervisor.core.model.long_numbers import keeping_decimals, schemas_in
 from supervisor.core.model.payload import SIMPLE_INT_BITS, TOO_DEEP, JsonText, encode_value, is_too_deep
@@ -45,7 +46,7 @@ class Codec:
     """The JSON form of the type *annotation*, which messages call *subject*. Raises Unstorable if it has none."""
 
     def __init__(self, annotation: Any, subject: str = "its type") -> None:
-        self.annotation = annotation
+        self.annotation = annotation = run_time_type(annotation)
         self._subject = subject
         try:
             try:
