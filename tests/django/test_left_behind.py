@@ -17,7 +17,7 @@ import multiprocessing, os, threading
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from celery import shared_task
 from django.conf import settings
-from django.db import connection, models
+from django.db import connection, connections, models
 from supervisor.django import task
 
 class Item(models.Model):  # fails unless Django is set up
@@ -79,6 +79,10 @@ def celery_thread(how):
 @shared_task
 def celery_spoil():
     spoil()
+
+@shared_task
+def celery_other_database():
+    connections["other"].ensure_connection()
 """
 
 
@@ -136,3 +140,13 @@ def test_the_threads_of_earlier_tasks_do_not_empty_the_pool(db, project, send, h
 @pytest.mark.parametrize("call", ["celery_spoil.delay()", "celery_thread.delay('spoil')"])
 def test_a_celery_task_leaves_no_session_state_in_the_pool(db, project, call):
     assert "discarding closed" not in run(db, project, call, 5)
+
+
+def test_a_celery_task_can_use_a_backend_with_another_kind_of_pool(db, project):
+    project.write(
+        "shop/base.py",
+        "from django.db.backends.sqlite3 import base\nclass DatabaseWrapper(base.DatabaseWrapper): pool = object()",
+    )
+    project.settings(CELERY + 'DATABASES["other"] = {"ENGINE": "shop", "NAME": "other.db"}')
+
+    run(db, project, "celery_other_database.delay()")

@@ -41,8 +41,8 @@ _own_max_sizes: Final[WeakKeyDictionary[Any, int]] = WeakKeyDictionary()
 
 
 def _note_checkout(connection: Any, **_: Any) -> None:
-    if getattr(connection, "pool", None) is None:
-        return
+    if not type(getattr(connection, "pool", None)).__module__.startswith("psycopg_pool"):
+        return  # Oracle's backend and those of libraries have other kinds of pool
     if _is_for_celery(django_threads.this_thread().run):
         connection.pool.drain()
     if connection.alias not in connections.settings or connections[connection.alias] is not connection:
