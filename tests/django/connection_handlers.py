@@ -3,6 +3,7 @@
 import asyncio
 import os
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -112,6 +113,12 @@ async def slow_async_step(job: AsyncJob) -> None:
 @handler("c.slow_call")
 async def slow_call() -> None:
     await asyncio.wait_for(asyncio.to_thread(sleep_in_query), 0.5)
+
+
+@handler("c.give_up")
+async def give_up(job: Job) -> None:
+    with suppress(TimeoutError):
+        await asyncio.wait_for(asyncio.to_thread(write_and_wait, job.id), 0.6)
 
 
 @handler("c.slow_batch", batch=2, timeout=0.5)

@@ -274,3 +274,17 @@ def test_extra_threads_leave_connections_free_if_the_start_finds_them_short(db, 
 
     assert opened < allowed - 10
     assert db.statuses() == {"done": allowed + 10}
+
+
+@pytest.mark.slow
+def test_the_threads_that_finished_jobs_have_left_leave_connections_free(db, start, tmp_path):
+    allowed = 4 * SHARED + 20
+    limit_connections(db, allowed)
+    enqueue(db, "c.give_up", count=20 * SHARED)
+
+    start(concurrency=SHARED)
+    wait_done(db, 20 * SHARED)
+    opened = db.value(OPEN)
+    (tmp_path / "release").touch()
+
+    assert 2 * SHARED < opened <= allowed * 0.75

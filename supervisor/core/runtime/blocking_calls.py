@@ -52,6 +52,26 @@ class OwnThreadLimit:
 own_thread_limit: Final = OwnThreadLimit()
 
 
+class NewPoolLimit(OwnThreadLimit):
+    """Whether new shared threads may replace those that jobs have left, which keep their connections.
+
+    Attributes:
+        open_count: Returns how many connections the threads of this process hold.
+    """
+
+    def __init__(self) -> None:
+        self.open_count: Callable[[], int] = lambda: 0
+
+    def allows_another(self) -> bool:
+        """Whether a new pool may start now. It uses up the count that has allowed it."""
+        is_allowed = self.open_count() <= SHARED_THREADS or super().allows_another()
+        self.most = 0
+        return is_allowed
+
+
+new_pool_limit: Final = NewPoolLimit()
+
+
 class BlockingCall:
     """A call for `loop.run_in_executor`, with the caller's context variables.
 
