@@ -474,6 +474,7 @@ create table message (
     unique_key text,
     starts     jsonb,
     next_ids   bigint[],
+    unset      json,
     primary key (job_id, id)
 );
 create index message_check on message (check_at);
@@ -885,6 +886,7 @@ create table signal (
     value      json not null,
     sent_at    timestamptz not null default clock_timestamp(),
     expires_at timestamptz not null,
+    unset      json,
     primary key (name)
 );
 create index signal_expires on signal (expires_at);
@@ -921,6 +923,7 @@ create table step (
     not_before timestamptz,
     identity   json,
     item       text,
+    unset      json,
     primary key (job_id, name, number)
 );
 create index step_signal on step (signal, job_id) where state = 'waiting'::text and signal is not null;

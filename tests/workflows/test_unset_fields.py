@@ -20,6 +20,12 @@ from supervisor import (
     correct_job,
     enqueue,
     handler,
+    remove_signal,
+    result_of,
+    send,
+    send_or_start,
+    signal,
+    signal_many,
     workflow,
 )
 from supervisor.core.db.queries.encryption_keys import reencrypt_store
@@ -121,6 +127,54 @@ def test_steps_children_and_compensations_keep_the_unset_fields(conn, seen):
     drain(conn, ahead=120)
 
     assert seen == [[NAME, NAME, {}, NAME], ("undo child", {}, NAME), ("undo", NAME, NAME)]
+
+
+def test_signals_and_messages_keep_the_unset_fields_in_each_replay(conn, seen):
+    class Envelope(BaseModel):
+        changes: Patch
+
+    @workflow("flow", unique_key="flow")
+    def flow(job: SyncJob) -> None:
+        values = [job.wait_for("early", type=Patch), job.wait_for_first(["late"], type=Envelope).value.changes]
+        values += [job.wait_for(name, type=Patch) for name in ("removed", "replaced")]
+        values += [job.receive("topic", type=Patch) for _ in range(3)]
+        seen.append([*map(given, values)])
+        job.sleep("pause", 60)
+
+    signal_many(conn, {"early": Patch(**NAME), "replaced": Patch(**NAME)})
+    remove_signal(conn, "replaced")
+    signal(conn, "replaced", WHOLE)
+    job = send_or_start(conn, flow.new_job(), "topic", Patch(**NAME))
+    drain(conn)
+    signal(conn, "late", {"changes": Patch(**NAME)})
+    drain(conn)
+    signal(conn, "removed", Patch(**NAME))
+    remove_signal(conn, "removed")
+    signal(conn, "removed", WHOLE)
+    for value in (Patch(**WHOLE), Patch()):
+        send(conn, job, "topic", value)
+    [(text, note)] = conn.execute("select value::text, unset::text from supervisor.signal where name = 'early'")
+    drain(conn, ahead=120)
+
+    assert encryption.unseal(text) == '{"name":"new","email":null,"tags":[]}'
+    assert ("email" in note) == (encryption.keyring() is None)
+    assert seen == [[NAME, NAME, NAME, WHOLE, NAME, WHOLE, {}]] * 2
+
+
+def test_a_result_keeps_the_unset_fields(conn):
+    @handler("typed", result_for=60)
+    def typed() -> Patch:
+        return Patch(**NAME)
+
+    @handler("untyped", result_for=60)
+    def untyped():
+        return Patch(**NAME)
+
+    jobs = [typed.enqueue(conn), untyped.enqueue(conn)]
+    drain(conn)
+
+    assert [given(result_of(conn, job, type=Patch, timeout=0)) for job in jobs] == [NAME, NAME]
+    assert result_of(conn, jobs[0], timeout=0) == WHOLE
 
 
 def test_an_edit_changes_only_the_fields_of_the_arguments_that_it_names(conn, update, seen):
@@ -225,17 +279,24 @@ def test_a_note_applies_to_no_other_value_and_no_other_job(db, update, seen):
 
 
 def test_the_notes_survive_a_key_rotation(db, monkeypatch, update, seen):
+    @workflow("flow")
+    def flow(job: SyncJob) -> None:
+        seen.extend(map(given, [job.wait_for("changes", type=Patch), job.receive("changes", type=Patch)]))
+
     encrypt(monkeypatch)
     old, new = (Fernet.generate_key().decode() for _ in range(2))
     conn = db.connect()
     encryption.use(old)
     update.enqueue(conn, 1, Patch(**NAME))
+    signal(conn, "changes", Patch(**NAME))
+    send(conn, flow.enqueue(conn), "changes", Patch(**NAME))
     ring = encryption.Keyring(f"{new},{old}")
-    assert reencrypt_store(conn, "supervisor", "jobs", ring, ring.ids[1:]) == 1
+    stores = ("jobs", "signals", "messages")
+    assert [reencrypt_store(conn, "supervisor", store, ring, ring.ids[1:]) for store in stores] == [2, 1, 1]
     encryption.use(new)
     drain(conn)
 
-    assert seen == [NAME]
+    assert seen == [NAME] * 3
 
 
 def test_a_schedule_keeps_the_unset_fields_and_refuses_wrong_arguments(db, update):

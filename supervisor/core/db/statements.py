@@ -42,7 +42,7 @@ DEFAULT_SCHEMA: Final = "supervisor"
 _STATEMENT_FOLDERS: Final = (
     *("core/db/queries", "workflows/queries", "outbox/queries", "celery"),
     *(f"core/features/{name}" for name in ("causes", "cron", "forecast", "job_logs", "needs", "queue_limits")),
-    *(f"core/features/{name}" for name in ("failure_handlers", "keys", "paused_kinds", "stacks")),
+    *(f"core/features/{name}" for name in ("failure_handlers", "keys", "paused_kinds", "results", "stacks")),
 )
 """The folders below supervisor/ whose SQL files have named statements."""
 

@@ -22,9 +22,10 @@ from supervisor.core.model.annotations import run_time_type
 from supervisor.core.model.changes import CONVERSION, MASKED, Rule, find_part, first_change, has_iterator, shape_of
 from supervisor.core.model.long_numbers import keeping_decimals, schemas_in
 from supervisor.core.model.payload import SIMPLE_INT_BITS, TOO_DEEP, JsonText, encode_value, is_too_deep
+from supervisor.core.runtime.encryption import seal
 from supervisor.core.runtime.formatting import with_article
 from supervisor.errors import InvalidJob
-lazy from supervisor.core.model.unset_fields import Note, note_of, restore, unset_in
+lazy from supervisor.core.model.unset_fields import Note, note_of, restore, unset_in, untyped_note
 
 # NaN is not converted to null: payload.py must see it in order to reject it.
 CONFIG: Final = ConfigDict(ser_json_bytes="base64", val_json_bytes="base64", ser_json_inf_nan="constants")
@@ -181,10 +182,10 @@ class Codec:
         return value if note is None else restore(value, text, note)
 
 
-def encode_untyped(value: Any, *, field: str, max_bytes: int) -> JsonText:
-    """Return the JSON text of a signal or a message, whose type only its receiver knows. Raises InvalidJob."""
+def encode_untyped(value: Any, *, field: str, max_bytes: int) -> tuple[str, str | None]:
+    """Return a signal or a message, and the note of its unset fields, as they are stored. Raises InvalidJob."""
     try:
-        return encode_value(value, field=field, max_bytes=max_bytes)
+        return seal(encode_value(value, field=field, max_bytes=max_bytes)), None
     except InvalidJob as refusal:
         if secret := find_part(value, lambda part: shape_of(part.__class__).is_secret, {}):
             raise InvalidJob(field + secret[0], MASKED) from None
@@ -193,7 +194,8 @@ def encode_untyped(value: Any, *, field: str, max_bytes: int) -> JsonText:
         except Exception as error:  # serializers are the user's code
             problem = why_unwritable(value, error)
             raise refusal if problem is None else InvalidJob(field + problem[0], problem[1]) from None
-    return encode_value(plain, field=field, max_bytes=max_bytes)
+    text = encode_value(plain, field=field, max_bytes=max_bytes)
+    return seal(text), (note := untyped_note(value, text)) and seal(note)
 
 
 def why_unusable(error: Exception) -> str:

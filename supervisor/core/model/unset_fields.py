@@ -62,8 +62,17 @@ class FieldsSet(set[str]):
 def unset_in(sent: object, received: object, *, is_typed: bool = True) -> list[Any]:
     """Return the nodes for the models in *received*, as they were *sent*. Without a type, a dict may become a model."""
     nodes: dict[Any, int] = {}
+    seen: dict[int, int] = {}  # a value that was not decoded may have a cycle, which its serializer leaves out
 
-    def number(old: Any, new: Any) -> int:
+    def once(old: Any, new: Any) -> int:
+        if type(new) is dict and SCALARS.issuperset(map(type, new.values())):
+            return 0
+        if id(new) not in seen:
+            seen[id(new)] = 0
+            seen[id(new)] = describe(old, new)
+        return seen[id(new)]
+
+    def describe(old: Any, new: Any) -> int:
         node: Any
         if (shape := shape_of(new.__class__)).fields is not None or (not is_typed and isinstance(new, Mapping)):
             news, olds, unset = _by_name(new), _by_name(old), []
@@ -80,12 +89,18 @@ def unset_in(sent: object, received: object, *, is_typed: bool = True) -> list[A
             )
         return nodes.setdefault(node, len(nodes) + 1) if any(node) else 0
 
+    number = describe if is_typed else once
     return [*nodes] if type(received) not in SCALARS and number(sent, received) else []
 
 
 def note_of(nodes: list[Any], text: str) -> Note:
     """Return the note with the *nodes* from `unset_in`, for the value whose JSON is *text*."""
     return [zlib.crc32(text.encode()), nodes]
+
+
+def untyped_note(value: object, text: str) -> str | None:
+    """Return the JSON of the note for *value*, if it needs one. Only the receiver of its *text* knows the type."""
+    return json.dumps(note_of(nodes, text)) if (nodes := unset_in(value, value, is_typed=False)) else None
 
 
 def restore[T](value: T, text: str, note: Note | None) -> T:

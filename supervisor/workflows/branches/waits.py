@@ -11,15 +11,17 @@ late.
 Elsewhere: when the job releases its worker (progress.py); the SQL (workflows/sql/journal.sql).
 """
 
+import json
 import math
 import time
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from supervisor.core.model.outcome import Outcome
 from supervisor.core.model.transitions import JobEvent
 from supervisor.workflows.calls import gather
 from supervisor.workflows.journal.call import Call, Timer
 from supervisor.workflows.queries.steps import Wait, WaitAnswer
+lazy from supervisor.core.model import unset_fields
 
 if TYPE_CHECKING:
     from supervisor.workflows.host import HostedRun, Store
@@ -71,7 +73,8 @@ class Waits:
             return
         self.open[call] = None
         if step is not None and step.ends is not None and call.jobs is None:  # `gather` may put jobs back
-            self._known_answers.append((call, WaitAnswer(step.ends, step.value, step.ago_s, None)))
+            unset = json.dumps(note) if (note := (step.identity or {}).get("unset")) else None
+            self._known_answers.append((call, WaitAnswer(step.ends, step.value, step.ago_s, None, unset)))
             return
         if call.jobs is not None:
             self._unlinked_gathers.append(call)
@@ -135,6 +138,8 @@ class Waits:
                 self._next_poll_at = 0.0
                 break
             state, value, notes = answer.ends or "", answer.value, None
+            if value is not None:
+                notes = _note_of(call, answer)
             if call.jobs is not None and call in self.open:
                 children = await self._store.gathered(self._run, call.stored.name, call.stored.number)
                 state, value = gather.outcome(self._run, call.name, call.jobs, children)
@@ -203,6 +208,13 @@ class Waits:
         seconds = min((call.due - time.monotonic() for call in timed), default=math.inf)
         delay = None if seconds == math.inf else math.ceil(max(0.0, seconds) * 10) / 10
         return Outcome(JobEvent.WAITING if self.open else JobEvent.SNOOZED, None, delay)
+
+
+def _note_of(call: Call, answer: WaitAnswer) -> Any:
+    """The note of the unset fields in a signal or a message. An abandoned wait keeps its signal, and the note."""
+    if answer.unset is not None:
+        return unset_fields.read(answer.unset)
+    return None if call.step is None or call.kind == "message" else (call.step.identity or {}).get("unset")
 
 
 def _rank(call: Call, answer: WaitAnswer) -> int:

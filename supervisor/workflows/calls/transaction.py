@@ -75,7 +75,10 @@ class Writes:
     def keep_result(self) -> None:
         """Record the job result that the function has set with the step, because a replay skips the function."""
         if (step := self.call.stored).identity is not None and self.run.result is not None:
-            self.call.step = step._replace(identity=step.identity | {"result": self.run.result})
+            identity = step.identity | {"result": self.run.result}
+            if self.run.result_note is not None:
+                identity["result_note"] = self.run.result_note
+            self.call.step = step._replace(identity=identity)
 
     # ---- the start
 

@@ -17,7 +17,9 @@ from supervisor.core.db.arrays import decode_raw_literals, numbers, raw_json_arr
 from supervisor.core.db.connections.service_connection import ServiceConnection, prepared_statement
 from supervisor.core.db.fetch import FetchedRow, rows_sync
 from supervisor.core.db.sending import ask
+from supervisor.core.model.steps import EXACT_RESULT_SEPARATOR
 from supervisor.core.runtime.encryption import keyring, seal, unseal
+lazy from supervisor.core.model import unset_fields
 
 PAST: Final = "past"
 """The kind of journal rows that no longer represent steps (see `read_journals`)."""
@@ -45,7 +47,7 @@ class Identity(TypedDict, total=False):
         due: In a test, the time to which the clock advances when its wait ends.
         retried: Its timeout had expired, and was restarted.
         jobs: For a gather, a digest of each of its jobs.
-        result: The job result that its function set, as JSON text.
+        result, result_note: The job result that its function set, and the note of its unset fields, as JSON text.
         hidden: The digest and branch of its origin, whose argument-derived parts are masked by asterisks in the row.
         worded: Its arguments can only contain the current texts of errors (journal/wordings.py).
     """
@@ -66,6 +68,7 @@ class Identity(TypedDict, total=False):
     retried: bool
     jobs: list[str]
     result: str
+    result_note: str
     hidden: list[str]
     worded: bool
     unset: Any
@@ -148,6 +151,8 @@ class WaitAnswer(NamedTuple):
     value: str | None
     ago_s: float | None
     left_s: float | None
+    unset: str | None = None
+    """The note of the fields in *value* that were not set, as it is stored."""
 
 
 class EndOfJob(NamedTuple):
@@ -235,6 +240,11 @@ def read_step(row: Sequence[Any]) -> StoredStep:
         (turn, _, code, _) = step.origin.split(" ", 3)
         (digest, branch) = identity["hidden"]
         step = step._replace(origin=f"{turn} {digest} {code} {branch}")
+    if step.ends and step.value and EXACT_RESULT_SEPARATOR in step.value:
+        value, note = step.value.split(EXACT_RESULT_SEPARATOR)
+        step = step._replace(value=value).with_note(unset_fields.read(note))
+    elif step.ends and step.kind == "message":  # an abandoned wait may have had another message
+        step = step.with_note(None)
     return with_decrypted_value(step)
 
 

@@ -11,8 +11,12 @@ select * from {schema}.store_steps(
 
 -- journal_of: the steps that jobs have begun, for each job in their order. See workflows/sql/journal.sql.
 --
--- Returns  also a row of the kind `inferred` for each job that a supervisor with inferred replay may have run.
-select id, name, number, place, kind, state, value, failures, origin, seen, again, took_s, left_s, ends, ago_s, last_error, identity
+-- Returns  also a row of the kind `inferred` for each job that a supervisor with inferred replay may have run. If a wait
+--          has just got a value, a separator and the note of its unset fields may follow that.
+select id, name, number, place, kind, state,
+       case when ends = 'done' and value is not null then concat_ws({exact_separator}, value, {schema}.wait_note(id, name, number))
+            else value end,
+       failures, origin, seen, again, took_s, left_s, ends, ago_s, last_error, identity
   from {schema}.read_journals(%(ids)s::bigint[])
  union all
 select x.id, '', 0, 0, 'inferred', '', null, 0, null, null, null, null, null, null, null, null, null
@@ -25,7 +29,9 @@ select x.id, '', 0, 0, 'inferred', '', null, 0, null, null, null, null, null, nu
 -- await_steps: say in which steps running jobs wait, and learn which waits are over. See workflows/sql/journal.sql.
 --
 -- Returns  no row for a run that has lost its job. Otherwise an empty row, and then one for each wait, in their order.
-select id, ends, value, ago_s, left_s from {schema}.await_steps(
+select id, ends, value, ago_s, left_s,
+       case when value is not null then {schema}.wait_note(id, (%(names)s::text[])[nth], (%(numbers)s::integer[])[nth]) end
+  from {schema}.await_steps(
     %(session)s, %(ids)s::bigint[], %(claims)s::bigint[], %(jobs)s::bigint[],
     %(names)s::text[], %(numbers)s::integer[], %(places)s::integer[], %(kinds)s::text[],
     %(origins)s::text[], %(signals)s::text[], %(untils)s::timestamptz[], %(fors_s)s::float8[],

@@ -105,6 +105,19 @@ begin
 end
 $fn$;
 
+-- wait_note: the note of the unset fields in the value that wait_end has returned for a wait, or null. Internal.
+--
+-- It is volatile, so that it sees what await_steps has written in the same statement.
+create or replace function {schema}.wait_note(p_id bigint, p_name text, p_number integer) returns text
+language plpgsql {pinned_joins} as $fn$
+begin
+    return (select case when s.signal is null then (select m.unset from {schema}.offer_of(p_id, p_name) m where m.step = p_number)
+                        when s.value is null then (select g.unset from {schema}.signal g where g.name = s.signal)
+                        else s.unset end
+              from {schema}.step s where s.job_id = p_id and s.name = p_name collate "C" and s.number = p_number);
+end
+$fn$;
+
 -- arrived_at: when a wait's signal was sent, or its last child job finished; null if unknown. Internal.
 create or replace function {schema}.arrived_at(p_step {schema}.step) returns timestamptz
 language plpgsql stable {pinned_joins} as $fn$

@@ -61,7 +61,7 @@ $fn$;
 -- add_message: insert a message, unless the job cannot accept it. Internal.
 --
 -- Returns  as message_refusal.
-create or replace function {schema}.add_message(p_job bigint, p_topic text, p_value json, p_key text, p_starts jsonb) returns text
+create or replace function {schema}.add_message(p_job bigint, p_topic text, p_value json, p_unset json, p_key text, p_starts jsonb) returns text
 language plpgsql as $fn$
 declare
     v_refusal text;
@@ -72,8 +72,8 @@ begin
     perform {schema}.check_value(p_value);
     v_refusal := {schema}.message_refusal(p_job);
     if v_refusal is null then
-        insert into {schema}.message (job_id, topic, value, unique_key, starts)
-        values (p_job, p_topic, coalesce(p_value, 'null'), p_key, p_starts);
+        insert into {schema}.message (job_id, topic, value, unset, unique_key, starts)
+        values (p_job, p_topic, coalesce(p_value, 'null'), p_unset, p_key, p_starts);
         {core.add_timer({step_gate}, {job_prefix} || p_job)};
         perform {schema}.announce_timer(date_trunc('second', clock_timestamp()));
     end if;
@@ -87,7 +87,15 @@ $fn$;
 create or replace function {schema}.try_send(p_job bigint, p_topic text, p_value json default 'null') returns text
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 begin
-    return {schema}.add_message(p_job, p_topic, p_value, null, null);
+    return {schema}.add_message(p_job, p_topic, p_value, null, null, null);
+end
+$fn$;
+
+-- try_send: the same, with the note of the value's unset fields (core/model/unset_fields.py). Internal.
+create or replace function {schema}.try_send(p_job bigint, p_topic text, p_value json, p_unset json) returns text
+language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+begin
+    return {schema}.add_message(p_job, p_topic, p_value, p_unset, null, null);
 end
 $fn$;
 
@@ -143,13 +151,13 @@ $fn$;
 
 -- try_send_or_start: like send_or_start, but return the reason for a rejection instead of raising an error.
 --
--- Params   p_job: as an element of enqueue_many.
+-- Params   p_job: as an element of enqueue_many. p_unset: as in try_send.
 -- Returns  refusal: as try_send.
 -- Held     A workflow whose compensation is held still has its key, so it gets the message, unless it has been
 --          cancelled. The lock makes a compensation wait until it can see the message.
 -- Replaced A successor cannot start before the earlier job has ended, which may need the message. So the earlier job
 --          gets it, unless it is being cancelled.
-create or replace function {schema}.try_send_or_start(p_job jsonb, p_topic text, p_value json,
+create or replace function {schema}.try_send_or_start(p_job jsonb, p_topic text, p_value json, p_unset json,
                                                       out id bigint, out created boolean, out refusal text)
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 declare
@@ -168,7 +176,7 @@ begin
         perform from {schema}.dead_letter d where d.id = try_send_or_start.id and not d.headers ? {cancel_header} for share;
     end if;
     if found then
-        refusal := {schema}.add_message(id, p_topic, p_value, v_key, p_job);
+        refusal := {schema}.add_message(id, p_topic, p_value, p_unset, v_key, p_job);
         if refusal is null or refusal = 'full' then
             return;
         end if;
@@ -189,10 +197,19 @@ begin
         if created and not exists (select from {schema}.message m where m.job_id = try_send_or_start.id) then
             v_key := null;
         end if;
-        refusal := {schema}.add_message(id, p_topic, p_value, v_key, case when v_key is not null then p_job end);
+        refusal := {schema}.add_message(id, p_topic, p_value, p_unset, v_key, case when v_key is not null then p_job end);
         exit when refusal is null or refusal = 'full';
         v_ended := id;
     end loop;
+end
+$fn$;
+
+-- try_send_or_start: the same, without a note.
+create or replace function {schema}.try_send_or_start(p_job jsonb, p_topic text, p_value json,
+                                                      out id bigint, out created boolean, out refusal text)
+language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+begin
+    select s.* into id, created, refusal from {schema}.try_send_or_start(p_job, p_topic, p_value, null) s;
 end
 $fn$;
 
@@ -221,7 +238,7 @@ begin
     end if;
     select s.* into id, created, v_refusal from {schema}.try_send_or_start(
         options || jsonb_strip_nulls(jsonb_build_object('kind', kind, 'unique_key', unique_key)) || jsonb_build_object('payload', payload),
-        topic, value) s;
+        topic, value, null) s;
     perform {schema}.refuse_message(id, v_refusal);
     return next;
 end

@@ -212,7 +212,7 @@ begin
             perform from {schema}.step s where (s.job_id, s.name, s.number) = (r.job_id, r.name, r.number) for no key update skip locked;
             continue when not found;
         end if;
-        update {schema}.step s set value = p_signal.value, ended_at = greatest(p_signal.sent_at, s.began_at)
+        update {schema}.step s set value = p_signal.value, unset = p_signal.unset, ended_at = greatest(p_signal.sent_at, s.began_at)
          where (s.job_id, s.name, s.number) = (r.job_id, r.name, r.number)
            and s.state in ('waiting', 'woken') and s.value is null and s.began_at < p_signal.expires_at;
         v_count := v_count + found::integer;
@@ -245,18 +245,8 @@ begin
 end
 $fn$;
 
--- signal: send a signal to every workflow that waits for this name, now or later.
---
---     select supervisor.signal('approval:17', '{"by": "ann", "ok": true}');
---
--- The signal is delivered when your transaction commits. Workflows that are waiting for it resume immediately.
---
--- Params   p_value: the value that `job.wait_for` returns. p_keep: how long the signal stays available to later waits.
---          A workflow that is already waiting receives it however late it resumes.
--- Returns  true if this is the first signal with this name. Sending it again while it is kept has no effect.
--- Locks    If another transaction has sent this name and has not committed, this waits for it.
--- Rights   those of its owner, as an enqueue.
-create or replace function {schema}.signal(p_name text, p_value json default 'null', p_keep interval default '30 days') returns boolean
+-- add_signal: as signal, with the note of the value's unset fields (core/model/unset_fields.py). Internal.
+create or replace function {schema}.add_signal(p_name text, p_value json, p_unset text, p_keep interval) returns boolean
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 declare
     v_earlier {schema}.signal;
@@ -268,7 +258,8 @@ begin
     end if;
     perform {schema}.check_value(p_value);
     loop
-        insert into {schema}.signal (name, value, expires_at) values (p_name, coalesce(p_value, 'null'), clock_timestamp() + p_keep)
+        insert into {schema}.signal (name, value, unset, expires_at)
+        values (p_name, coalesce(p_value, 'null'), p_unset::json, clock_timestamp() + p_keep)
             on conflict (name) do nothing;
         exit when found;
         select g.* into v_earlier from {schema}.signal g where g.name = p_name for update;
@@ -282,6 +273,24 @@ begin
     {core.add_timer({step_gate}, {signal_prefix} || p_name)};
     perform {schema}.announce_wait_timer();
     return true;
+end
+$fn$;
+
+-- signal: send a signal to every workflow that waits for this name, now or later.
+--
+--     select supervisor.signal('approval:17', '{"by": "ann", "ok": true}');
+--
+-- The signal is delivered when your transaction commits. Workflows that are waiting for it resume immediately.
+--
+-- Params   p_value: the value that `job.wait_for` returns. p_keep: how long the signal stays available to later waits.
+--          A workflow that is already waiting receives it however late it resumes.
+-- Returns  true if this is the first signal with this name. Sending it again while it is kept has no effect.
+-- Locks    If another transaction has sent this name and has not committed, this waits for it.
+-- Rights   those of its owner, as an enqueue.
+create or replace function {schema}.signal(p_name text, p_value json default 'null', p_keep interval default '30 days') returns boolean
+language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+begin
+    return {schema}.add_signal(p_name, p_value, null, p_keep);
 end
 $fn$;
 

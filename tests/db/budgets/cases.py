@@ -48,6 +48,7 @@ DEFAULTS = {
     **dict.fromkeys(("foreign", "running", "found", "errors", "agains", "pauses_s", "items", "identities", "untils",
                      "fors_s", "signals", "gone", "living", "detail", "payload", "headers", "options"), "{}"),
     **dict.fromkeys(("tids", "backlog", "since", "at", "kill_after_s", "upto", "among", "service", "text"), None),
+    "unset": None, "notes": "{}",
     "every_s": None, "from_step": None, "jitter_s": None, "pooled": False, "ddl": True,
 }
 
@@ -67,7 +68,7 @@ PLAIN = """
 """
 OF_ONE_JOB = """
     show_job job_names task_job task_created_at forecast_job stack_of payload_starts gathered_kinds await_results
-    try_send jobs_without_key
+    await_noted_results try_send jobs_without_key
 """
 OPTIONS = [
     "delay => '1 hour'", "after => '{$running}'", "start_within => '1 day'", "finish_within => '1 day'",
@@ -217,6 +218,7 @@ CASES = [
     case("select await_steps($session, '{$running}', '{1}', '{$running}', '{w}', '{1}', '{5}', '{sleep}', '{}', '{}',"
          " '{}', '{9}', '{}', '{}')",
          "settle", events="{waiting}", **_SETTLE),
+    case("add_signal", "journal_of", name="go"),
     case("signal_many", *_GATES, names="{go}"),
     case("signal", "pass_gates", "remove_signal", name="go", since=0),
     case("try_send", *_GATES, id="$receiving"),

@@ -48,16 +48,20 @@ class UnreceivedCount(NamedTuple):
     messages: int
 
 
-def send(schema: str, job_id: int, topic: str, value: str) -> Operation[None]:
-    """Send *value* (JSON text) to a job. Raises MessageRefused."""
-    [(refusal,)] = yield from ask(schema, "try_send", id=job_id, topic=topic, value=value)
+def send(schema: str, job_id: int, topic: str, value: str, unset: str | None = None) -> Operation[None]:
+    """Send *value* and its note (JSON text) to a job. Raises MessageRefused."""
+    [(refusal,)] = yield from ask(schema, "try_send", id=job_id, topic=topic, value=value, unset=unset)
     if refusal is not None:
         raise MessageRefused(job_id, refusal, MAX_MESSAGES)
 
 
-def send_or_start(schema: str, job: str, topic: str, value: str) -> Operation[tuple[int, bool]]:
+def send_or_start(
+    schema: str, job: str, topic: str, value: str, unset: str | None = None
+) -> Operation[tuple[int, bool]]:
     """Send *value* to *job*, an element of a bulk. Return its id, and whether it was added. Raises MessageRefused."""
-    [(job_id, created, refusal)] = yield from ask(schema, "try_send_or_start", job=job, topic=topic, value=value)
+    [(job_id, created, refusal)] = yield from ask(
+        schema, "try_send_or_start", job=job, topic=topic, value=value, unset=unset
+    )
     if refusal is not None:
         raise MessageRefused(job_id, refusal, MAX_MESSAGES)
     return job_id, created

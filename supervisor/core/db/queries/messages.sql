@@ -1,8 +1,8 @@
 -- try_send: send a message to a job. See workflows/sql/messages_send.sql.
 --
--- Params   id, topic. value: JSON text.
+-- Params   id, topic. value, unset: JSON text.
 -- Returns  null, or why the job takes no message.
-select {schema}.try_send(%(id)s::bigint, %(topic)s::text, %(value)s::text::json)
+select {schema}.try_send(%(id)s::bigint, %(topic)s::text, %(value)s::text::json, %(unset)s::text::json)
 
 
 -- waiting_messages: the first messages that a job has not received, the oldest first.
@@ -23,7 +23,7 @@ select m.topic, to_json(m.sent_at) #>> '{}', left(m.value::text, coalesce(%(char
 
 
 -- try_send_or_start: send a message to the job with a unique key, or add it. See workflows/sql/messages_send.sql.
-select id, created, refusal from {schema}.try_send_or_start(%(job)s::text::jsonb, %(topic)s::text, %(value)s::text::json)
+select id, created, refusal from {schema}.try_send_or_start(%(job)s::text::jsonb, %(topic)s::text, %(value)s::text::json, %(unset)s::text::json)
 
 
 -- hand_on_messages: move what an ended job has not received to another one. See workflows/sql/messages_send.sql.

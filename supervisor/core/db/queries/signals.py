@@ -4,15 +4,16 @@ from supervisor.core.adapters.operation import Operation
 from supervisor.core.db.sending import array, ask
 
 
-def signal(schema: str, name: str, value: str, keep_s: float) -> Operation[bool]:
-    """Send the signal *name* with *value* (JSON text). Return whether it is the first one of this name."""
-    [row] = yield from ask(schema, "signal", name=name, value=value, keep_s=keep_s)
+def signal(schema: str, name: str, value: str, unset: str | None, keep_s: float) -> Operation[bool]:
+    """Send the signal *name* with *value* and its note (JSON text). Return whether it is the first of this name."""
+    [row] = yield from ask(schema, "add_signal", name=name, value=value, unset=unset, keep_s=keep_s)
     return bool(row[0])
 
 
-def signal_many(schema: str, values: dict[str, str], keep_s: float) -> Operation[set[str]]:
+def signal_many(schema: str, values: dict[str, tuple[str, str | None]], keep_s: float) -> Operation[set[str]]:
     """Send a signal for each name in *values*. Return the names that had none yet."""
-    rows = yield from ask(schema, "signal_many", names=array(values), vals=array(values.values()), keep_s=keep_s)
+    vals, notes = (array(value[part] for value in values.values()) for part in (0, 1))
+    rows = yield from ask(schema, "signal_many", names=array(values), vals=vals, notes=notes, keep_s=keep_s)
     return {row[0] for row in rows}
 
 

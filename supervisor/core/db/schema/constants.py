@@ -146,7 +146,7 @@ ENCRYPTED: Final = {
 ENCRYPTED_NOTES: Final = {
     **{name: ENCRYPTED[name]._replace(column="headers") for name in ("jobs", "dead jobs", "finished jobs")},
     "schedules": ENCRYPTED["schedules"]._replace(column="options"),
-    "results of child jobs": ENCRYPTED["results of child jobs"]._replace(column="unset"),
+    **{name: ENCRYPTED[name]._replace(column="unset") for name in ("results", "signals", "messages", "steps")},
 }
 """The columns with notes of unset fields, by the store of their values. They are rewritten with it, but not counted."""
 

@@ -38,6 +38,7 @@ from supervisor.core.features.results import queries as results_sql
 from supervisor.core.model.job_options import Enqueued, install_result_waiter, unwrap_id
 from supervisor.core.runtime.platform import loops
 from supervisor.errors import CannotWait, InvalidJob, ResultMismatch
+lazy from supervisor.core.model import unset_fields
 lazy from supervisor.core.model.codec import Unstorable
 lazy from supervisor.core.model.connections import AsyncSource, SyncSource
 lazy from supervisor.core.model.expected_types import codec_for
@@ -149,17 +150,19 @@ def result_of(
 def _reader(job_id: int, expected: Any) -> results_sql.ReadResult:
     """The function that reads the job's result as the type *expected*, or as plain JSON for None. Raises CannotWait."""
     if expected is None:
-        return json.loads
+        return lambda text, _: json.loads(text)
     try:
         codec = codec_for(expected)
     except Unstorable as error:
         raise CannotWait(str(error)) from None
 
-    def read(text: str) -> Any:
+    def read(text: str, unset: str | None) -> Any:
         try:
-            return codec.decode(text)
+            value = codec.decode(text)
         except Unstorable as error:
             raise ResultMismatch(job_id, str(error)) from None
+        # One statement writes both, and jsonb has changed the text that the checksum is for.
+        return unset_fields.apply(value, note[1]) if unset and (note := unset_fields.read(unset)) else value
 
     return read
 

@@ -342,7 +342,7 @@ class Run:
         if returns is None:
             raise InvalidResult(self.job.kind, "its handler does not store results: set result_for on the handler")
         if not self._is_gathered:
-            self.result = returns.encode(value)
+            self.result, self.result_note = returns.encode_with_note(value)
             return
         self.result, self.exact_result, self.result_note = returns.encode_for_workflow(value)
 
@@ -447,8 +447,8 @@ class Run:
         text, exact = seal(self.result or "null"), self.exact_result and seal(self.exact_result)
         if NUL_ESCAPE in text:
             text, exact = without_nul(text), exact or text
-        if exact is not None and self.result_note is not None:
-            exact += EXACT_RESULT_SEPARATOR + seal(self.result_note)
+        if self.result is not None and self.result_note is not None:
+            exact = (exact or "") + EXACT_RESULT_SEPARATOR + seal(self.result_note)
         return text if exact is None else text + EXACT_RESULT_SEPARATOR + exact, kept_s
 
     @property

@@ -36,3 +36,11 @@ create or replace function {schema}.derives_keys() returns boolean
 language sql stable as $fn$
     select true
 $fn$;
+
+-- add_message: without a note, as the function bodies of release 0.11.0 call it. Internal.
+create or replace function {schema}.add_message(p_job bigint, p_topic text, p_value json, p_key text, p_starts jsonb) returns text
+language plpgsql as $fn$
+begin
+    return {schema}.add_message(p_job, p_topic, p_value, null, p_key, p_starts);
+end
+$fn$;

@@ -9,7 +9,7 @@
 --          many seconds each result is kept, or null. Both are parallel to p_ids. A value that the handler does not
 --          store is null, and is kept for 0 seconds. Without a history, only those who are waiting learn of it.
 -- Exact    A text may be followed by EXACT_RESULT_SEPARATOR (model/steps.py) and a form that jsonb would change: that
---          for a child job's workflow, or one with NUL.
+--          for a child job's workflow, or one with NUL. The note of its unset fields may follow after another separator.
 -- Owed     An empty text means that a job is finishing before its result is known. The run then calls again, with
 --          the result, or with the empty text if there is none.
 -- Returns  the ids that were acknowledged. If an id is missing, the job's lease was lost, and its result is not stored.
@@ -186,6 +186,17 @@ begin
     if p_waiter is not null and v_ended <> '{}' then
         delete from {schema}.awaited a where a.job_id = any (v_ended) and a.waiter = p_waiter;
     end if;
+end
+$fn$;
+
+-- result_note: the note of the unset fields in a job's result (core/model/unset_fields.py), or null. Internal.
+--
+-- It is volatile, so that it sees each result that await_results has returned in the same statement.
+-- Rights   as await_results.
+create or replace function {schema}.result_note(p_id bigint) returns text
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+begin
+    return (select r.unset from {schema}.result r where r.job_id = p_id);
 end
 $fn$;
 
