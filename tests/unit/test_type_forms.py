@@ -4,7 +4,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any, LiteralString, Never, Self, TypedDict, TypeIs, get_type_hints
 
 import pytest
-from pydantic import BaseModel, Field
+from pydantic import AfterValidator, BaseModel, Field
 
 from supervisor import Handler, SyncJob, enqueue, handler, result_of, workflow
 from supervisor.core.model.codec import Unstorable
@@ -79,6 +79,31 @@ def test_a_lazy_import_for_the_parameters_of_a_step_stays_unresolved():
     )
     exec(source, namespace)
     assert str(form_of(namespace["step"]).annotation) == "list[decimal.Decimal]"
+
+
+def test_a_return_type_may_have_lazy_imports_in_its_metadata():
+    namespace = {"Annotated": Annotated, "AfterValidator": AfterValidator}
+    imports = "lazy from absent import Client\nlazy from string import capwords\n"
+    exec(imports + "def step(a: Client) -> Annotated[str, AfterValidator(capwords)]: ...", namespace)
+    assert form_of(namespace["step"]).decode('"ada"') == "Ada"
+
+
+def test_a_lazy_import_that_fails_for_a_return_type_is_reported():
+    namespace = {}
+    exec("lazy from absent import Receipt\ndef step() -> Receipt: ...", namespace)
+    with pytest.raises(Unstorable, match="absent"):
+        form_of(namespace["step"])
+
+
+def test_objects_whose_results_are_recorded_as_plain_json():
+    class Decorated:
+        def __get__(self, instance, owner): ...
+        def __call__(self): ...
+
+    namespace = {}
+    source = "from __future__ import annotations\nclass Charge:\n cents: int\n def __call__(self) -> Receipt: ..."
+    exec(source, namespace)
+    assert [form_of(step).annotation for step in (Decorated(), namespace["Charge"]())] == [Any, Any]
 
 
 def test_what_cannot_work_is_refused_by_name():

@@ -19,6 +19,7 @@ from supervisor import (
     SyncJob,
     correct_job,
     enqueue,
+    get_job,
     handler,
     remove_signal,
     result_of,
@@ -35,7 +36,7 @@ from supervisor.core.model.steps import UNSET_HEADER
 from supervisor.core.runtime import encryption
 from supervisor.errors import InvalidJob
 from supervisor.schedules import add_schedule
-from supervisor.testing import drain, run
+from supervisor.testing import assert_enqueued, drain, run
 from supervisor.workflows.journal.arguments import digest_of_data
 from tests.support.encryption_keys import encrypt
 from tests.support.registry import own_registry  # noqa: F401
@@ -94,6 +95,12 @@ def test_each_way_of_enqueueing_keeps_the_unset_fields(conn, update, seen):
     assert json.loads(encryption.unseal(payload)) == {"account": 1, "changes": WHOLE}
     assert ("email" in headers) == (encryption.keyring() is None)
     assert seen == [NAME, NAME, WHOLE, NAME, NAME]
+
+
+def test_an_application_reads_only_its_own_headers(conn, update):
+    job = update.at(headers={"tenant": "a"}).enqueue(conn, 7, Patch(name="new"))
+    [enqueued] = assert_enqueued(conn, update)
+    assert enqueued.headers == get_job(conn, job).headers == {"tenant": "a"}
 
 
 def test_steps_children_and_compensations_keep_the_unset_fields(conn, seen):

@@ -5,6 +5,7 @@ only where its type is needed.
 """
 
 import inspect
+import re
 from annotationlib import Format, call_annotate_function, get_annotations
 from collections.abc import Callable
 from contextlib import suppress
@@ -29,17 +30,24 @@ def inspect_signature(fn: Callable[..., object], *, follow_wrapped: bool = True)
 
 
 def raw_annotations_of(fn: Callable[..., object]) -> dict[str, Any]:
-    """Return the annotations of *fn*, which may be strings or forward references. No lazy import is resolved."""
+    """Return the annotations of *fn*, which may be strings or forward references."""
+    return get_annotations(fn, format=Format.FORWARDREF)
+
+
+def raw_return_annotation(fn: Callable[..., object], default: Any = Any) -> Any:
+    """Return that annotation of *fn*, or *default*. A lazy import that only its parameters need is not resolved."""
     annotate = getattr(fn, "__annotate__", None)
     if type(annotate) is FunctionType and CodeType not in map(type, annotate.__code__.co_consts):
         code, namespace = annotate.__code__, annotate.__globals__
         used = {name: namespace[name] for name in code.co_names if name in namespace}
-        if len(loaded := {name: value for name, value in used.items() if type(value) is not LazyImportType}) < len(
-            used
-        ):
+        loaded = {name: value for name, value in used.items() if type(value) is not LazyImportType}
+        if len(loaded) < len(used):
             without_imports = FunctionType(code, loaded, None, annotate.__defaults__, annotate.__closure__)
-            return call_annotate_function(without_imports, Format.FORWARDREF)
-    return get_annotations(fn, format=Format.FORWARDREF)
+            source = call_annotate_function(without_imports, Format.STRING).get("return", "")
+            for name in (used.keys() - loaded.keys()) & {*re.findall(r"\w+", source)}:
+                loaded[name] = used[name].resolve()  # within metadata, a forward reference would never be evaluated
+            return call_annotate_function(without_imports, Format.FORWARDREF).get("return", default)
+    return raw_annotations_of(fn).get("return", default)
 
 
 def resolve_annotations(raw_annotations: dict[str, Any], fn: Callable[..., object], cls: Any = Self) -> dict[str, Any]:

@@ -254,6 +254,7 @@ def _is_documented_form(sent: object, received: object) -> bool:
     return bool(received == (to_jsonable_python(sent) if is_standard else str(sent)))
 
 
+@lru_cache(1024)
 def _hints(owner: Any) -> dict[str, Any]:
     with suppress(Exception):  # names that only type checkers import
         return typing.get_type_hints(owner, include_extras=True)

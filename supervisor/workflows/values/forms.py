@@ -1,22 +1,36 @@
 """Chooses the codec ("form") for a step's result from the return annotation of its function."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import lru_cache, partial
 from inspect import isfunction, ismethod
 from types import FunctionType
 from typing import Any, Final
 
-from supervisor.core.model.annotations import inspect_signature, raw_annotations_of
-from supervisor.core.model.codec import Codec
+from supervisor.core.model.annotations import inspect_signature, raw_return_annotation
+from supervisor.core.model.codec import Codec, Unstorable, why_unusable
 from supervisor.core.model.return_values import ReturnCodec
 
 ANYTHING: Final = Codec(Any, "its return type")
 """The codec for plain JSON."""
+_ABSENT: Final = sentinel("_ABSENT")
+
+
+def _declares_no_result(function: Callable[..., Any]) -> bool:
+    if isfunction(function) or ismethod(function):
+        return raw_return_annotation(function, _ABSENT) is _ABSENT
+    # An object shows its class's annotations if they are strings. Its recorded results are then plain JSON.
+    with suppress(AttributeError, NameError):
+        return "return" not in function.__annotations__
+    return False
 
 
 def _form(function: Callable[..., Any]) -> Codec:
-    if (isfunction(function) or ismethod(function)) and "return" not in raw_annotations_of(function):
-        return ANYTHING
+    try:
+        if _declares_no_result(function):
+            return ANYTHING
+    except ImportError as error:
+        raise Unstorable(f"its return type {why_unusable(error)}") from error
     (codec := ReturnCodec(function)).check_defined()
     return codec
 
