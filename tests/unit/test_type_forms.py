@@ -1,5 +1,6 @@
 """Each form of type works, or is refused by its name before a job depends on it."""
 
+from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any, LiteralString, Never, Self, TypedDict, TypeIs, get_type_hints
 
@@ -7,6 +8,7 @@ import pytest
 from pydantic import AfterValidator, BaseModel, Field
 
 from supervisor import Handler, SyncJob, enqueue, handler, result_of, workflow
+from supervisor.core.model.changes import WORKFLOW_STEP
 from supervisor.core.model.codec import Unstorable
 from supervisor.core.model.signature import read_signature
 from supervisor.dashboard import dashboard_app
@@ -104,6 +106,28 @@ def test_objects_whose_results_are_recorded_as_plain_json():
     source = "from __future__ import annotations\nclass Charge:\n cents: int\n def __call__(self) -> Receipt: ..."
     exec(source, namespace)
     assert [form_of(step).annotation for step in (Decorated(), namespace["Charge"]())] == [Any, Any]
+
+
+def test_a_model_is_no_secret_because_it_can_fetch_one():
+    class Reference(BaseModel):
+        path: str
+
+        def get_secret_value(self, client): ...
+
+    def connect(typed: Reference, untyped: Any) -> None: ...
+
+    reference = Reference(path="a")
+    text = read_signature("connect", connect).encode({"typed": reference, "untyped": reference})
+    assert text == '{"typed":{"path":"a"},"untyped":{"path":"a"}}'
+
+
+def test_a_deque_may_have_models_with_excluded_fields():
+    class Line(BaseModel):
+        cached: int = Field(0, exclude=True)
+
+    def lines() -> deque[Line]: ...
+
+    assert form_of(lines).round_trip(deque([Line(cached=1)]), WORKFLOW_STEP, field="value", max_bytes=99)[0] == "[{}]"
 
 
 def test_what_cannot_work_is_refused_by_name():

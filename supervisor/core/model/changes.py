@@ -128,7 +128,7 @@ def _change(sent: Any, received: Any, rule: Rule, declared: object) -> Change | 
     if cls is other and cls in SCALARS and sent == received:
         return None
     shape = shape_of(sent.__class__)
-    if shape.is_secret:
+    if shape.is_secret and not ("data" in rule and shape.fields is not None):  # then each field is compared
         is_kept = cls is other and sent.get_secret_value() == received.get_secret_value()
         return None if is_kept else ("", MASKED)
     if "class" in rule and shape.is_orm:  # it may be a dataclass or a model, but would lose its session
@@ -215,6 +215,8 @@ def _change_in_collection(sent: Any, received: Any, rule: Rule, declared: object
             is_kept = "data" not in rule or all(member in received for member in sent)
             return None if is_kept else ("", "would arrive with other members")
         sent, received, rule = sorted(sent, key=str), sorted(received, key=str), frozenset({"class"})
+    elif "data" not in rule and not (isinstance(sent, list | tuple) and isinstance(received, list | tuple)):
+        rule -= {"field", "hidden"}  # a refusal would end workflows that earlier releases have run
     for index, (member, arrived) in enumerate(zip(sent, received, strict=False)):
         if (change := _change(member, arrived, rule, declared)) is not None:
             return f"[{index}]{change[0]}", change[1]
