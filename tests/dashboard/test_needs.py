@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 from tests.support.dashboard import Dashboard
 from tests.support.database import Database
+from tests.support.needs import reported
 from tests.support.queue import Holder, enqueue
 
 
@@ -11,7 +12,7 @@ def test_an_outage_is_shown_and_ended(db: Database, dashboard: Callable[..., Das
     name = "<b>stripe</b>"
     worker = Holder(db)
     [job_id] = enqueue(worker.conn)
-    worker.settle(worker.claim().jobs, "unavailable", reason=name, error="no answer", delay_s=600.0)
+    worker.settle(worker.claim().jobs, "unavailable", reason=reported(name), error="no answer", delay_s=600.0)
     db.rows("select supervisor.pass_gates('-infinity', 100)")
     page = dashboard()
     assert "&lt;b&gt;stripe&lt;/b&gt; has been unavailable for" in page.get("/").text

@@ -1,5 +1,6 @@
 """Reads the state of a dependency, lets time pass for it, and admits its jobs."""
 
+from supervisor.core.model.outcome import Outcome, Unavailable
 from supervisor.needs import needs
 from tests.support.database import Database
 
@@ -23,3 +24,8 @@ def later(db: Database, seconds: float) -> None:
 def state(db: Database) -> str | None:
     found = needs(db.connect())
     return found[0].state if found else None
+
+
+def reported(name):
+    """The reason with which a worker settles a job whose handler has raised Unavailable."""
+    return Outcome.from_exception(Unavailable(name)).sql_reason

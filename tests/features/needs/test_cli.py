@@ -7,6 +7,7 @@ import pytest
 from supervisor.core.runtime import exit_codes
 from tests.support.cli import Cli
 from tests.support.database import Database
+from tests.support.needs import reported
 from tests.support.queue import Holder
 
 
@@ -19,7 +20,7 @@ def test_an_outage_is_shown_and_controlled_from_the_cli(cli: Cli, db: Database) 
     assert cli("needs", "list").out == "no dependency is unavailable\n"
     worker = Holder(db)
     job_id = db.value("select id from supervisor.enqueue('mail', fair_key => 'tenant:7')")
-    worker.settle(worker.claim().jobs, "unavailable", reason="stripe", error="no answer", delay_s=600.0)
+    worker.settle(worker.claim().jobs, "unavailable", reason=reported("stripe"), error="no answer", delay_s=600.0)
     db.rows("select supervisor.pass_gates('-infinity', 100)")
     [found] = cli("needs", "list", "--json").document["needs"]
     assert (found["name"], found["state"], found["waiting"], found["error"]) == ("stripe", "closed", 1, "no answer")

@@ -6,12 +6,11 @@ from datetime import timedelta
 import pytest
 
 from supervisor import cancel_jobs
-from supervisor.core.model.outcome import Outcome, Unavailable
 from supervisor.errors import InvalidJob
 from supervisor.needs import close_need, needs, open_need
 from tests.db.shared import shares_db
 from tests.support.database import Database
-from tests.support.needs import later, look, state
+from tests.support.needs import later, look, reported, state
 from tests.support.queue import Holder, enqueue, stored
 
 pytestmark = shares_db
@@ -65,7 +64,7 @@ def test_a_job_that_fails_while_others_succeed_is_charged(db: Database) -> None:
 
 
 DAY = 86_400
-REPORTED = Outcome.from_exception(Unavailable("mail")).sql_reason
+REPORTED = reported("mail")
 
 
 def fail_again(db: Database, holder: Holder, after_s: float, reason: str | None = "mail") -> int:
