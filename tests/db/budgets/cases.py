@@ -218,7 +218,7 @@ CASES = [
     case("select await_steps($session, '{$running}', '{1}', '{$running}', '{w}', '{1}', '{5}', '{sleep}', '{}', '{}',"
          " '{}', '{9}', '{}', '{}')",
          "settle", events="{waiting}", **_SETTLE),
-    case("add_signal", "journal_of", name="go"),
+    case("add_signal", "journal_of", name="go"), case("select result_note($running)"),
     case("signal_many", *_GATES, names="{go}"),
     case("signal", "pass_gates", "remove_signal", name="go", since=0),
     case("try_send", *_GATES, id="$receiving"),
