@@ -109,6 +109,7 @@ _COPY_RIGHTS: Final = """
             reached as (
                 select c.name, c.grantee from custom c
                  where c.kind = 'function' or c.privilege = 'SELECT' and c.grantee not in (select * from workers)
+                   and c.name <> 'signal'  -- reading this table must not count as calling the function
                  union
                 select n.called, r.grantee from reached r join new_calls n on n.caller = r.name),
             workers as (
