@@ -33,7 +33,7 @@ IN_BACKLOG = {
     "step": Cost(calls=335, statements=0.23, trips=0.22),
     "five-steps": Cost(calls=1200, statements=0.93, trips=0.92),
     "order": Cost(calls=2200, statements=1.41, trips=1.4),
-    "django": Cost(calls=530, statements=0.21, trips=0.2),
+    "django": Cost(calls=550, statements=0.21, trips=0.2),
     "celery": Cost(calls=930, statements=1.21, trips=1.2),
     "celery-result": Cost(calls=1200, statements=2.21, trips=2.2),
     "celery-late": Cost(calls=620, statements=0.41, trips=0.4),
