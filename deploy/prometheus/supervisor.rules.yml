@@ -249,6 +249,7 @@ groups:
         expr: >-
           max by (job, database, queue, kind) (last_over_time(supervisor_recent_dead_jobs{queue!="other",kind!="other"}[2m])) > 0
           or sum by (job, database, queue, kind) (increase(supervisor_jobs_total{outcome="dead"}[15m])) > 0
+          unless on (job, database, queue, kind) last_over_time(supervisor_recent_dead_jobs{queue!="other",kind!="other"}[15m]) == 0
           or max by (job, database, queue, kind) (last_over_time(supervisor_recent_dead_jobs[2m])) > 0
           unless on (job, database, queue, kind) (last_over_time(supervisor_recent_dead_jobs{kind="other"}[2m])
           and on (job, database) max_over_time(supervisor_recent_dead_jobs{kind!="other"}[5m]) > 0)

@@ -39,6 +39,7 @@ _WITHOUT_MEMBERS: Final = ("Settings", "AsyncJob", "SyncJob")
 _TYPES: Final = {
     "core.model.connections": "UserConn",
     "service.attached.application": "ApplicationService",
+    "core.control.children": "ChildCounts ChildWait",
     "core.control.correction": "Corrected",
     "core.control.jobs": "Deleted Rescheduled",
     "core.control.reading": "ErrorInfo StepInfo",

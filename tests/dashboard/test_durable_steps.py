@@ -64,7 +64,7 @@ def test_what_a_job_waits_for_is_linked(
     db.wait_for("select status from supervisor.jobs where id = %s", "dead", params=[failed])
     page = dashboard()
     browser.open(f"{page.address}/jobs/{parent}")
-    browser.wait_text("Waiting for 2 jobs", "#job")
+    browser.wait_text("2 of 2 child jobs are unfinished", "#job")
     children = [link.text for link in browser.all("#steps a")]
     assert children == [
         str(one) for (one,) in db.rows("select id from supervisor.jobs where kind = 'd.slow_child' order by id")

@@ -76,6 +76,21 @@ def test_a_job_shows_its_cause_and_its_descendants(db, admin):
     assert [job.pk for job in listed] == [webhook]
 
 
+def test_the_page_of_a_workflow_says_what_its_child_jobs_wait_for(db, admin):
+    [parent, child] = enqueue(db, "batch", count=2)
+    db.execute(
+        "update supervisor.job set headers = jsonb_build_object('supervisor-parent', %s::text) where id = %s",
+        [parent, child],
+    )
+    db.execute(
+        "insert into supervisor.step (job_id, name, number, place, kind, state, jobs)"
+        " values (%s, 'parts', 1, 1, 'jobs', 'waiting', %s)",
+        [parent, [child]],
+    )
+    page = admin.get(f"{JOBS}{parent}/change/").content.decode()
+    assert "1 of 1 child job is unfinished: 1 waits for a worker in the queue default." in page
+
+
 def test_a_capped_count_is_marked(db, admin, monkeypatch):
     monkeypatch.setattr("supervisor.django.admin.MOST_COUNTED", 3)
     for added, is_capped in ((3, False), (1, True)):

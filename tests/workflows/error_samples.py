@@ -33,6 +33,7 @@ def samples():
         *(e.ResultNotStored(7, remedy) for remedy in ("result_for", "set_result")),
         e.ResultMismatch(7, "reason"),
         *(e.JobsFailed("step", failed, 9) for failed in ([dead], [dead] * 6, [gone])),
+        e.ChildJobFailed("step", [dead], 9),
         *(e.MessageRefused(7, reason, 1000) for reason in ("full", "dead", "done")),
         *(e.UniqueConflict("key", 7, more) for more in (0, 2)),
         *(e.CannotDecrypt("a"), e.CannotDecrypt("a", ["b"]), e.CannotDecrypt("a", damaged=True)),

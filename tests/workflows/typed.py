@@ -11,6 +11,7 @@ from psycopg import AsyncConnection, Connection
 from sqlalchemy.ext.asyncio import AsyncSession
 
 from supervisor import AsyncJob, Handler, Job, JobBranch, NewJob, SyncJob, handler, result_of, workflow
+from supervisor.errors import ChildJobFailed
 
 
 async def charge(order_id: int, currency: str = "EUR") -> str:
@@ -78,6 +79,7 @@ async def fulfil(job: AsyncJob, order_id: int) -> None:
     assert_type(await job.gather("a", [label.new_job(one) for one in "ab"]), list[bytes])
     assert_type(await job.gather("a", [weigh.at(queue="q").new_job("a")]), list[float])
     assert_type(await job.gather("a", [describe.new_job("a")]), list[dict[str, Any]])
+    assert_type(await job.gather("a", [label.new_job("a")], return_exceptions=True), list[bytes | ChildJobFailed])
     await job.gather("a", [NewJob("any.kind"), notify.new_job("a")])
     branches = [job.spawn("a", charge, one, limit=2) for one in range(3)]
     assert_type(await branches[0], str)
@@ -115,6 +117,7 @@ def fulfil_sync(job: SyncJob, order_id: int) -> int:
     assert_type(job.receive("a"), Any)
     assert_type(job.wait_for_first(["a"]).value, Any)
     assert_type(job.gather("a", [label.new_job("a")]), list[bytes])
+    assert_type(job.gather("a", [label.new_job("a")], return_exceptions=True), list[bytes | ChildJobFailed])
     branches = [job.spawn("a", count, one) for one in "ab"]
     assert_type(job.wait_all(branches), list[int])
     assert_type(job.wait_first(branches).result(), int)

@@ -392,6 +392,17 @@ tests:
       - eval_time: 30m
         alertname: SupervisorJobsDead
         exp_alerts: []
+  - name: SupervisorJobsDead is silent for a workflow that has failed because of its child job
+    interval: 1m
+    input_series:
+      - series: 'supervisor_jobs_total{job="s",instance="a",queue="mail",kind="batch",outcome="dead"}'
+        values: '0x20 3x40'
+      - series: 'supervisor_recent_dead_jobs{job="s",instance="a",queue="mail",kind="batch"}'
+        values: '_x21 0x14'
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: SupervisorJobsDead
+        exp_alerts: []
   - name: SupervisorJobsFailing fires
     interval: 1m
     input_series:

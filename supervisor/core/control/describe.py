@@ -8,6 +8,7 @@ Elsewhere: the event history in words (story.py); the steps in words (handler_st
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from supervisor.core.adapters.psycopg import PsycopgAdapter
+from supervisor.core.control.children import ChildTree, read_trees
 from supervisor.core.control.family_notices import MAX_LISTED, FamilyNotice
 from supervisor.core.control.lineage import JobLineage, read_lineage
 from supervisor.core.control.story import Story, tell, when_dead_label
@@ -30,6 +31,7 @@ class JobDescription(NamedTuple):
     follow_up_kind: str | None = None
     notices: tuple[FamilyNotice, ...] = ()
     lineage: JobLineage = JobLineage()
+    children: ChildTree = ChildTree()
 
     @property
     def row_with_steps(self) -> dict[str, Any]:
@@ -87,4 +89,6 @@ def describe(
         notice_rows = PsycopgAdapter(conn).run(failure_handlers_sql.family_notices(schema, job_id, MAX_LISTED))
         notices = tuple(map(FamilyNotice._make, notice_rows))
     mailbox = messages_sql.read_mailbox(conn, schema, job_id, chars=max_chars)
-    return JobDescription(row, steps, mailbox, kind, notices, read_lineage(conn, schema, job_id))
+    may_have_children = any(step["jobs"] or step["steps_all"] > len(steps) for step in steps)
+    tree = PsycopgAdapter(conn).run(read_trees(schema, [job_id]))[job_id] if may_have_children else ChildTree()
+    return JobDescription(row, steps, mailbox, kind, notices, read_lineage(conn, schema, job_id, tree), tree)

@@ -1,18 +1,22 @@
 """Describes what has caused a job, and the jobs that it has caused, for every front end.
 
-Always true: the cost is bounded by MAX_RELATIVES, whatever the size of the family or of the history.
+Always true: the cost is bounded, whatever the size of the family or of the history. Failed and unfinished child jobs
+are listed however many others there are.
 
-Elsewhere: how causes are recorded (core/features/causes/).
+Elsewhere: how causes are recorded (core/features/causes/); the summary of child jobs (children.py).
 """
 
-from collections import defaultdict
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections import Counter
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final
 
+from supervisor.core.control.children import STATES, ChildTree
 from supervisor.core.control.handler_steps import format_utc
 from supervisor.core.db.queries import operator as operator_sql
 from supervisor.core.features.causes import queries as causes_sql
+from supervisor.core.runtime.formatting import count, format_duration
 
 if TYPE_CHECKING:
     from supervisor.core.features.causes.queries import CauseRow
@@ -20,6 +24,12 @@ if TYPE_CHECKING:
 
 MAX_RELATIVES: Final = 25
 NOT_KEPT: Final = "no longer kept"
+_ORDER: Final = (*STATES, NOT_KEPT)
+_NO_CHILDREN: Final = ChildTree()
+_MIN_OTHERS_LISTED: Final = 5  # jobs that are no child jobs
+_MAX_CHILDREN_READ: Final = 200
+_MAX_OTHERS_READ: Final = 1_000
+_MAX_GENERATIONS: Final = 100
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,47 +55,98 @@ class JobCause:
 
 @dataclass(frozen=True, slots=True)
 class Descendant:
-    """A job that another has caused. *depth* is 1 for a direct one. *kind* is None if the job is no longer kept."""
+    """A job that another has caused.
+
+    *depth* is 1 for a direct one. *kind* is None if the job is no longer kept.
+    *is_scheduled*: it is queued for a later time. *waits_for*: what keeps it from running, as far as that is known.
+    """
 
     id: int
     kind: str | None
     status: str
     depth: int
     cause: JobCause
+    is_scheduled: bool = False
+    waits_for: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class JobLineage:
-    """A job's cause and its nearest descendants, each followed by its own. *is_cut*: there are more."""
+    """A job's cause and its descendants.
+
+    Attributes:
+        descendants: Up to MAX_RELATIVES of them: first the failed ones, then the unfinished ones.
+        is_cut: Whether there are more.
+        counts: How many descendants have each status. In a very large family, these are lower bounds.
+        totals: The same in words, where "+" marks a lower bound.
+        child_summary: What has become of its child jobs, and what they wait for, in words.
+    """
 
     cause: JobCause | None = None
     descendants: tuple[Descendant, ...] = ()
     is_cut: bool = False
+    counts: dict[str, int] = field(default_factory=dict)
+    totals: str = ""
+    child_summary: str | None = None
 
 
-def read_lineage(conn: SyncConn, schema: str, job_id: int) -> JobLineage:
-    """Read the family of the job *job_id*, generation by generation."""
+def read_lineage(conn: SyncConn, schema: str, job_id: int, tree: ChildTree = _NO_CHILDREN) -> JobLineage:
+    """Read the family of the job *job_id*, whose child jobs are summarized in *tree*."""
+    causes, depths, is_partial = _walk(conn, schema, job_id)
+    unread = {child.id: child.depth for child in tree.named if child.id not in depths}
+    causes += causes_sql.causes_of(conn, schema, [job_id, *unread])
+    own = next((_described(cause) for cause in causes if cause.job_id == job_id), None)
+    depths |= unread
+    jobs = operator_sql.job_kinds_and_statuses(conn, schema, depths) if depths else {}
+    waits = {child.id: child.waits_for for child in tree.named}
+    descendants = sorted(
+        (
+            _descendant(cause, depths[cause.job_id], jobs.get(cause.job_id), waits.get(cause.job_id))
+            for cause in causes
+            if cause.job_id != job_id
+        ),
+        key=_rank,
+    )
+    statuses = Counter(job.status for job in descendants)
+    if is_partial:
+        statuses |= Counter({state: jobs for state, jobs in tree.states.items() if state != "rejected"})
+    counts = {status: statuses[status] for status in _ORDER if statuses[status]}
+    totals = ", ".join(f"{count(jobs, is_partial)} {status}" for status, jobs in counts.items())
+    others = [job for job in descendants if job.cause.type != "gather"][:_MIN_OTHERS_LISTED]
+    listed = sorted([*others, *(job for job in descendants if job not in others)][:MAX_RELATIVES], key=_rank)
+    return JobLineage(own, tuple(listed), is_partial or len(descendants) > len(listed), counts, totals, tree.text)
+
+
+def _walk(conn: SyncConn, schema: str, job_id: int) -> tuple[list[CauseRow], dict[int, int], bool]:
+    """Read descendants by generation. Return their causes, the depth of each, and whether a limit was reached."""
     causes: list[CauseRow] = []
+    depths: dict[int, int] = {}
+    children_left, others_left = _MAX_CHILDREN_READ + 1, _MAX_OTHERS_READ + 1
     generation = [job_id]
-    while generation and len(causes) <= MAX_RELATIVES:
-        found = causes_sql.caused_by(conn, schema, generation, MAX_RELATIVES + 1 - len(causes))
+    for depth in range(1, _MAX_GENERATIONS + 1):
+        found = causes_sql.caused_by(conn, schema, generation, children_left, others_left)
+        if not found:
+            return causes, depths, not (children_left and others_left)
+        children = sum(cause.type == "gather" for cause in found)
+        children_left, others_left = children_left - children, others_left - (len(found) - children)
         causes += found
         generation = [cause.job_id for cause in found]
-    by_parent: dict[int | None, list[CauseRow]] = defaultdict(list)
-    for cause in sorted(causes[:MAX_RELATIVES]):
-        by_parent[cause.parent].append(cause)
-    ids = [cause.job_id for cause in causes[:MAX_RELATIVES]]
-    jobs: dict[int, dict[str, Any]] = operator_sql.job_kinds_and_statuses(conn, schema, ids) if ids else {}
+        depths |= dict.fromkeys(generation, depth)
+    return causes, depths, True
 
-    def below(parent: int, depth: int) -> Iterator[Descendant]:
-        for cause in by_parent[parent]:
-            job = jobs.get(cause.job_id, {"kind": None, "status": NOT_KEPT, "waiting": False})
-            status = "waiting" if job["waiting"] else job["status"]
-            yield Descendant(cause.job_id, job["kind"], status, depth, _described(cause))
-            yield from below(cause.job_id, depth + 1)
 
-    own = causes_sql.cause_of(conn, schema, job_id)
-    return JobLineage(own and _described(own), tuple(below(job_id, 1)), len(causes) > MAX_RELATIVES)
+def _descendant(cause: CauseRow, depth: int, job: Mapping[str, Any] | None, waits_for: str | None) -> Descendant:
+    if job is None:
+        return Descendant(cause.job_id, None, NOT_KEPT, depth, _described(cause))
+    status = "waiting" if job["waiting"] else job["status"]
+    due_in_s = (job["run_at"] - datetime.now(UTC)).total_seconds() if status == "queued" else 0
+    if due_in_s > 0:
+        waits_for = f"{waits_for or 'its next run'} in {format_duration(due_in_s)}"
+    return Descendant(cause.job_id, job["kind"], status, depth, _described(cause), due_in_s > 0, waits_for)
+
+
+def _rank(job: Descendant) -> tuple[int, int]:
+    return _ORDER.index(job.status), job.id
 
 
 def _described(cause: CauseRow) -> JobCause:

@@ -54,6 +54,11 @@ _SCHEMA_NAME: Final = re.compile(r"(?!pg_|information_schema$)[a-z_][a-z0-9_]{0,
 _PLAIN_LOOKUPS: Final = {
     "lookup.jobs_of": InlineBlock(["ids"], "(select * from {schema}.jobs where id = any ($ids))"),
     "lookup.done_jobs": InlineBlock(["ids"], "(select * from {schema}.history where id = any ($ids))"),
+    "lookup.not_done": InlineBlock(
+        ["ids"],
+        """(select x.id from (select id from {schema}.job union all select id from {schema}.dead_letter) x
+             where x.id = any ($ids))""",
+    ),
     "lookup.done_lately": InlineBlock(
         ["since", "before", "page"],
         """(select h.queue, h.priority, h.kind, h.started_at,
@@ -67,6 +72,7 @@ _PLAIN_LOOKUPS: Final = {
 LOOKUPS: Final = {
     "lookup.jobs_of": InlineBlock(["ids"], "{schema}.jobs_of($ids)"),
     "lookup.done_jobs": InlineBlock(["ids"], "{schema}.done_jobs($ids)"),
+    "lookup.not_done": InlineBlock(["ids"], "{schema}.not_done($ids)"),
     "lookup.done_lately": InlineBlock(["since", "before", "page"], "{schema}.done_lately($since, $before, $page)"),
 }
 """The calls of those functions."""

@@ -149,7 +149,8 @@ _DATABASE_GAUGES: Final = (
     ("need_jobs", "Jobs waiting for this dependency to become available.", ("need",)),
     (
         "recent_dead_jobs",
-        "Jobs that died in the last 15 minutes and are still dead. Only the latest 2,000 are counted.",
+        "Jobs that died in the last 15 minutes and are still dead, except workflows that failed because of a dead "
+        "child job. Only the latest 2,000 are counted.",
         ("queue", "kind"),
     ),
     ("recent_interruptions", "Runs that any supervisor interrupted in the last hour.", ("kind",)),

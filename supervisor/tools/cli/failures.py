@@ -3,11 +3,13 @@
 Elsewhere: which errors are one failure (core/db/queries/failures.py); retrying all jobs of one (job_commands.py).
 """
 
+from shlex import quote
 from typing import Annotated, Final
 
 import typer
 
 from supervisor.core.db.queries import failures as failures_sql
+from supervisor.core.model.payload import check_name
 from supervisor.tools.cli import output
 from supervisor.tools.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.tools.cli.options import Json
@@ -21,6 +23,7 @@ def failures(
     limit: Annotated[
         int, typer.Option("--limit", "-n", min=1, max=1000, help="Print at most this many failures.")
     ] = 20,
+    kind: Annotated[str | None, typer.Option(help="Count only the jobs of this kind.")] = None,
     as_json: Json = False,
 ) -> None:
     """List the errors of dead and retried jobs, grouped by failure, most recent first.
@@ -29,8 +32,10 @@ def failures(
     hour, and shows the trend compared with the hour before.
     """
 
+    if kind is not None:
+        check_name("kind", kind)
     with db.connect() as conn:
-        failure_groups = failures_sql.failures(conn, db.schema, limit=limit)
+        failure_groups = failures_sql.failures(conn, db.schema, limit=limit, kind=kind)
         kinds = failures_sql.kinds_of(conn, db.schema, failure_groups)
     if as_json:
         documents = [failure.document(kinds[failure.id]) for failure in failure_groups]
@@ -38,7 +43,7 @@ def failures(
         return
     out = output.console()
     if not failure_groups:
-        out.print("no job has failed", style="dim")
+        out.print("no job has failed" if kind is None else "no job of this kind has failed", style="dim")
         return
     columns = ("failure", "dead", "retried", "last hour", "last", "first", "kind", "error")
     table = output.table("", columns, right=("dead", "retried", "last hour"), fold=("kind", "error"))
@@ -59,4 +64,5 @@ def failures(
     if failure_groups[0].failures > len(failure_groups):
         out.print(f"{failure_groups[0].failures - len(failure_groups)} more: raise --limit to see them", style="dim")
     if any(failure.dead for failure in failure_groups):
-        out.print("retry the dead jobs of a failure: supervisor jobs retry --failure FAILURE", style="dim")
+        command = "supervisor jobs retry --failure FAILURE" + (f" --kind {quote(output.clean(kind))}" if kind else "")
+        out.print(f"retry the dead jobs of a failure: {command}", style="dim", markup=False)

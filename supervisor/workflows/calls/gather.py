@@ -32,7 +32,7 @@ from supervisor.core.model.return_values import ReturnCodec, returns_nothing
 from supervisor.core.model.steps import MAX_CHILD_JOBS, MAX_CHILD_RESULTS_BYTES, PARENT_HEADER
 from supervisor.core.runtime.log import get_logger
 from supervisor.core.runtime.suggestions import retry_preview_command
-from supervisor.errors import FailedJob, InvalidJob, InvalidStep, JobsFailed
+from supervisor.errors import ChildJobFailed, FailedJob, InvalidJob, InvalidStep, JobsFailed
 from supervisor.workflows.host import HostedRun, Store
 lazy from supervisor.core.model import unset_fields
 
@@ -172,6 +172,16 @@ def decode_results(
     except Unstorable as error:
         reason = f"{error}. Change the type back, or {_rerun_advice(run, name)}"
         raise InvalidStep(run.job.kind, name, reason) from error
+
+
+def results_with_errors(failure: JobsFailed) -> list[Any] | None:
+    """The outcome of each child job of a failed gather, in order. None if some results are no longer known."""
+    if len(failure.results) + len(failure.failed) != failure.total:
+        return None
+    errors = [ChildJobFailed(failure.step, [child], failure.total) for child in reversed(failure.failed)]
+    for error in errors:
+        error.__cause__ = failure  # if the workflow raises it, a retry waits for the gather again
+    return [failure.results[place] if place in failure.results else errors.pop() for place in range(failure.total)]
 
 
 def _decode_result(kind: str, result: object, note: Any, handlers: Mapping[str, Handler[...]]) -> Any:

@@ -49,7 +49,7 @@ DEFAULTS = {
                      "fors_s", "signals", "gone", "living", "detail", "payload", "headers", "options"), "{}"),
     **dict.fromkeys(("tids", "backlog", "since", "at", "kill_after_s", "upto", "among", "service", "text"), None),
     "unset": None, "notes": "{}",
-    "every_s": None, "from_step": None, "jitter_s": None, "pooled": False, "ddl": True,
+    "of_kind": None, "every_s": None, "from_step": None, "jitter_s": None, "pooled": False, "ddl": True,
 }
 
 PLAIN = """
@@ -224,7 +224,7 @@ CASES = [
     case("try_send", *_GATES, id="$receiving"),
     case("try_send_or_start", job='{"kind": "k", "unique_key": "u"}'),
     case("try_send", "listed_messages", "discard_message", id="$receiving", message=1),
-    case("child_jobs", "child_counts", id="$gathering", grows=UNTIL_ANALYZED),
+    case("child_jobs", "child_groups", id="$gathering", ids="{$gathering}", grows=UNTIL_ANALYZED),
     case("select cancel_job('{$member}')", "workflow_fate",
          "select was_replaced($member), orphans('{$member}', null, false, false, null)", id="$member"),
     case("select restart_for_messages($dead), mark_replaced($gathering, '{$member}')"),
@@ -248,7 +248,7 @@ CASES = [
     case("select names_of_steps($gathering), reverses_children($dead)"),
     case("hand_on_messages", ended="$dead", to="$queued"),
     case("begin_gather", "resume_gather", name="charge", claims=1, members="{$queued}", found="{$queued}"),
-    case("start_gather", "job_cause", "caused_jobs", name="charge", members="{$queued}", seeds="{seed}"),
+    case("start_gather", "job_causes", "caused_jobs", children=5, name="charge", members="{$queued}", seeds="{seed}"),
     case("select store_marks(3, '{k}'), read_mark(('3', 'k', now(), '1', '1:1:', now(), null, null), null)"),
     case("select pruning_cursor()"),
     case("select holders_among(3, 'k', '{$queued}')"),

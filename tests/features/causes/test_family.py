@@ -55,11 +55,11 @@ def test_one_command_and_one_page_show_the_webhooks_of_an_order(db, service, cli
     db.wait_for("select count(*) from supervisor.jobs where status in ('done', 'dead')", 4)
 
     lineage = cli("jobs", "show", str(order), "--json").document["lineage"]
-    paid, receipt, shipped = (job["id"] for job in lineage["descendants"])
+    shipped, paid, receipt = (job["id"] for job in lineage["descendants"])
     assert [(job["kind"], job["status"], job["cause"]["text"]) for job in lineage["descendants"]] == [
+        ("webhook", "dead", f"step 'notify#2' of job {order}"),
         ("webhook", "done", f"step 'notify' of job {order}"),
         ("receipt", "done", f"job {paid}"),
-        ("webhook", "dead", f"step 'notify#2' of job {order}"),
     ]
     for command in ("show", "story"):
         rows = [line.split()[:3] for line in cli("jobs", command, str(order)).out.splitlines()]
@@ -140,7 +140,7 @@ def test_a_large_gather_does_not_hide_the_other_jobs(db):
     lineage = read_lineage(conn, "supervisor", order_id)
     assert (len(lineage.descendants), lineage.is_cut) == (MAX_RELATIVES, True)
     assert lineage.descendants[0].cause.text == f"step 'notify' of job {order_id}"
-    assert lineage.descendants[-1].cause.text == f"step 'parts' of job {order_id}, at position {2 * MAX_RELATIVES}"
+    assert lineage.descendants[1].cause.text == f"step 'parts' of job {order_id}, at position 1"
     assert len(descendants(conn, order_id, parent=order_id)) == 2 * MAX_RELATIVES
 
     cancel_jobs(conn, order_id)
@@ -156,9 +156,9 @@ def test_deleted_jobs_do_not_cut_off_their_descendants(db):
     delete_jobs(conn, [first + 1, first + 2])
     delete_jobs(conn, first + 3)
     assert descendants(conn, first) == [first + 4]
-    assert [job.status for job in read_lineage(conn, "supervisor", first).descendants] == ["no longer kept"] * 3 + [
-        "done"
-    ]
+    assert [job.status for job in read_lineage(conn, "supervisor", first).descendants] == ["done"] + [
+        "no longer kept"
+    ] * 3
     assert delete_jobs(conn, descendants_of=first, status="done") == (1, 0)
 
 

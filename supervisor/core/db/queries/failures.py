@@ -2,7 +2,7 @@
 
 Errors belong to one failure if their type, message and location match, ignoring all numbers in the message but an HTTP
 status. Each job is counted under its last error. A retried job is counted for a week after its last failure, whatever
-its status.
+its status. A workflow that has failed because of a dead child job is counted under the child's error.
 
 Always true: every count stops at a limit, and so does the number of failures that are read. The failures of the
 latest jobs are always among those.
@@ -119,19 +119,29 @@ def check_failure_id(name: str, failure: object) -> str:
 
 
 def failures(
-    conn: Connection, schema: str, *, limit: int, text: str | None = None, within_s: int | None = None
+    conn: Connection,
+    schema: str,
+    *,
+    limit: int,
+    text: str | None = None,
+    within_s: int | None = None,
+    kind: str | None = None,
 ) -> list[Failure]:
-    """The failures with *text* that happened within *within_s* seconds, the latest first; at most *limit*."""
+    """The failures with *text* that happened within *within_s* seconds, the latest first; at most *limit*.
+
+    With *kind*, only the jobs of that kind are counted.
+    """
     with conn.transaction():
         conn.execute(PLANS)  # makes the planner use index scans
-        return [Failure(*row) for row in rows_sync(conn, schema, "failures", **_parameters(limit, text, within_s))]
+        parameters = _parameters(limit, text, within_s, kind)
+        return [Failure(*row) for row in rows_sync(conn, schema, "failures", **parameters)]
 
 
 async def failures_async(conn: AsyncConnection, schema: str, *, limit: int) -> list[Failure]:
     """Do what `failures` does, on an async connection."""
     async with conn.transaction():
         await conn.execute(PLANS)
-        return [Failure(*row) for row in await rows(conn, schema, "failures", **_parameters(limit, None, None))]
+        return [Failure(*row) for row in await rows(conn, schema, "failures", **_parameters(limit, None, None, None))]
 
 
 def kinds_of(conn: Connection, schema: str, found: Sequence[Failure]) -> dict[str, list[str]]:
@@ -147,7 +157,7 @@ def dead_kinds(conn: Connection, schema: str, ids: Sequence[int]) -> list[tuple[
     return [(row[0], row[1]) for row in rows_sync(conn, schema, "dead_kinds", ids=list(ids))]
 
 
-def _parameters(limit: int, text: str | None, within_s: int | None) -> dict[str, object]:
+def _parameters(limit: int, text: str | None, within_s: int | None, kind: str | None) -> dict[str, object]:
     return {
         "most": MAX_COUNTED,
         "kinds": _MAX_DISTINCT_FAILURES,
@@ -156,4 +166,5 @@ def _parameters(limit: int, text: str | None, within_s: int | None) -> dict[str,
         "status": _around_status(text or "")[2],
         "numbers": _WORD_WITH_DIGIT,
         "within_s": within_s,
+        "of_kind": kind,
     }

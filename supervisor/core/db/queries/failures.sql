@@ -5,7 +5,7 @@
 --          limit: the most that are returned. within_s: only failures that happened within so many seconds. text: only
 --          those with it in "type: message place kinds", in any case. A number in the text matches any number, unless
 --          the text has only numbers. Null matches any. numbers: the pattern of a word with a digit. status: the
---          HTTP status in the text, which matches only itself, or ''.
+--          HTTP status in the text, which matches only itself, or ''. of_kind: only jobs of this kind; null: all.
 -- Returns  failure (its id), type, message, place, kind and id of the last job with this failure, the times of the
 --          first and the last failure, how many jobs are dead, how many were tried again, how many failed last within
 --          the last hour and within the hour before, and how many kinds of failure match.
@@ -29,7 +29,11 @@ latest as (
     select l.*, count(*) over () as kinds
       from (table by_id union select t.failure from by_time t where (select count(*) from by_id) = %(kinds)s) o
      cross join lateral (select f.failure, f.type, f.message, f.place, f.kind, f.job_id, f.at
-                           from {schema}.failed_job f where f.failure = o.failure order by f.at desc limit 1) l
+                           from {schema}.failed_job f where f.failure = o.failure
+                            and (%(of_kind)s::text is null or f.kind = %(of_kind)s::text)
+                            and (%(of_kind)s::text is null or exists (
+                                 select from {schema}.failed_job k where k.failure = o.failure and k.kind = %(of_kind)s::text))
+                          order by f.at desc limit 1) l
      cross join lower(concat(l.type, ': ', l.message, ' ', l.place, ' ', case when %(text)s::text is not null then (
                     with recursive kinds as (
                         (select f.kind from {schema}.failed_job f where f.failure = l.failure order by f.kind limit 1)
@@ -44,17 +48,22 @@ latest as (
                       nullif(left(regexp_replace(lower(%(text)s::text), %(numbers)s::text, '#', 'g'), 200), '#')) > 0)
      order by l.at desc limit %(limit)s)
 select l.failure, l.type, l.message, l.place, l.kind, l.job_id,
-       (select f.first_at from {schema}.failed_job f where f.failure = l.failure order by f.first_at limit 1) as first_at, l.at,
+       (select f.first_at from {schema}.failed_job f
+         where f.failure = l.failure and (%(of_kind)s::text is null or f.kind = %(of_kind)s::text) order by f.first_at limit 1) as first_at, l.at,
        d.count as dead, r.count as retried, h.count as last_hour, b.count as hour_before, l.kinds
   from latest l
  cross join lateral (select count(*) from (select from {schema}.failed_job f
-                      where f.failure = l.failure and f.dead order by f.job_id limit %(most)s) x) d
+                      where f.failure = l.failure and (%(of_kind)s::text is null or f.kind = %(of_kind)s::text)
+                        and f.dead order by f.job_id limit %(most)s) x) d
  cross join lateral (select count(*) from (select from {schema}.failed_job f
-                      where f.failure = l.failure and not f.dead order by f.job_id limit %(most)s) x) r
+                      where f.failure = l.failure and (%(of_kind)s::text is null or f.kind = %(of_kind)s::text)
+                        and not f.dead order by f.job_id limit %(most)s) x) r
  cross join lateral (select count(*) from (select from {schema}.failed_job f
-                      where f.failure = l.failure and f.at > now() - interval '1 hour' order by f.at limit %(most)s) x) h
+                      where f.failure = l.failure and (%(of_kind)s::text is null or f.kind = %(of_kind)s::text)
+                        and f.at > now() - interval '1 hour' order by f.at limit %(most)s) x) h
  cross join lateral (select count(*) from (select from {schema}.failed_job f
-                      where f.failure = l.failure and f.at > now() - interval '2 hours'
+                      where f.failure = l.failure and (%(of_kind)s::text is null or f.kind = %(of_kind)s::text)
+                        and f.at > now() - interval '2 hours'
                         and f.at <= now() - interval '1 hour' order by f.at limit %(most)s) x) b
  order by l.at desc
 

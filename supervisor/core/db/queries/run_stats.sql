@@ -75,14 +75,16 @@ select date_trunc('minute', now()), r.event, r.supervisor, r.detail, r.n
 -- that have died in the last 15 minutes.
 --
 -- Params   most: the most dead jobs to read, the latest first.
--- Returns  the event, its supervisor and detail (for dead_jobs: queue and kind), and the count.
+-- Returns  the event, its supervisor and detail (for dead_jobs: queue and kind), and the count. A workflow that has
+--          failed because of a child job that is still dead counts as 0 (blame_children).
 -- Index    rare_event_pkey, dead_letter_status: one range each.
 select e.event, e.supervisor, e.detail, sum(e.n)::bigint from {schema}.rare_event e
  where e.minute > now() - interval '61 minutes' and (e.event = 'interruptions' or e.minute > now() - interval '11 minutes')
  group by 1, 2, 3
  union all
-select 'dead_jobs', d.queue collate "C", d.kind collate "C", count(*)
-  from (select x.queue, x.kind from {schema}.dead_letter x
+select 'dead_jobs', d.queue collate "C", d.kind collate "C",
+       count(*) filter (where not exists (select from {schema}.dead_letter c where c.id = d.cause and c.status = 'dead' offset 0))
+  from (select x.queue, x.kind, (x.errors -> -1 ->> 'cause')::bigint as cause from {schema}.dead_letter x
          where x.status || '' = 'dead' and x.finished_at > now() - interval '15 minutes'
          order by x.finished_at desc limit %(most)s) d
  group by 2, 3

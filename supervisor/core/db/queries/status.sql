@@ -9,17 +9,21 @@ select (select count(*) from (select from {schema}.dead_letter where status || '
        (select count(*) from (select from {schema}.history limit %(limit)s) x)
 
 
--- recent_dead: list the latest dead jobs.
+-- recent_dead: list the latest dead jobs. A workflow that has failed because of a child job is represented by that job,
+-- as long as that is dead (blame_children).
 --
 -- Params   limit: how many.
 -- Returns  id, kind, queue, reason, attempts, crashes, finished_at, last_error; latest first.
 -- Locks    none.
--- Index    dead_letter_status.
+-- Index    dead_letter_status, dead_letter_pkey.
 select d.id, d.kind, d.queue, d.reason, d.attempts, d.crashes, d.finished_at, {short_last_error} as last_error
-  from {schema}.dead_letter d
- where d.status || '' = 'dead'
+  from (select coalesce((select c.id from {schema}.dead_letter c
+                          where c.id = (x.errors -> -1 ->> 'cause')::bigint and c.status = 'dead'), x.id) as id
+          from (select y.id, y.errors, y.finished_at from {schema}.dead_letter y
+                 where y.status || '' = 'dead' order by y.finished_at desc limit 4 * %(limit)s::integer) x
+         group by 1 order by max(x.finished_at) desc limit %(limit)s::integer) latest
+ cross join lateral (select y.* from {schema}.dead_letter y where y.id = latest.id offset 0) d
  order by d.finished_at desc
- limit %(limit)s
 
 
 -- served_queues: read which queues the running supervisors serve.

@@ -24,11 +24,12 @@ class CauseRow(NamedTuple):
     tick: datetime | None
 
 
-def cause_of(conn: Connection[Any], schema: str, job_id: int) -> CauseRow | None:
-    """Why the job exists. None if an application has enqueued it."""
-    return next(map(CauseRow._make, rows_sync(conn, schema, "job_cause", id=job_id)), None)
+def causes_of(conn: Connection[Any], schema: str, ids: Sequence[int]) -> list[CauseRow]:
+    """Why the jobs exist. A job that an application has enqueued has no row."""
+    return [*map(CauseRow._make, rows_sync(conn, schema, "job_causes", ids=numbers(ids)))]
 
 
-def caused_by(conn: Connection[Any], schema: str, ids: Sequence[int], most: int) -> list[CauseRow]:
-    """Up to *most* jobs that the jobs *ids* have caused directly."""
-    return [*map(CauseRow._make, rows_sync(conn, schema, "caused_jobs", ids=numbers(ids), most=most))]
+def caused_by(conn: Connection[Any], schema: str, ids: Sequence[int], children: int, others: int) -> list[CauseRow]:
+    """Up to *children* child jobs of the jobs *ids*, and up to *others* other jobs that they have caused directly."""
+    rows = rows_sync(conn, schema, "caused_jobs", ids=numbers(ids), children=children, most=others)
+    return [*map(CauseRow._make, rows)]

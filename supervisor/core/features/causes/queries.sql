@@ -1,19 +1,20 @@
--- job_cause: why one job exists.
+-- job_causes: why these jobs exist.
 --
 -- Index    cause_pkey.
 select c.job_id, c.type, c.parent, c.name, c.number, c.tick
   from {schema}.cause c
- where c.job_id = %(id)s::bigint and not c.is_gone
+ where c.job_id = any (%(ids)s::bigint[]) and not c.is_gone
 
 
--- caused_jobs: up to `most` causes that name one of these jobs.
+-- caused_jobs: the causes that name one of these jobs.
 --
--- Returns  the columns of job_cause. Child jobs come last, so that a large gather does not hide the other jobs. Of the
---          jobs of one parent, the latest come first.
+-- Params   children: the most child jobs. most: the most other jobs, so that a large gather does not hide them.
+-- Returns  the columns of job_causes. Of the jobs of one parent, the latest come first.
 -- Index    cause_parent.
 select c.job_id, c.type, c.parent, c.name, c.number, c.tick
-  from unnest(array[false, true]) as t (is_gather)
- cross join lateral (select p.id from unnest(%(ids)s::bigint[]) as p (id) where t.is_gather is not null offset 0) p
- cross join lateral (select x.* from {schema}.cause x where x.parent = p.id and (x.type = 'gather') = t.is_gather
-                      order by x.job_id + 0 desc limit %(most)s::integer) c
- limit %(most)s::integer
+  from (values (false, %(most)s::integer), (true, %(children)s::integer)) as t (is_gather, most)
+ cross join lateral (
+       select x.* from unnest(%(ids)s::bigint[]) as p (id)
+        cross join lateral (select y.* from {schema}.cause y where y.parent = p.id and (y.type = 'gather') = t.is_gather
+                             order by y.job_id + 0 desc limit t.most) x
+        limit t.most) c

@@ -58,8 +58,3 @@ def family_notices(schema: str, job_id: int, limit: int) -> Operation[Rows]:
         if has_privilege:
             rows += yield from ask(schema, name, id=job_id, most=limit)
     return rows
-
-
-def child_counts(schema: str, job_id: int) -> Operation[Rows]:
-    """The number of a workflow's child jobs in each state, as described in queries.sql."""
-    return ask(schema, "child_counts", id=job_id)

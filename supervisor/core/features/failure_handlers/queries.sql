@@ -76,29 +76,3 @@ select x.id, x.label, x.undone, x.past, x.status, x.status_count
           from members m) x
  where x.nth <= %(most)s::integer
  order by x.past, array_position(array['dead', 'cancelled', 'queued', 'done'], x.status), x.id
-
-
--- child_counts: count the child jobs of a workflow by state. Those that it has since replaced are left out.
---
--- Params   id.
--- Returns  the state, in which a deleted job counts as done; the number of jobs; the lowest id. Failures come first.
--- Locks    none.
--- Index    as child_jobs.
-with gathers as (
-    select s.name, s.number, s.jobs, 'infinity'::timestamptz as left_at from {schema}.step s
-     where s.job_id = %(id)s::bigint and s.origin is distinct from {forgotten_origin}
-     union all
-    select s.name, s.number, s.jobs, s.left_at from {schema}.past_step s where s.job_id = %(id)s::bigint
-     union all
-    select e.name, e.number, e.jobs, 'infinity' from {schema}.done_jobs(array[%(id)s::bigint]) h,
-           json_to_recordset(h.steps) as e (name text, number integer, jobs bigint[], follow_up bigint)
-     where e.follow_up is null),
-latest as (select distinct on (g.name, g.number) g.jobs from gathers g order by g.name, g.number, g.left_at desc)
-select c.state, count(*), min(c.id)
-  from (select m.id, coalesce(
-               (select case d.reason when 'rejected' then 'rejected' else d.status::text end from {schema}.dead_letter d where d.id = m.id),
-               (select case when x.lease is not null then 'running' when {is_waiting} then 'waiting' else 'queued' end
-                  from {schema}.job x where x.id = m.id), 'done') as state
-          from (select distinct unnest(g.jobs) from latest g) m (id) offset 0) c
- group by c.state
- order by array_position(array['dead', 'rejected', 'cancelled', 'running', 'queued', 'waiting', 'done'], c.state)

@@ -119,6 +119,29 @@ exception when sqlstate 'QS003' then
 end
 $fn$;
 
+-- not_done: those of these jobs that are queued, running, dead or cancelled. Internal.
+--
+-- The child jobs of a gather have nearly consecutive ids. Reading them as ranges costs nothing for those that are done.
+-- Index    job_pkey and dead_letter_pkey: one descent per range.
+create or replace function {schema}.not_done(p_ids bigint[]) returns table (id bigint)
+language plpgsql stable rows 1 {pinned_joins} as $fn$
+declare
+    c_max_gap constant integer := 16;  -- other producers may have taken some ids in between
+    v_wanted  int8multirange;
+    v_ranges  int8multirange;
+begin
+    select range_agg(int8range(i.id, i.id + 1)), range_agg(int8range(i.id, i.id + c_max_gap)) into v_wanted, v_ranges
+      from unnest(p_ids) as i (id) where i.id is not null;
+    return query
+    select x.id from unnest(v_ranges) as r (ids)
+     cross join lateral (select j.id from {schema}.job j where j.id between lower(r.ids) and upper(r.ids) - c_max_gap
+                          union all
+                         select d.id from {schema}.dead_letter d where d.id between lower(r.ids) and upper(r.ids) - c_max_gap
+                         offset 0) x
+     where x.id <@ v_wanted;
+end
+$fn$;
+
 -- done_span: the range of finished_at among the next p_window jobs of the history, in id order. Internal.
 --
 -- Params   as in find_jobs. p_from: ignore jobs that finished earlier.

@@ -342,6 +342,7 @@ begin
                            and not exists (select from {schema}.dead_letter d where d.id = b.id and {failure_handlers.awaits_choice(d)});
         if v_dead is not null then
             perform {schema}.note_diverged_children(v_dead);
+            perform {schema}.blame_children(v_dead);
         end if;
     end if;
     if v_has_when_dead then

@@ -124,3 +124,35 @@ begin
               and {schema}.failure_of_child(x) = 'interrupted' and not {failure_handlers.has_resolved(g.follow_up, x.id)} offset 0) d;
 end
 $fn$;
+
+-- blame_children: put each of these dead workflows into the failure of the child job that has made it fail. Internal;
+-- called by bury_jobs.
+--
+-- That is the first dead child job that its error names. The last entry of its event history gets `cause`: the id of the
+-- job, at any depth, whose own error it was. The workflow is dated just before its child, so that the latest job of a
+-- failure is always one that has raised the error.
+-- Rights   those of its owner: a worker may not update dead_letter.
+create or replace function {schema}.blame_children(p_ids bigint[]) returns void
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
+declare
+    r record;
+begin
+    for r in
+        select d.id as workflow, child.* from {schema}.dead_letter d
+         cross join lateral (
+               select coalesce(c.errors -> -1 -> 'cause', to_jsonb(c.id)) as cause, f.failure, f.type, f.message, f.place, f.first_at, f.at
+                 from regexp_matches(d.last_error, '[:;] job ([0-9]{1,18}) [(]', 'g') with ordinality as named (id, nth)
+                cross join lateral (select x.* from {schema}.dead_letter x where x.id = named.id[1]::bigint offset 0) c
+                cross join lateral (select x.* from {schema}.failed_job x where x.job_id = c.id offset 0) f
+                where c.status = 'dead' and c.headers ->> {parent_header} = d.id::text
+                order by named.nth limit 1) child
+         where d.id = any (p_ids) and d.last_error ^@ any (array['JobsFailed: ', 'ChildJobFailed: '])
+    loop
+        update {schema}.failed_job f
+           set failure = r.failure, type = r.type, message = r.message, place = r.place,
+               first_at = r.first_at, at = r.at - interval '1 microsecond'
+         where f.job_id = r.workflow;
+        update {schema}.dead_letter d set errors = jsonb_set(d.errors, array['-1', 'cause'], r.cause) where d.id = r.workflow;
+    end loop;
+end
+$fn$;

@@ -1,0 +1,143 @@
+"""Failed child jobs: `return_exceptions`, and one failure for a child job and its ancestors."""
+
+import asyncio
+
+import pytest
+
+from supervisor import AsyncJob, Cancel, Reject, SyncJob, get_job, handler, list_jobs, retry_jobs, signal, workflow
+from supervisor.core.db.fetch import rows_sync
+from supervisor.core.db.queries import failures, status
+from supervisor.errors import ChildJobFailed
+from supervisor.testing import drain
+from tests.support.cli import cli  # noqa: F401
+from tests.support.registry import own_registry  # noqa: F401
+
+# ruff: noqa: F811 - the fixtures
+
+
+@pytest.fixture
+def broken():
+    return {2, 3}
+
+
+@pytest.fixture
+def page(broken):
+    @handler("page", max_attempts=1)
+    def page(number: int) -> bytes:
+        if number in broken:
+            raise Reject("blank") if number == 3 else ValueError(f"cannot read page {number}")
+        return b"%d" % number
+
+    return page
+
+
+def described(outcomes):
+    return [(one.job_id, one.status, one.reason) if isinstance(one, ChildJobFailed) else one for one in outcomes]
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_errors_take_the_places_of_their_jobs_also_in_a_replay_with_another_order(db, page, is_async):
+    conn, numbers, seen = db.connect(), [1, 2, 3, 4], []
+
+    def in_thread(job: SyncJob) -> None:
+        seen.append(described(job.gather("pages", [*map(page.new_job, numbers)], return_exceptions=True)))
+        job.wait_for("go")
+
+    async def on_loop(job: AsyncJob) -> None:
+        seen.append(described(await job.gather("pages", [*map(page.new_job, numbers)], return_exceptions=True)))
+        await job.wait_for("go")
+
+    root = workflow("book")(on_loop if is_async else in_thread).enqueue(conn).id
+    drain(conn)
+    expected = [b"1", (root + 2, "dead", "attempts"), (root + 3, "cancelled", "rejected"), b"4"]
+    assert seen[-1] == expected
+    numbers.reverse()
+    signal(conn, "go")
+    drain(conn)
+    assert (seen[-1], get_job(conn, root).status) == (expected[::-1], "done")
+
+
+def test_raising_a_returned_error_fails_the_workflow_until_both_are_retried(db, page, broken):
+    conn = db.connect()
+
+    @workflow("book")
+    def book(job: SyncJob) -> None:
+        for outcome in job.gather("pages", [page.new_job(1), page.new_job(2)], return_exceptions=True):
+            if isinstance(outcome, Exception):
+                raise outcome
+
+    root = book.enqueue(conn).id
+    drain(conn)
+    dead = get_job(conn, root)
+    assert (dead.status, dead.reason, f"job {root + 2} (page) is dead" in dead.last_error) == ("dead", "jobs", True)
+    assert [failure.type for failure in failures.failures(conn, "supervisor", limit=9)] == ["ValueError"]
+    broken.clear()
+    retry_jobs(conn, [root, root + 2])
+    drain(conn)
+    assert get_job(conn, root).status == "done"
+
+
+def test_a_dead_child_and_its_ancestors_are_one_failure(db, page, broken, cli):
+    conn = db.connect()
+
+    @workflow("chapter")
+    def chapter(job: SyncJob) -> None:
+        job.gather("pages", [page.new_job(number) for number in (3, 1, 2)])
+
+    @workflow("book")
+    def book(job: SyncJob) -> None:
+        job.gather("chapters", [chapter.new_job()])
+
+    root = book.enqueue(conn).id
+    drain(conn)
+    cause = root + 4
+    [failure] = cli("jobs", "failures", "--json").document["failures"]
+    assert (failure["message"], failure["job_id"], failure["dead"]) == ("cannot read page #", cause, 3)
+    assert failure["kinds"] == ["book", "chapter", "page"]
+    assert [job.id for job in status.recent_dead(conn, "supervisor", limit=5)] == [cause]
+    recent = rows_sync(conn, "supervisor", "recent_events", most=100)
+    assert {kind: jobs for _, _, kind, jobs in recent} == {"page": 1, "chapter": 0, "book": 0}
+    assert str(get_job(conn, root).children) == (
+        "0 of 1 child job is done. 1 is dead. Below them, 1 of 3 child jobs is done. 1 is dead, and 1 is cancelled"
+    )
+
+    [of_books] = cli("jobs", "failures", "--kind", "book", "--json").document["failures"]
+    assert (of_books["id"], of_books["job_id"], of_books["dead"]) == (failure["id"], root, 1)
+    assert cli("jobs", "failures", "--kind", "other", "--json").document["failures"] == []
+
+    broken.clear()
+    retry_jobs(conn, cause)
+    assert [job.id for job in status.recent_dead(conn, "supervisor", limit=5)] == [root, root + 1]
+    assert {job.id for job in list_jobs(conn, failure=failure["id"], status="dead")} == {root, root + 1}
+
+
+@pytest.mark.parametrize("number", [2, 3])
+def test_a_workflow_has_its_own_failure_if_it_raises_another_error_or_no_child_is_dead(db, page, number):
+    conn = db.connect()
+
+    @workflow("book")
+    def book(job: SyncJob) -> None:
+        job.gather("first", [page.new_job(2)], return_exceptions=True)
+        if number == 2:
+            raise Cancel("too few pages")
+        job.gather("second", [page.new_job(3)])
+
+    book.enqueue(conn)
+    drain(conn)
+    assert [failure.kind for failure in failures.failures(conn, "supervisor", limit=9)] == ["book", "page"]
+
+
+def test_asyncio_wait_for_branches_is_refused(db):
+    conn = db.connect()
+
+    @workflow("race")
+    async def race(job: AsyncJob) -> None:
+        branches = [job.spawn("wait", job.wait_for, name, item=name) for name in "ab"]
+        await asyncio.wait(branches, return_when=asyncio.FIRST_COMPLETED)
+
+    root = race.enqueue(conn).id
+    drain(conn)
+    dead = get_job(conn, root)
+    assert (dead.status, dead.reason, dead.attempts) == ("dead", "step", 1)
+    assert dead.last_error.startswith("InvalidStep")
+    assert "job.wait_first" in dead.last_error
