@@ -111,6 +111,14 @@ def test_the_counts_outlast_the_history_of_the_children(db, batch):
     assert str(get_job(conn, root).children) == "3 of 3 child jobs are done"
 
 
+def test_a_role_that_may_execute_no_function_gets_the_same_counts(db, batch, monkeypatch):
+    conn, root = started(db, batch, ["ok", "dead", ["review"]])
+    counts = get_job(conn, root).children
+    monkeypatch.setattr("supervisor.core.db.queries.lookups._MAY_CALL", "select false")
+    db.execute("drop function supervisor.not_done")
+    assert (get_job(conn, root).children, counts.nested.unfinished) == (counts, 1)
+
+
 def test_a_joined_job_is_no_child_but_is_named(db, batch):
     conn = db.connect()
     root = batch.enqueue(conn, ["ok", "key"]).id
@@ -158,6 +166,7 @@ def test_the_summary_costs_nothing_for_the_children_that_are_done(db, report):
 
     buffers = []
     with psycopg.connect(db.server.superuser_conninfo(db.name)) as reader:
+        PsycopgAdapter(reader).run(children.read_trees("supervisor", [*roots.values()]))  # fills the session's caches
         for size, root in roots.items():
             before = read_so_far(reader)
             counts = PsycopgAdapter(reader).run(children.read_trees("supervisor", [root]))[root].counts
