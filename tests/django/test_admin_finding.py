@@ -79,7 +79,7 @@ def test_a_job_shows_its_cause_and_its_descendants(db, admin):
 def test_the_page_of_a_workflow_says_what_its_child_jobs_wait_for(db, admin):
     [parent, child] = enqueue(db, "batch", count=2)
     db.execute(
-        "update supervisor.job set headers = jsonb_build_object('supervisor-parent', %s::text) where id = %s",
+        "update supervisor.job set headers = jsonb_build_object('supervisor-parent-job', %s::text) where id = %s",
         [parent, child],
     )
     db.execute(
@@ -88,7 +88,8 @@ def test_the_page_of_a_workflow_says_what_its_child_jobs_wait_for(db, admin):
         [parent, [child]],
     )
     page = admin.get(f"{JOBS}{parent}/change/").content.decode()
-    assert "1 of 1 child job is unfinished: 1 waits for a worker in the queue default." in page
+    summary = page.partition('id="child-summary"')[2].partition("</fieldset>")[0]
+    assert "1 of 1 child job is unfinished: 1 waits for a worker in the queue default." in summary
 
 
 def test_a_capped_count_is_marked(db, admin, monkeypatch):

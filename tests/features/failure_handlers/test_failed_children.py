@@ -119,7 +119,11 @@ def test_other_compensations_ask_about_an_interrupted_child_and_every_front_end_
 
     site = Site(db, remove, "done", "raised", "backoff")
     child, show = site.ids["backoff"], ("jobs", "show", str(site.id))
-    assert f"1 dead (job {site.ids['raised']}), 2 queued, 1 waiting, 1 done" in cli(*show, COLUMNS="200").out
+    shown = " ".join(cli(*show, COLUMNS="200").out.split())
+    assert "3 of 5 child jobs are unfinished" in shown
+    assert (
+        f"{site.ids['raised']} dead" in shown.partition("Jobs that it caused: 1 dead, 1 waiting, 2 queued, 1 done")[2]
+    )
     compensation = site.cancel()
     assert (compensation.reason, calls, len(site.refunds)) == ("in_doubt", ["done"], 2)
     assert next(iter(effects(db, RetryJobs(), [site.id]).items())) == (("parts", "in_doubt"), 1)

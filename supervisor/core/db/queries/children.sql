@@ -26,7 +26,7 @@ with gathers as materialized (
      order by g.workflow, g.name, g.number, g.left_at desc),
 -- The jobs that a gather has joined through their unique keys existed before its own, so they have lower ids.
 members as materialized (
-    select g.workflow, array_agg(m.id) as ids, count(distinct m.id) filter (where m.id >= first_own.id) as total
+    select g.workflow, array_agg(m.id) as ids, array_agg(distinct m.id) filter (where m.id >= first_own.id) as own_ids
       from gathers g
       left join lateral (
            select x.id from (select unnest(g.jobs) order by 1 offset 0) x (id)
@@ -36,25 +36,25 @@ members as materialized (
             limit 1) first_own on true
      cross join lateral unnest(g.jobs) as m (id)
      group by g.workflow)
-select w.workflow, w.total, (
+select w.workflow, coalesce(cardinality(w.own_ids), 0), (
     select json_agg(grouped)::text from (
         select c.state, c.reason, c.family, c.is_own, count(*) as jobs, min(c.since) as since,
                case when min(c.name) = max(c.name) then min(c.name) else min(c.family) || '…' end as name,
                (array_agg(c.id order by c.id))[:%(most)s::integer] as ids,
                (array_agg(c.name order by c.id))[:%(most)s::integer] as names,
                coalesce(array_agg(c.id) filter (where c.is_own and c.has_children), '{}') as workflows
-          from (select n.id, job.*,
+          from (select n.id, job.*, n.id > w.workflow and (job.parent = w.workflow::text or n.id = any (w.own_ids)) is true as is_own,
                        case when job.reason = 'signal' then substring(job.name from '^[^:0-9]*:?') else job.name end as family
                   from {lookup.not_done(w.ids)} n
                  cross join lateral (
                        select case d.reason when 'rejected' then 'rejected' else d.status::text end, null::text, null::text, null::timestamptz,
-                              (d.headers ->> {parent_header} = w.workflow::text) is true,
+                              d.headers ->> {parent_header},
                               exists (select from {schema}.step s where s.job_id = d.id and s.kind = 'jobs' offset 0)
                               or exists (select from {schema}.past_step s where s.job_id = d.id and s.kind = 'jobs' offset 0)
                          from {schema}.dead_letter d where d.id = n.id
                         union all
                        select case when x.lease is not null then 'running' when {is_waiting} then 'waiting' else 'queued' end,
-                              wait.reason, wait.name, wait.since, (x.headers ->> {parent_header} = w.workflow::text) is true,
+                              wait.reason, wait.name, wait.since, x.headers ->> {parent_header},
                               x.gated is true and exists (select from {schema}.step s where s.job_id = x.id and s.kind = 'jobs' offset 0)
                          from {schema}.job x
                          -- The first row is the reason. The later branches are then not run.
@@ -73,11 +73,11 @@ select w.workflow, w.total, (
                                 order by s.kind = 'sleep', s.kind = 'jobs', s.place limit 1)
                                union all
                               select ({gate_names})[g.gate], null, null from {schema}.gated g
-                               where x.gated and g.job_id = x.id and g.gate is not null and (g.gate = {parents_gate} or g.due_at <= now())
+                               where x.gated and g.job_id = x.id and g.gate is not null and (g.gate = {parents_gate} or g.due_at <= statement_timestamp())
                                union all
                               select 'handler', x.kind, null where x.unknown_since is not null
                                union all
-                              select case when x.attempts > 0 or x.crashes > 0 then 'retry' else 'later' end, null, null where x.run_at > now()
+                              select case when x.attempts > 0 or x.crashes > 0 then 'retry' else 'later' end, null, null where x.run_at > statement_timestamp()
                                union all
                               select 'resume', x.kind, null from {schema}.paused_kind p where p.kind = x.kind
                                union all
@@ -86,6 +86,6 @@ select w.workflow, w.total, (
                               select 'worker', x.queue, null
                                limit 1) wait (reason, name, since) on true
                         where x.id = n.id
-                       offset 0) job (state, reason, name, since, is_own, has_children)) c
+                       offset 0) job (state, reason, name, since, parent, has_children)) c
          group by c.state, c.reason, c.family, c.is_own) grouped)
   from members w

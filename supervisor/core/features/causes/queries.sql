@@ -2,8 +2,9 @@
 --
 -- Index    cause_pkey.
 select c.job_id, c.type, c.parent, c.name, c.number, c.tick
-  from {schema}.cause c
- where c.job_id = any (%(ids)s::bigint[]) and not c.is_gone
+  from unnest(%(ids)s::bigint[]) as i (id)
+ cross join lateral (select x.* from {schema}.cause x where x.job_id = i.id offset 0) c
+ where not c.is_gone
 
 
 -- caused_jobs: the causes that name one of these jobs.
