@@ -111,6 +111,35 @@ def test_a_dead_child_and_its_ancestors_are_one_failure(db, page, broken, cli):
     assert {job.id for job in list_jobs(conn, failure=failure["id"], status="dead")} == {root, root + 1}
 
 
+@pytest.mark.parametrize("is_saga", [False, True])
+def test_retrying_a_failure_resumes_the_tree_unless_it_was_compensated(db, page, broken, is_saga):
+    conn, charges = db.connect(), []
+
+    def charge() -> None:
+        charges.append(1)
+
+    def refund() -> None:
+        charges.append(-1)
+
+    @workflow("chapter", **{"compensate": {"charge": refund}} if is_saga else {})
+    def chapter(job: SyncJob) -> None:
+        job.step("charge", charge)
+        job.gather("pages", [page.new_job(2)])
+
+    @workflow("book")
+    def book(job: SyncJob) -> None:
+        job.gather("chapters", [chapter.new_job()])
+
+    root = book.enqueue(conn).id
+    drain(conn)
+    broken.clear()
+    [failure] = failures.failures(conn, "supervisor", limit=9)
+    assert failure.type == "ValueError", failure
+    retry_jobs(conn, failure=failure.id)
+    drain(conn)
+    assert (get_job(conn, root).status, charges) == (("dead", [1, -1]) if is_saga else ("done", [1]))
+
+
 @pytest.mark.parametrize("number", [2, 3])
 def test_a_workflow_has_its_own_failure_if_it_raises_another_error_or_no_child_is_dead(db, page, number):
     conn = db.connect()

@@ -59,7 +59,8 @@ class RetryJobs(JobCommand):
             return replace(selection, no_rejected="cancelled" in selection.statuses)
         if "dead" not in selection.statuses:
             raise InvalidJob("failure", "applies only to dead jobs, not to cancelled jobs")
-        return replace(selection, statuses=("dead",))
+        # The error of a child job is no reason to repeat a refunded order, unless the filter names its kind.
+        return replace(selection, statuses=("dead",), no_compensated="kind" not in selection.conditions)
 
     def for_filter(self) -> Self:
         return replace(self, skip_orphans=True)

@@ -29,7 +29,8 @@ def failures(
     """List the errors of dead and retried jobs, grouped by failure, most recent first.
 
     The count of dead jobs is capped at 10,000. The `last hour` column counts the jobs that last failed within the past
-    hour, and shows the trend compared with the hour before.
+    hour, and shows the trend compared with the hour before. The `retried` column counts the jobs that had the error in
+    the past week and were then retried, automatically or by hand.
     """
 
     if kind is not None:

@@ -201,8 +201,8 @@ $fn$;
 --          which an operator was asked to confirm; jobs that reached their status later do not match. The other keys
 --          are the conditions of core/control/selection.py, with durations in seconds. Commands also use is_gathered (a
 --          workflow waits for the job), holds_order (dead, and keeping its ordering_key), no_follow_ups (see
---          follows_up), no_rejected, no_committed, no_replaced (see was_replaced) and with_held (of the dead jobs,
---          only those that can be cancelled).
+--          follows_up), no_rejected, no_committed, no_replaced (see was_replaced), no_compensated (see
+--          blame_children) and with_held (of the dead jobs, only those that can be cancelled).
 --          p_after: read ascending from above this id; null: descending. p_upto: the highest id, or null.
 --          p_among: read only these ids; null: all. p_most: the most ids to return; null: all that match.
 -- Returns  ids, in reading order. edge: the last id covered; null at the end. looked: how many rows were read.
@@ -217,7 +217,7 @@ set search_path = pg_catalog, pg_temp {pinned_joins} set enable_sort = off as $f
 declare
     c_known_keys  constant text[] := '{status, at, queue, kind, key, tags, waits_for, need, parent, is_gathered, holds_order, descendants_of,
                                   failure, older_than, within, payload_contains, error_contains, no_follow_ups,
-                                  arguments, compensation, no_rejected, no_committed, no_replaced, with_held}';
+                                  arguments, compensation, no_rejected, no_committed, no_replaced, no_compensated, with_held}';
     c_now         constant timestamptz := coalesce(to_timestamp((p_filter ->> 'at')::bigint), clock_timestamp());
     c_from        constant timestamptz := coalesce(c_now - make_interval(secs => (p_filter ->> 'within')::float8), '-infinity');
     v_relatives   bigint[] := case when p_filter ? 'parent' then {schema}.ids_by_parent((p_filter ->> 'parent')::bigint) end;

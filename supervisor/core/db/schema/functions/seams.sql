@@ -491,6 +491,8 @@ and (not $1 ? 'no_rejected' or x.status <> 'cancelled' or not exists (
 and (not $1 ? 'no_committed' or x.status <> 'dead' or not exists (
          select from {schema}.dead_letter d where d.id = x.id and d.reason = 'committed' offset 0))
 and (not $1 ? 'no_replaced' or not {seam.is_replaced(x)})
+and (not $1 ? 'no_compensated' or not exists (
+         select from {schema}.dead_letter d where d.id = x.id and {failure_handlers.is_compensated_for_child(d)} offset 0))
 and (not $1 ? 'with_held' or x.status <> 'dead' or not x.headers ? {cancel_header} and {schema}.waits_for_code(x.id))
 and (not $1 ? 'no_follow_ups' or not x.headers ?| array[{when_dead_of_header}, {parent_header}] or not {schema}.follows_up(x.headers))
 

@@ -129,8 +129,8 @@ $fn$;
 -- called by bury_jobs.
 --
 -- That is the first dead child job that its error names. The last entry of its event history gets `cause`: the id of the
--- job, at any depth, whose own error it was. The workflow is dated just before its child, so that the latest job of a
--- failure is always one that has raised the error.
+-- job, at any depth, whose own error it was. `compensated_child` says whether a workflow in between was compensated.
+-- The workflow is dated just before its child, so that the latest job of a failure is one that has raised the error.
 -- Rights   those of its owner: a worker may not update dead_letter.
 create or replace function {schema}.blame_children(p_ids bigint[]) returns void
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
@@ -140,7 +140,9 @@ begin
     for r in
         select d.id as workflow, child.* from {schema}.dead_letter d
          cross join lateral (
-               select coalesce(c.errors -> -1 -> 'cause', to_jsonb(c.id)) as cause, f.failure, f.type, f.message, f.place, f.first_at, f.at
+               select jsonb_build_object('cause', coalesce(c.errors -> -1 -> 'cause', to_jsonb(c.id)),
+                                         'compensated_child', {failure_handlers.is_compensated_for_child(c)}) as marks,
+                      f.failure, f.type, f.message, f.place, f.first_at, f.at
                  from regexp_matches(d.last_error, '[:;] job ([0-9]{1,18}) [(]', 'g') with ordinality as named (id, nth)
                 cross join lateral (select x.* from {schema}.dead_letter x where x.id = named.id[1]::bigint offset 0) c
                 cross join lateral (select x.* from {schema}.failed_job x where x.job_id = c.id offset 0) f
@@ -152,7 +154,8 @@ begin
            set failure = r.failure, type = r.type, message = r.message, place = r.place,
                first_at = r.first_at, at = r.at - interval '1 microsecond'
          where f.job_id = r.workflow;
-        update {schema}.dead_letter d set errors = jsonb_set(d.errors, array['-1', 'cause'], r.cause) where d.id = r.workflow;
+        update {schema}.dead_letter d set errors = jsonb_set(d.errors, '{-1}', (d.errors -> -1) || r.marks)
+         where d.id = r.workflow and d.errors <> '[]';
     end loop;
 end
 $fn$;

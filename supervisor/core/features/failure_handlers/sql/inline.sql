@@ -76,3 +76,8 @@ exists (select from {schema}.step own
 -- has_child_workflow(ids): whether one of these jobs has steps, and a workflow has gathered it.
 exists (select from {schema}.job_after l
          where l.parent = any ($ids) and l.failed = 'gather' and exists (select from {schema}.step s where s.job_id = l.parent offset 0))
+
+
+-- is_compensated_for_child(job): whether this row of dead_letter is a workflow that has failed because of a child job,
+-- and whether it or a workflow in between then got a failure handler that is not held (blame_children).
+($job.errors -> -1 ? 'cause' and ($job.errors -> -1 -> 'compensated_child' = 'true' or not $job.headers -> {when_dead_header} ? 'held')) is true
