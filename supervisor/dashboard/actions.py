@@ -36,7 +36,8 @@ def job_command(command: str, fields: Mapping[str, str]) -> JobCommand:
     if command not in (*JOB_COMMANDS, "force"):
         raise RequestRefused(400, f"The command must be one of {', '.join(COMMANDS)}.")
     chosen = _with_options(command, fields)
-    return chosen.for_filter() if parameters.choice(fields, "by_filter", ("1",)) else chosen
+    by_filter = parameters.choice(fields, "by_filter", ("1", "tag"))
+    return chosen.for_filter(by_tag=by_filter == "tag") if by_filter else chosen
 
 
 def _with_options(command: str, fields: Mapping[str, str]) -> JobCommand:

@@ -14,6 +14,7 @@ def test_random_commands_do_what_their_previews_say():
     assert (code, figures.get("violations")) == (0, 0), said
     assert all(figures.get(what) for what in ("reverse", "repeat", "renew", "wake", "questions")), said
     assert all(f"\n{what}  " in said for what in ("receive again", "deadlines", "held cancellations")), said
+    assert all(f"\n{what}  " in said for what in ("tree retries", "children named", "children retried")), said
 
 
 @pytest.mark.slow

@@ -40,6 +40,7 @@ class JobCommandResult:
         cancellations_recorded: How many held workflows have had their cancellation recorded.
         orphans: How many child jobs it has left out, because their workflow has been compensated.
         orphan_ids: Those of them that were in a batch.
+        seen: The jobs of a retry's batches so far.
     """
 
     done: int = 0
@@ -51,6 +52,7 @@ class JobCommandResult:
     cancellations_recorded: int = 0
     orphans: int = 0
     orphan_ids: list[int] = field(default_factory=list)
+    seen: set[int] = field(default_factory=set, compare=False)
 
     def add_batch(
         self, batch: list[int], done: Collection[int], left: Collection[int] = (), asked_to_stop: int = 0
@@ -104,7 +106,7 @@ class JobCommand(ABC):
         """Build this command's Selection from the filter *values*. Raises InvalidJob."""
         return select({**values, "status": values.get("status", cls.default_statuses)}, cls.statuses, any_name=any_name)
 
-    def for_filter(self) -> Self:
+    def for_filter(self, *, by_tag: bool = False) -> Self:
         """This command as it applies to jobs that a filter has found. It then undoes no decision about a job."""
         return self
 

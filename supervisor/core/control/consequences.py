@@ -13,6 +13,7 @@ from collections import defaultdict
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from supervisor.core.control import paging
+from supervisor.core.runtime.formatting import first_few
 
 if TYPE_CHECKING:
     from supervisor.core.adapters.operation import Operation
@@ -35,6 +36,7 @@ _URGENT: Final = {
 _WARNINGS: Final = {
     "orphan": "its workflow has been compensated and does not resume, so nothing would use or reverse this job's work",
     "orphan_skipped": "not retried, because its workflow has been compensated",
+    "workflow_refused": "not retried, because its workflow stays dead",
     "duplicate": "its workflow has compensated or repeated the step that started it, so its work may be done twice",
     "cancel_recorded": "the workflow waits for other code, so its cancellation is only recorded. A retry then cancels "
     "it, and nothing is compensated until then",
@@ -75,20 +77,30 @@ _NOTES: Final = {
     "children_kept": "step {step!r} keeps its child jobs. Only if the workflow now passes other arguments to them are "
     "they all enqueued again, and the unfinished ones cancelled and compensated",
     "kept": "step {step!r} keeps its result, and runs again only if it has no item and its arguments have changed",
+    "with_workflow": "dead, and retried when its workflow waits for it again",
+    "needs_id": "not retried with its workflow. To retry it too, give its id",
+    "workflow_stays": "a child job is retried without this workflow. To resume the workflow, run "
+    "`supervisor jobs retry {first}`",
     "replaced": "not retried, because its workflow enqueues new child jobs instead",
 }
 """These come after the steps that are reversed or repeated."""
+_LISTING: Final = ("with_workflow", "needs_id", "workflow_stays", "workflow_refused")
+"""These name each job."""
 _CHILD_PREFIX: Final = "child_"
 
 
 class Consequence(NamedTuple):
-    """What happens to one step in a number of jobs of one kind. *first* is the lowest id of those jobs."""
+    """What happens to one step in a number of jobs of one kind. *first* is the lowest id of those jobs.
+
+    *ids* has all of them if the consequence says which jobs of a tree a retry covers.
+    """
 
     kind: str
     step: str | None
     effect: str
     jobs: int
     first: int
+    ids: tuple[int, ...] = ()
 
     @property
     def is_urgent(self) -> bool:
@@ -99,10 +111,17 @@ class Consequence(NamedTuple):
     def text(self) -> str:
         """The consequence for people. It quotes the user's names, so escape it on a page."""
         subject = f"job {self.first}" if self.jobs == 1 else f"{self.jobs:,} jobs, such as job {self.first}"
+        if len(self.ids) > 1:
+            subject = f"jobs {first_few(self.ids)}"
         if self.effect.startswith(_CHILD_PREFIX):
             subject += ", retried with its workflow"
         template = (_URGENT | _WARNINGS | _EFFECTS | _NOTES)[self.effect.removeprefix(_CHILD_PREFIX)]
-        return f"{self.kind} ({subject}): {template.format(step=self.step)}"
+        text = template.format(step=self.step, first=self.first if self.jobs == 1 else "ID")
+        return f"{self.kind} ({subject}): {text}"
+
+    def document(self) -> dict[str, Any]:
+        """The consequence for programs."""
+        return {name: value for name, value in self._asdict().items() if name != "ids" or value}
 
 
 class Preview(NamedTuple):
@@ -133,7 +152,7 @@ class Preview(NamedTuple):
 
     def document(self) -> dict[str, Any]:
         """The keys to add to a command's answer for programs."""
-        return {"consequences": [consequence._asdict() for consequence in self.found]} if self.found else {}
+        return {"consequences": [consequence.document() for consequence in self.found]} if self.found else {}
 
 
 def preview(schema: str, command: JobCommand, ids: list[int], *, more: bool = False) -> Operation[Preview]:
@@ -147,7 +166,10 @@ def preview(schema: str, command: JobCommand, ids: list[int], *, more: bool = Fa
     if not command.affects_steps:
         return Preview([])
     yield from paging.batches(schema, ids, read)
-    consequences = (Consequence(*key, len(affected), min(affected)) for key, affected in jobs.items())
+    consequences = (
+        Consequence(*key, len(affected), min(affected), tuple(sorted(affected)) if key[2] in _LISTING else ())
+        for key, affected in jobs.items()
+    )
     ordered = sorted(
         consequences,
         key=lambda line: (

@@ -5,7 +5,7 @@ To add a command, write its class here, list it in COMMANDS, and give it a funct
 Elsewhere: the base class (commands.py); the Python API (jobs.py); the statements (core/db/queries/job_commands.py).
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any, Final, Self
@@ -26,7 +26,8 @@ _STABLE_CONDITIONS: Final = frozenset({"queue", "kind", "tags", "older_than", "p
 class RetryJobs(JobCommand):
     """Requeue dead or cancelled jobs, and reset their attempt and crash counts.
 
-    A workflow resumes after its finished steps. A filter takes only dead jobs, unless you give a status. It skips jobs
+    A workflow resumes after its finished steps, and retries the dead child jobs that it waits for again.
+    A filter takes only dead jobs, unless you give a status. It skips jobs
     that were rejected on purpose (Reject), and child jobs whose workflow has replaced them or has been compensated.
     A job that is dead with the reason `committed` cannot be retried.
     """
@@ -62,7 +63,7 @@ class RetryJobs(JobCommand):
         # The error of a child job is no reason to repeat a refunded order, unless the filter names its kind.
         return replace(selection, statuses=("dead",), no_compensated="kind" not in selection.conditions)
 
-    def for_filter(self) -> Self:
+    def for_filter(self, *, by_tag: bool = False) -> Self:
         return replace(self, skip_orphans=True)
 
     @property
@@ -99,10 +100,12 @@ class RetryJobs(JobCommand):
             answer.orphans += len(orphans)
             answer.orphan_ids += orphans
             batch = [job_id for job_id in batch if job_id not in orphans]
+        ids = yield from commands.without_children_of_failed(schema, batch, answer.seen)
+        answer.seen.update(batch)
         if self.all_or_none:
-            answer.add_batch(batch, (yield from commands.retry_all_or_none(schema, batch, self.start)))
+            answer.add_batch(batch, (yield from commands.retry_all_or_none(schema, ids, self.start)))
         else:
-            answer.add_batch(batch, *(yield from commands.retry(schema, batch, self.start)))
+            answer.add_batch(batch, *(yield from commands.retry(schema, ids, self.start)))
 
 
 @dataclass(frozen=True)
@@ -220,7 +223,8 @@ class DeleteJobs(JobCommand):
     """Permanently erase jobs with their payloads, steps, logs, results and errors, including from the history.
 
     Running jobs are skipped. A filter also skips compensations and failure handlers that are queued or dead, and the
-    jobs that they need. If a deleted job had not succeeded, the jobs that wait for it are cancelled.
+    jobs that they need. A filter without a tag skips the child jobs of a queued or running workflow, unless it deletes
+    that workflow too. If a deleted job had not succeeded, the jobs that wait for it are cancelled.
     """
 
     name = verb = permission = "delete"
@@ -233,27 +237,36 @@ class DeleteJobs(JobCommand):
     statuses = STATUSES
     ineligible_phrase = "not in the queue or its history"
     skip_reason = (
-        "still running, or part of an unfinished compensation or failure handler; cancel a running job, let a "
-        "compensation finish (retry it if it is dead), and then delete again"
+        "still running, or part of an unfinished compensation or failure handler, or a child job of an unfinished "
+        "workflow; cancel a running job, let a compensation or workflow finish (retry a dead compensation), and then "
+        "delete again"
     )
     final = ends_jobs = skips_running = affects_steps = True
 
     skip_compensation: bool = False
     keep_cleanups: bool = False  # skip unfinished compensations and failure handlers, and the jobs that they need
+    keep_children: bool = False  # skip the descendants of unfinished workflows that are not deleted too
 
-    def for_filter(self) -> Self:
-        return replace(self, keep_cleanups=True)
+    def for_filter(self, *, by_tag: bool = False) -> Self:
+        return replace(self, keep_cleanups=True, keep_children=not by_tag)
 
     def kept_among(self, schema: str, ids: list[int]) -> Operation[set[int]]:
-        """Return the jobs that `keep_cleanups` leaves out of a deletion of *ids*."""
-        kept_ids = set[int]()
+        """Return the jobs that `keep_cleanups` and `keep_children` leave out of a deletion of *ids*."""
+        kept_ids, ancestors = set[int](), list[Sequence[Any]]()
 
         def read(batch: list[int]) -> Operation[None]:
             kept_ids.update((yield from commands.needed_by_cleanups(schema, batch)))
+            if self.keep_children:
+                ancestors.extend((yield from commands.workflows_above(schema, batch)))
 
         if self.keep_cleanups:
             yield from paging.batches(schema, ids, read)
-        return kept_ids
+        taken_ids = set(ids) - kept_ids
+        return kept_ids.union(
+            job_id
+            for job_id, workflow, status in ancestors
+            if status == "running" or (status == "queued" and workflow not in taken_ids)
+        )
 
     def narrow_selection(self, schema: str, selection: Selection) -> Operation[Selection]:
         ids = (yield from paging.count(schema, selection, kept=None)).ids

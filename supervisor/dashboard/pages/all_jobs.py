@@ -178,7 +178,7 @@ def _options(params: Mapping[str, str]) -> dict[str, str]:
 
 
 def _fields(params: Mapping[str, str]) -> dict[str, str]:
-    return {**_options(params), "by_filter": "1"}
+    return {**_options(params), "by_filter": "tag" if JobListQuery.read(params).filters["tag"] else "1"}
 
 
 def _page(

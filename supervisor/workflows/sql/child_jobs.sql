@@ -13,8 +13,9 @@
 --                  child.
 -- Rights           those of the caller, unless a function says otherwise.
 --
--- A link is `withdrawn` if the workflow stopped waiting before the member finished, and `joined` if the member already
--- held the unique key. A link of another sort is `joined` if a unique key has added it (wait_for_key).
+-- A link is `withdrawn` if the workflow stopped waiting before the member finished, or has been retried since the member
+-- died. It is `joined` if the member already held the unique key. A link of another sort is `joined` if a unique key has
+-- added it (wait_for_key).
 
 -- any_left: whether any of these jobs is queued or running. Internal. It starts with the last, which usually ends last.
 create or replace function {schema}.any_left(p_ids bigint[]) returns boolean
@@ -42,11 +43,31 @@ begin
 end
 $fn$;
 
+-- resumable_members: the dead own members among p_members that need no decision of their own to be retried. Internal.
+--
+-- The others are committed, in doubt, unrepeatable, cancelled while held or have dependent work without a choice,
+-- or another job has taken their unique key.
+create or replace function {schema}.resumable_members(p_id bigint, p_members bigint[]) returns bigint[]
+language plpgsql stable {pinned_joins} as $fn$
+begin
+    return array(
+        select d.id from (select x.* from {schema}.dead_letter x where x.id = any (p_members) offset 0) d  -- by its primary key
+         where d.status = 'dead' and d.headers ->> {parent_header} = p_id::text
+           and d.reason not in ('committed', 'in_doubt')
+           and (d.max_crashes = 0 and (d.max_attempts = 1 or d.reason = 'crashes')) is not true
+           and not d.headers ? {cancel_header}
+           and (d.reason = 'step' and d.headers -> {dependent_header} ? 'step' and not d.headers -> {dependent_header} ? 'chosen') is not true
+           and not exists (select from {schema}.job j where j.unique_key = d.unique_key offset 0)
+         order by d.id);
+end
+$fn$;
+
 -- link_gathered: link members to the workflow p_id, so that they wake it and keep their results. Internal and
 -- idempotent; the caller has locked p_id.
 --
--- Retries  Own members that were cancelled only because p_id was are requeued. If a member's unique key has been taken
---          since, it stays cancelled and the gather fails.
+-- Retries  Own members that were cancelled only because p_id was are requeued, and so are those that were dead when it
+--          was retried (core/features/failure_handlers/sql/tree_retries.sql).
+--          If a member's unique key has been taken since, it is not requeued, and the gather fails.
 -- Errors   55P03 if a cancelled own member is still running. The caller retries until it can be requeued or its key is
 --          free.
 -- Locks    members that have no link yet. A transaction that is finishing one cannot see the new link, so this waits.
@@ -57,7 +78,8 @@ set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
 declare
     v_unlinked  bigint[];
     v_withdrawn bigint[];
-    v_cancelled bigint[];
+    v_resumed   bigint[];
+    v_dead      bigint[];
     v_id        bigint;
 begin
     select array_agg(m.id) filter (where l.is_linked is null), array_agg(m.id) filter (where l.withdrawn) into v_unlinked, v_withdrawn
@@ -81,20 +103,26 @@ begin
         or exists (select from {schema}.result r where r.job_id = m.id offset 0);
     update {schema}.job j set headers = j.headers || jsonb_build_object({wanted_header}, 'yes')
      where j.id = any (v_unlinked) and not j.headers ?| array[{parent_header}, {wanted_header}];
-    v_cancelled := {schema}.cancelled_members(p_id, v_withdrawn);
-    update {schema}.job_after l set withdrawn = null where l.parent = any (v_withdrawn) and l.child + 0 = p_id;
-    if v_cancelled <> '{}' then
+    if v_withdrawn is null then
+        return;
+    end if;
+    v_dead := {schema}.resumable_members(p_id, v_withdrawn);
+    v_resumed := {schema}.cancelled_members(p_id, v_withdrawn) || v_dead;
+    update {schema}.job_after l set withdrawn = null  -- retry_plan still reads the links of the dead ones
+     where l.parent = any (array(select unnest(v_withdrawn) except select unnest(v_dead))) and l.child + 0 = p_id;
+    if v_resumed <> '{}' then
         begin
-            perform {schema}.retry_job(v_cancelled);
+            perform {schema}.retry_job(v_resumed);
         exception when unique_violation then
-            foreach v_id in array v_cancelled loop
+            foreach v_id in array v_resumed loop
                 begin
                     perform {schema}.retry_job(array[v_id]);
                 exception when unique_violation then
-                    null;  -- the gather reports it as cancelled
+                    null;  -- the gather reports it as failed
                 end;
             end loop;
         end;
+        update {schema}.job_after l set withdrawn = null where l.parent = any (v_dead) and l.child + 0 = p_id and l.withdrawn;
     end if;
 end
 $fn$;

@@ -188,6 +188,9 @@ begin
     if p_step is not null then
         perform {schema}.named_step(i.id, p_step, false) from unnest(ready) as i (id);
     end if;
+    if cardinality(p_ids) > 1 then
+        ready := array(select unnest(ready) except select unnest({schema}.refused_with_workflow(p_ids, p_step, p_from_start, p_new_keys, p_dependent)));
+    end if;
     for r in select * from {schema}.retry_plans(ready, p_step, p_from_start, p_new_keys, p_dependent) loop
         if r.replaced then
             v_replaced := v_replaced || r.id;

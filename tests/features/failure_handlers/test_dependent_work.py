@@ -36,10 +36,11 @@ def test_retrying_a_workflow_with_its_child_charges_once(db, choice, child):
     assert status(db, saga.child) == child
 
 
-def test_the_preview_names_a_child_that_is_still_dead_or_would_be_cancelled(db):
+def test_the_preview_names_a_child_that_is_retried_too_or_would_be_cancelled(db):
     saga = Subscription(db)
     found = effects(db, RetryJobs(dependent="keep"), [saga.id])
-    assert {("collect", "lacks_child"), ("open", "parent_compensated")} <= found.keys()
+    assert {(None, "with_workflow"), ("charge", "child_new_key")} <= found.keys()
+    assert found.keys().isdisjoint({("collect", "lacks_child"), ("open", "parent_compensated")})
     saga.retry(saga.child)
     assert ("charge", "compensated") in effects(db, RetryJobs(dependent="repeat"), [saga.id])
     assert saga.retry(saga.id, dependent="repeat") == ["charge", "open", "undo charge"]

@@ -1,6 +1,7 @@
 """Random sagas under random operator commands, deploys and rollbacks, with a ledger of their effects.
 
 A command may reverse, repeat or bring forward an effect only if its preview named that step or its child jobs.
+A dead child job runs again only if a retry has selected or named it.
 
 python -m tests.workflows.ledger --programs 2000 --seed 1        `make ledger`
 python -m tests.workflows.ledger --seed 1 --first 17 --programs 1    one program, with its history if it fails

@@ -23,6 +23,7 @@ _PERMITS = {
     "receive again": {"message_again", "handler_pending"},
     "enqueue others": {"new_children", "children_kept", "handler_pending", "compensated_and_repeated"},
     "wake": {"woken"},
+    "second key": set(),
 }
 _CERTAIN_REPEATS = ("new_key", "same_key", "writes_again", "compensated_and_repeated", "resumed")
 
@@ -75,6 +76,9 @@ class Books:
         self._excused: set[int] = set()
         self._losers: set[int] = set()
         self._received_at: dict[int, object] = {}
+        self._leg_keys: dict[int, str] = {}
+        self._to_retry: set[int] = set()
+        self._lost_children: set[int] = set()
         self.cancelled: set[int] = set()
         """The held workflows whose cancellation was recorded."""
 
@@ -87,6 +91,12 @@ class Books:
     def owns(self, job: int, key: str) -> None:
         self.totals["keys"] += key not in self._owners
         self._owners[key].add(job)
+
+    def attempts_leg(self, job: int, key: str) -> None:
+        self.owns(job, key)
+        self._leg_keys.setdefault(job, key)
+        if self._leg_keys[job] != key:
+            self._events.append(Event("second key", job, "leg"))
 
     def check_keys(self) -> None:
         if shared := [jobs for jobs in self._owners.values() if len(jobs) > 1]:
@@ -123,15 +133,24 @@ class Books:
 
     def loses(self, job: int, children: list[int]) -> None:
         self._losers.add(job)
+        self._lost_children.update(children)
         if self._failed.intersection(children):
             self.fails(job)
 
     # ---- previews
 
-    def previewed(self, found: list[Any]) -> None:
-        """Permit what the consequences *found* name. A line for several jobs has only their kind and the first id."""
+    def previewed(self, found: list[Any], retried: list[int]) -> None:
+        """Permit what the consequences *found* name, and the retries of the jobs *retried*.
+
+        Most lines for several jobs have only their kind and the first id.
+        """
         self._ran.clear()
+        self._lost_children.clear()
+        self._to_retry.update(retried)
         for one in found:
+            if one.effect == "with_workflow":
+                self._to_retry.update(one.ids)
+                self.totals["children named"] += one.jobs
             self.history.append(f"    says {one.kind} {one.first} x{one.jobs}: {one.step} {one.effect}")
             step = one.step and one.step.partition("#")[0]
             for row in self.jobs.values():
@@ -148,6 +167,7 @@ class Books:
                 (effect == "compensated" and refunds_work and "reverse" not in did)
                 or (effect in _CERTAIN_REPEATS and has_finished and (row.id, one.step) not in self._ran)
                 or (effect == "new_children" and row.status == "done" and not did)
+                or (effect == "with_workflow" and self._lost_children & self._to_retry & {*one.ids})
                 or (effect == "lacks_child" and row.status == "done" and not did)
                 or (
                     effect in _PERMITS["reverse"]
@@ -162,6 +182,8 @@ class Books:
     def observe(self, rows: list[Row]) -> None:
         """Learn the current *rows*. A second job for the same place in a gather is an event."""
         for row in rows:
+            if (old := self.jobs.get(row.id)) and old.status == "dead" and row.parent is not None:
+                self._check_retry(old, row)
             if row.id not in self.jobs and row.parent is not None:
                 place, payment = (row.parent, row.kind, row.payload["where"]), row.payload["payment"]
                 if place in self._payments:
@@ -181,6 +203,14 @@ class Books:
                 self._failed.discard(row.id)
             else:
                 self._lost_at.setdefault(row.id, len(self.history))
+
+    def _check_retry(self, old: Row, new: Row) -> None:
+        """A dead child job runs again only once for each command that has selected or named it."""
+        if (new.status, new.claims) != (old.status, old.claims):
+            if new.id not in self._to_retry:
+                raise Violation(f"not named: retry of the child job {new.id}")
+            self._to_retry.remove(new.id)
+            self.totals["children retried"] += 1
 
     def settle(self) -> list[Event]:
         """Check and return the events since the last call. All due jobs must have run."""

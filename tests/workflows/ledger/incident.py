@@ -56,7 +56,7 @@ def expire(conn: Connection, job_id: int) -> None:
 class Incident:
     def __init__(self, conn: Connection, rng: Random) -> None:
         self._conn, self._rng, self._run = conn, rng, adapters.of(conn).run
-        self._shop = Shop.current = Shop(generate(rng), is_broken=rng.random() < 0.6)
+        self._shop = Shop.current = Shop(generate(rng, is_tree=rng.random() < 0.25), is_broken=rng.random() < 0.6)
         self.books = self._shop.books
         self.books.history += [f"{kind}: {text_of(body)}" for kind, body in self._shop.program.items()]
         self._is_settled, self._was_deployed = True, False
@@ -175,6 +175,10 @@ class Incident:
             CompensateJobs: 5 * shop.had_mistakes,
             DeleteJobs: 1,
         }
+        root = self.books.jobs[min(self.books.jobs)]
+        if root.status in RetryJobs.statuses and rng.random() < 0.25:
+            self._retry_tree(root)
+            return
         [kind] = rng.choices(
             [*weights], [weight * bool(self._having(*one.statuses)) for one, weight in weights.items()]
         )
@@ -189,12 +193,23 @@ class Incident:
             ids = self._run(paging.count(SCHEMA, jobs, kept=None)).ids
         self._give(command, ids, lambda: self._run(command.carry_out(SCHEMA, jobs)), command.name)
 
+    def _retry_tree(self, root: Row) -> None:
+        """Retry the root, alone or with some of its failed descendants."""
+        share = self._rng.choice((0, 0, 0.5, 1))
+        children = [row.id for row in self._having(*RetryJobs.statuses) if row.parent and self._rng.random() < share]
+        ids = [root.id, *children]
+        command = (
+            RetryJobs(dependent=self._rng.choice((None, "keep"))) if hasattr(RetryJobs, "dependent") else RetryJobs()
+        )
+        self.books.totals["tree retries"] += 1
+        self._give(command, ids, lambda: self._run(command.carry_out(SCHEMA, ids)), command.name)
+
     def _give(self, command: JobCommand, ids: list[int], carry_out, name: str) -> None:
         books, was_settled, is_late = self.books, self._is_settled, False
         books.history.append(f"{name} {ids} { ({key: value for key, value in vars(command).items() if value}) }")
         books.totals["commands"] += 1
         found, before = self._run(consequences.preview(SCHEMA, command, ids)).found, books.jobs
-        books.previewed(found)
+        books.previewed(found, ids if command.name == "retry" else [])
         carry_out()
         if name == "compensate":
             books.cancelled.intersection_update(self._held())
@@ -208,7 +223,9 @@ class Incident:
         asked = sum(one.jobs for one in found if one.effect == "undecided")
         books.totals["questions"] += asked
         staying = asked + sum(
-            one.jobs for one in found if one.effect in ("replaced", "orphan_skipped", "cancelled_instead")
+            one.jobs
+            for one in found
+            if one.effect in ("replaced", "orphan_skipped", "workflow_refused", "cancelled_instead")
         )
         if command.name == "retry" and staying != sum(books.jobs[one].status in ("dead", "cancelled") for one in ids):
             raise Violation("wrong count: of the jobs that stay dead")

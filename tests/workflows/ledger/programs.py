@@ -36,11 +36,12 @@ Program = dict[str, tuple[Node, ...]]
 """The body of each kind. The first one is the root."""
 
 
-def generate(rng: Random) -> Program:
+def generate(rng: Random, *, is_tree: bool = False) -> Program:
+    """In a tree, each workflow ends with child jobs that may fail, and few workflows compensate."""
     program: Program = {}
 
     def workflow(*, is_child: bool = False) -> str:
-        kind = f"{rng.choices(STYLES, (7, 2, 1))[0]}{len(program)}"
+        kind = f"{rng.choices(STYLES, (3, 2, 5) if is_tree else (7, 2, 1))[0]}{len(program)}"
         program[kind], numbers = (), {what: count() for what in _WEIGHTS}
 
         def node(what: str, depth: int) -> Node:
@@ -59,7 +60,10 @@ def generate(rng: Random) -> Program:
             return tuple(node(what, depth) for what in rng.choices([*_WEIGHTS], [*_WEIGHTS.values()], k=size))
 
         first = (node("charge", 0),) if rng.random() < 0.7 else ()
-        if is_child and rng.random() < 0.5:  # it succeeds by itself, unless its own child does not
+        if is_tree:
+            nests = len(program) < MOST_WORKFLOWS and rng.random() < 0.6
+            program[kind] = (*first, *block(rng.randint(0, 1), 0), node("gather" if nests else "legs", 0))
+        elif is_child and rng.random() < 0.5:  # it succeeds by itself, unless its own child does not
             program[kind] = (*first, node(rng.choice(("charge", "reserve", "legs", "gather")), 0))
         else:
             last = rng.choice(("verify", "sleep", "signal"))

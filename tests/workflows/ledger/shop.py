@@ -57,7 +57,7 @@ async def verify(job: Job, name: str, where: str, rejects: bool) -> None:
 
 
 async def leg(job: Job, gather: str, where: str, payment: str) -> tuple[int, str, str]:
-    Shop.current.books.owns(job.id, job.step_key("leg"))
+    Shop.current.books.attempts_leg(job.id, job.step_key("leg"))
     if job.kind == "unreliable leg":
         _fail(job, Cancel)
     return int(job.headers["supervisor-parent-job"]), gather, str(job.id)

@@ -5,7 +5,7 @@ only caller (core/control/).
 """
 
 import json
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from datetime import datetime
 from typing import Final, LiteralString, NamedTuple
 
@@ -55,7 +55,7 @@ def retry(schema: str, ids: Sequence[int], start: RestartPoint = _RESUME) -> Ope
 
     Returns:
         The ids that were put back, and the ids whose unique key a queued or running job holds. An id in neither list
-        was not dead or cancelled.
+        was not dead or cancelled, or stays dead with its workflow.
     """
     try:
         requeued: list[int] = yield RunAtomically(retry_all_or_none(schema, ids, start))
@@ -65,9 +65,10 @@ def retry(schema: str, ids: Sequence[int], start: RestartPoint = _RESUME) -> Ope
             raise
     if len(ids) == 1:
         return [], list(ids)
-    middle = len(ids) // 2
+    ids, middle = sorted(ids), len(ids) // 2  # workflows before their child jobs
     requeued, conflicts = yield from retry(schema, ids[:middle], start)
-    other_requeued, other_conflicts = yield from retry(schema, ids[middle:], start)
+    remaining_ids = yield from without_children_of_failed(schema, ids[middle:], set(ids[:middle]))
+    other_requeued, other_conflicts = yield from retry(schema, remaining_ids, start)
     return requeued + other_requeued, conflicts + other_conflicts
 
 
@@ -76,14 +77,13 @@ def retry_all_or_none(schema: str, ids: Sequence[int], start: RestartPoint = _RE
 
     Raises InvalidJob if one of them has no such step.
     """
-    if start.dependent is not None:
+    if start.dependent is not None or (start != _RESUME and len(ids) > 1):
         rows = yield from _run_step_command(ask(schema, "retry_workflows", ids=numbers(ids), **start._asdict()))
     elif start == _RESUME:
         rows = yield from ask(schema, "retry_job", ids=numbers(ids))
-    else:  # a workflow goes first, or it would cancel a child job that has just been retried
-        sorted_ids = numbers(sorted(set(ids)))
+    else:
         rows = yield from _run_step_command(
-            ask(schema, "retry_job_from", ids=sorted_ids, step=start.step, new_keys=start.new_keys)
+            ask(schema, "retry_job_from", ids=numbers(ids), step=start.step, new_keys=start.new_keys)
         )
     return [row[0] for row in rows]
 
@@ -115,6 +115,24 @@ def affected_steps(schema: str, command: str, ids: Sequence[int], **options: obj
 def orphaned_child_jobs(schema: str, ids: Sequence[int], start: RestartPoint) -> Operation[Rows]:
     """The child jobs among *ids* whose workflow has been compensated and is not retried, each with that workflow."""
     return ask(schema, "orphans", ids=numbers(ids), **start._asdict())
+
+
+def workflows_above(schema: str, ids: Sequence[int]) -> Operation[Rows]:
+    """Each of the jobs *ids* with each of its ancestors that has not succeeded, and the status of that ancestor."""
+    return send(schema, "select * from {schema}.workflows_above(%s::text::bigint[])", numbers(ids))
+
+
+def without_children_of_failed(schema: str, ids: Sequence[int], workflows: Collection[int]) -> Operation[list[int]]:
+    """Return *ids* without the descendants of those *workflows* that are dead or cancelled."""
+    rows = (yield from workflows_above(schema, ids)) if workflows else []
+    children = {job_id for job_id, above, status in rows if above in workflows and status in ("dead", "cancelled")}
+    return [job_id for job_id in ids if job_id not in children]
+
+
+def workflows_to_resume(schema: str, ids: Sequence[int]) -> Operation[list[int]]:
+    """The dead or cancelled workflows that would wait again for the child jobs among *ids*."""
+    rows = yield from send(schema, "select {schema}.workflows_to_resume(%s::text::bigint[])", numbers(ids))
+    return [row[0] for row in rows]
 
 
 def needed_by_cleanups(schema: str, ids: Sequence[int]) -> Operation[set[int]]:

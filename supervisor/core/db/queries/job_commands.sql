@@ -2,27 +2,44 @@
 --
 -- Params   ids.
 -- Returns  one row: how many are done or have got as far as a step that waits, and how many have failed again or were
---          cancelled. The others have not got through yet: they have not run, or have snoozed.
+--          cancelled. The others have not got through yet: they have not run, or have snoozed. A workflow has got no further
+--          than the retried child jobs that it waits for.
 -- Locks    none.
 -- Index    job_pkey, dead_letter_pkey, step_pkey, need_job_pkey.
-select count(*) filter (where x.queued is null and not x.buried or x.queued = 'went on'),
-       count(*) filter (where x.buried or x.queued = 'failed')
-  from unnest(%(ids)s::bigint[]) as i (id)
- cross join lateral (
-       select (select case when j.attempts - (j.lease is not null)::integer > 0 or j.crashes > 0
-                                or j.unknown_since is not null then 'failed'
-                           when j.lease is not null then 'open'
-                           -- A step that pauses between its tries charges the job no attempt.
-                           when exists (select from {schema}.step s
-                                         where s.job_id = j.id and s.state = 'begun' and s.failures > 0) then 'failed'
-                           when j.run_at > now() and j.claims > coalesce((
-                                select max((e.value ->> 'claims')::bigint) from jsonb_array_elements(j.errors) e
-                                 where e.value ->> 'event' = 'retried'), 0)
-                                and exists (select from {schema}.step s where s.job_id = j.id and s.state || '' = 'waiting')
-                                and not exists (select from {schema}.need_job w where w.job_id = j.id and coalesce(w.waits, false)) then 'went on'
-                           else 'open' end
-                 from {schema}.job j where j.id = i.id) as queued,
-              exists (select from {schema}.dead_letter d where d.id = i.id offset 0) as buried) x
+with recursive trees (root, id) as (
+    select i.id, i.id from unnest(%(ids)s::bigint[]) as i (id)
+     union
+    select t.root, c.id from trees t
+     cross join lateral (select s.jobs from {schema}.step s where s.job_id = t.id and s.state || '' = 'waiting' and s.jobs is not null offset 0) g
+     cross join lateral (select j.id from unnest(g.jobs) as m (id)
+                          cross join lateral (select x.id, x.errors from {schema}.job x where x.id = m.id offset 0) j
+                          where j.errors @> '[{"event": "retried"}]') c),
+outcomes as (
+    select bool_and(x.queued is null and not x.buried or x.queued is not distinct from 'went on') as is_through,
+           bool_or(x.buried or x.queued = 'failed') as has_failed
+      from trees i
+     cross join lateral (
+           select (select case when j.attempts - (j.lease is not null)::integer > 0 or j.crashes > 0
+                                    or j.unknown_since is not null then 'failed'
+                               when j.lease is not null then 'open'
+                               -- A step that pauses between its tries charges the job no attempt.
+                               when exists (select from {schema}.step s
+                                             where s.job_id = j.id and s.state = 'begun' and s.failures > 0) then 'failed'
+                               -- Its child jobs have ended, and it has yet to learn how.
+                               when exists (select from {schema}.step s
+                                             where s.job_id = j.id and s.state || '' = 'waiting' and s.jobs is not null and s.seen is null
+                                               and not exists (select from unnest(s.jobs) as m (id)
+                                                                where exists (select from {schema}.job c where c.id = m.id offset 0))) then 'open'
+                               when j.run_at > now() and j.claims > coalesce((
+                                    select max((e.value ->> 'claims')::bigint) from jsonb_array_elements(j.errors) e
+                                     where e.value ->> 'event' = 'retried'), 0)
+                                    and exists (select from {schema}.step s where s.job_id = j.id and s.state || '' = 'waiting')
+                                    and not exists (select from {schema}.need_job w where w.job_id = j.id and coalesce(w.waits, false)) then 'went on'
+                               else 'open' end
+                     from {schema}.job j where j.id = i.id) as queued,
+                  exists (select from {schema}.dead_letter d where d.id = i.id offset 0) as buried) x
+     group by i.root)
+select count(*) filter (where o.is_through), count(*) filter (where o.has_failed) from outcomes o
 
 
 -- retry_job_from: retry jobs one after the other, and let them begin again at a step. See workflows/sql/repair.sql.

@@ -42,11 +42,11 @@ _CLIENT_CALLS: Final = {
     "signal": ("add_signal",),
     "await_results": ("result_note",),
     "job_to_correct": ("note_unset_fields",),
-    "retry_job": ("repeated_steps", "orphans", "workflow_fate"),
-    "retry_job_from": ("repeated_steps", "retry_workflows"),
-    "delete_job": ("needed_by_cleanups",),
+    "retry_job": ("repeated_steps", "orphans", "workflow_fate", "workflows_above", "workflows_to_resume"),
+    "retry_job_from": ("repeated_steps", "retry_workflows", "workflows_above", "workflows_to_resume"),
+    "delete_job": ("needed_by_cleanups", "workflows_above"),
     "repeated_steps": ("command_effects",),
-    "command_effects": ("needed_by_cleanups",),  # the dry run of a deletion
+    "command_effects": ("needed_by_cleanups", "workflows_above"),  # the dry run of a deletion
     "family_notices": ("saga_notices",),
     "step": ("repeated_steps", "command_effects"),
     "job": ("paused_kinds",),

@@ -6,6 +6,8 @@
 --          another job now holds one of the unique keys, it raises 23505 and requeues nothing.
 -- Choice   A workflow with work that may depend on a compensated step is returned, but stays dead with a question as its
 --          error. A second call keeps that work, and retry_job_from repeats it.
+-- Children A workflow retries its dead child jobs when it waits for them again. A child job stays dead if this call is
+--          refused for its workflow. If you retry only the child job, a notice names the workflow.
 -- Gates    The job passes its gates again, with its old id, and waits for a pending when_dead job
 --          (features/failure_handlers/sql/when_dead.sql). If the holder of its unique_key is waiting for this job, through an
 --          ordering_key or `after`, neither could ever run, so this job is requeued without the key.

@@ -111,6 +111,7 @@ begin
             select count(*) into retried from {schema}.retry_job(v_ids);
         exception when unique_violation then
             foreach v_id in array v_ids loop
+                continue when {seam.is_below_failed(v_id, v_ids)};
                 begin
                     perform {schema}.retry_job(array[v_id]);
                     retried := retried + 1;

@@ -385,6 +385,10 @@ case when $job.headers ? {parent_header} then {schema}.was_replaced($job.id) els
 (select o.id from {schema}.orphans($ids, null, false, false, null) o)
 
 
+-- is_below_failed(id, ids): whether one of those jobs is an ancestor of this job, and is dead or cancelled.
+exists (select from {schema}.workflows_above(array[$id]) a where a.workflow = any ($ids) and a.status in ('dead', 'cancelled'))
+
+
 -- cancel_later(ids): record the cancellation of those dead jobs that are only suspended. A set of their ids.
 {schema}.record_cancellations($ids)
 
@@ -397,6 +401,7 @@ perform {schema}.withdraw_held($ids);
 {keys.drop_blocked_unique_keys($ids)}
 perform {schema}.await_follow_ups($ids);
 perform {schema}.await_cleanups($ids);
+perform {schema}.await_compensations($ids);
 
 
 -- retried(ids, gated): an operator has requeued these jobs. The gated ones are parked.
@@ -410,7 +415,9 @@ perform {schema}.limit_finish($ids);
 if $gated is not null then
     perform {schema}.await_turns($gated);
     perform {schema}.apply_cancellations($gated);
+    perform {schema}.await_again($gated);
 end if;
+perform {schema}.advise_on_workflows($ids);
 
 
 -- before_reschedule(job, at, left, was): a locked, queued job is about to get the due time `at`.

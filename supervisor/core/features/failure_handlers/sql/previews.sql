@@ -163,17 +163,6 @@ begin
 end
 $fn$;
 
--- resumed_gathers: the gathers whose child jobs the workflow p_id waits for again under a plan of retry_plan. Internal.
-create or replace function {schema}.resumed_gathers(p_id bigint, p_from integer, p_pending bigint) returns setof {schema}.step
-language plpgsql stable rows 1 as $fn$
-begin
-    return query
-    select s.* from {schema}.step s
-     where s.job_id = p_id and {durable.is_open_gather(s)} and (s.place >= p_from) is not true
-       and (s.name, s.number) not in (select c.name collate "C", c.number from {schema}.pending_compensations(p_pending) c);
-end
-$fn$;
-
 -- repeated_messages: the topics on which the workflow p_id gets a message again under a plan of retry_plan. Internal.
 --
 -- That includes a recorded message after which the workflow has failed without finishing another step.
@@ -262,9 +251,11 @@ begin
             select p.*, '' from {schema}.retry_plans(p_ids, p_step, p_from_start, p_new_keys, p_dependent) p
              union all
             select c.id, false, p.*, 'child_' from plans w
-             cross join lateral {schema}.resumed_gathers(w.id, w.from_place, w.pending) s
-             cross join lateral (select unnest({schema}.cancelled_members(w.id, s.jobs)) except select unnest(p_ids)) c (id)
-             cross join lateral {schema}.retry_plan(c.id, null, false, false, case when w.note -> 'chosen' = 'true' then 'keep' end) p
+             cross join lateral {schema}.resumed_members(w.id, w.from_place, w.pending) g
+             cross join lateral (select unnest({schema}.cancelled_members(g.workflow, g.members) || {schema}.resumable_members(g.workflow, g.members))
+                                 except select unnest(p_ids)) c (id)
+             cross join lateral {schema}.retry_plan(c.id, null, false, false, case when 'true' = case when g.workflow = w.id then w.note -> 'chosen' else (
+                   select j.headers -> {dependent_header} -> 'chosen' from {schema}.job j where j.id = g.workflow) end then 'keep' end) p
              where not (w.asks or w.replaced))
         select * from plans
     loop
@@ -277,6 +268,8 @@ begin
         end if;
         v_retried := v_retried || r.id;
         return query
+        select d.id, null::text, 0, 'with_workflow' from {schema}.dead_letter d where r.effect_prefix <> '' and d.id = r.id and d.status = 'dead'
+         union all
         select r.id, s.name, s.place,
                r.effect_prefix || case when s.pending then 'compensated_and_repeated' when s.kind = 'jobs' then 'new_children'
                                when s.new_key then 'new_key' when s.kind = 'transaction' then 'writes_again'
@@ -318,6 +311,12 @@ begin
     select s.job_id, s.name::text, s.place, 'lacks_child' from {schema}.step s
      where s.job_id = any (v_retried) and {durable.is_open_gather(s)} and s.jobs && (v_child_ids || v_diverged)
      union all
+    select d.id, null, 0, 'needs_id' from {schema}.dead_letter d
+     where d.id = any (v_child_ids || v_diverged) and d.id <> all (v_still_dead || v_cancelled) and d.reason <> 'committed'
+     union all
+    select w.id, null, 0, 'workflow_stays' from {schema}.workflows_to_resume(array(select unnest(p_ids) except select unnest(v_still_dead))) as w (id)
+     where w.id <> all (v_requeued || v_still_dead)
+     union all
     select * from {schema}.reversed_steps({schema}.failing_with(v_child_ids || v_cancelled, v_retried, v_ended), false);
 
     return query select * from {schema}.follow_up_effects(v_requeued);
@@ -341,6 +340,7 @@ language plpgsql stable {pinned_joins} as $fn$
 declare
     v_ended       bigint[];
     v_related_ids bigint[];
+    v_refused     bigint[];
     v_skips       constant boolean := (p_options -> 'skip_compensation' = 'true') is true;
     v_run_at      constant timestamptz := greatest((p_options ->> 'at')::timestamptz,
                                                    clock_timestamp() + make_interval(secs => coalesce((p_options ->> 'delay_s')::float8, 0)));
@@ -349,10 +349,17 @@ begin
     when 'retry' then
         v_related_ids := array(select o.id from {schema}.orphans(p_ids, p_options ->> 'step', p_options -> 'from_start' = 'true',
                                                           p_options -> 'new_keys' = 'true', p_options ->> 'dependent') o);
-        return query select unnest(v_related_ids), null::text, 0, case when p_options -> 'skip_orphans' = 'true' then 'orphan_skipped' else 'orphan' end;
         if p_options -> 'skip_orphans' = 'true' then
             p_ids := array(select unnest(p_ids) except select unnest(v_related_ids));
         end if;
+        v_refused := {schema}.refused_with_workflow(p_ids, p_options ->> 'step', p_options -> 'from_start' = 'true',
+                                                    p_options -> 'new_keys' = 'true', p_options ->> 'dependent');
+        p_ids := array(select unnest(p_ids) except select unnest(v_refused));
+        return query
+        select o.id, null::text, 0, case when p_options -> 'skip_orphans' = 'true' then 'orphan_skipped' else 'orphan' end
+          from (select unnest(v_related_ids) except select unnest(v_refused)) o (id)
+         union all
+        select unnest(v_refused), null, 0, 'workflow_refused';
         return query select * from {schema}.retry_effects(p_ids, p_options ->> 'step', p_options -> 'from_start' = 'true',
                                                           p_options -> 'new_keys' = 'true', p_options ->> 'dependent') e
                       where e.effect <> 'duplicate' or e.id not in (select unnest(v_related_ids));

@@ -12,7 +12,7 @@
 -- Returns  from_place: the steps from this place on are repeated, with new_keys or not. asks: the job stays dead until an
 --          operator has chosen. note: its new header of dependent work, or null. pending: the when_dead job that
 --          runs first. No row if the job cannot be retried.
--- Choice   A second retry keeps the work. A child job that was cancelled with its workflow keeps it if the workflow does.
+-- Choice   A second retry keeps the work. A child job that resumes with its workflow keeps it if the workflow does.
 create or replace function {schema}.retry_plan(p_id bigint, p_step text, p_from_start boolean, p_new_keys boolean, p_dependent text)
 returns table (from_place integer, new_keys boolean, asks boolean, note jsonb, pending bigint)
 language plpgsql stable {pinned_scans} as $fn$
@@ -23,7 +23,8 @@ declare
 begin
     select d.headers, d.headers -> {dependent_header} as note,
            {failure_handlers.awaits_choice(d)} or {failure_handlers.was_asked_by_error(d)} as was_asked,
-           d.reason in ('operator', 'parent') and exists (
+           (d.reason in ('operator', 'parent') or d.status = 'dead' and exists (
+               select from {schema}.job_after l where l.parent = d.id and l.withdrawn offset 0)) and exists (
                select from {schema}.job j
                 where j.id = {failure_handlers.parent_of(d)} and j.headers -> {dependent_header} -> 'chosen' = 'true') as inherits
       into v_job from {schema}.dead_letter d where d.id = p_id and d.reason <> 'committed';
@@ -60,6 +61,26 @@ begin
         note := coalesce(note, '{}') || jsonb_build_object('chosen', true, 'upto', v_last_when_dead);
     end if;
     return next;
+end
+$fn$;
+
+-- refused_with_workflow: those of these jobs that stay dead, because the same retry is refused for an ancestor. Internal.
+--
+-- Params   as in retry_workflows.
+create or replace function {schema}.refused_with_workflow(p_ids bigint[], p_step text, p_from_start boolean, p_new_keys boolean, p_dependent text)
+returns bigint[]
+language plpgsql stable {pinned_joins} as $fn$
+declare
+    v_children constant bigint[] := array(select d.id from {schema}.dead_letter d where d.id = any (p_ids) and d.headers ? {parent_header});
+begin
+    if v_children = '{}' then
+        return '{}';
+    end if;
+    return array(
+        select distinct unnest(w.ids)
+          from (select a.workflow, array_agg(a.id) as ids from {schema}.workflows_above(v_children) a
+                 where a.status in ('dead', 'cancelled') and (a.workflow in (select unnest(p_ids))) is true group by a.workflow offset 0) w
+         where (select p.asks from {schema}.retry_plan(w.workflow, p_step, p_from_start, p_new_keys, p_dependent) p) is not false);
 end
 $fn$;
 
