@@ -110,7 +110,8 @@ def test_the_dashboard_has_a_button_for_each_choice(db, dashboard, way):
     else:
         path, fields = ("/jobs/order", {"id": saga.id}) if way == "job" else ("/failures/order", {"failure": failure})
         question = page.order(path, order="retry", ask=1, **fields).text
-        shown, button = press(page, question, "Repeat the dependent work…", dependent="repeat"), f"Retry job {saga.id}"
+        shown = press(page, question, "Repeat the dependent work…", dependent="repeat")
+        button = f"Retry job {saga.id}" if way == "job" else "Retry 2 jobs"  # the child job has the same failure
     assert ("enqueues its child jobs again" in shown.text, status(db, saga.id)) == (True, "dead")
     press(page, shown.text, button)
     assert saga.work() == ["charge", "open"]
