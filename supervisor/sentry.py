@@ -26,8 +26,16 @@ import sentry_sdk
 from sentry_sdk.integrations import Integration
 from sentry_sdk.scope import add_global_event_processor, use_isolation_scope
 
-from supervisor.core.client.tracing import DESTINATION, MESSAGE_ID, MESSAGING_SYSTEM, SYSTEM, add_header_provider
+from supervisor.core.client.tracing import (
+    DESTINATION,
+    MESSAGE_ID,
+    MESSAGING_SYSTEM,
+    ROOT_ID,
+    SYSTEM,
+    add_header_provider,
+)
 from supervisor.core.model.hooks import middleware, on_error, on_worker_stop
+from supervisor.core.model.inherited import root_job_id
 from supervisor.core.model.job import Job
 from supervisor.core.model.outcome import is_failure
 from supervisor.core.runtime.encryption import keyring
@@ -122,6 +130,8 @@ def _start_span(job: Job) -> Any:
         DESTINATION: job.queue,
         "messaging.message.retry.count": job.attempt - 1,
     }
+    if (root_id := root_job_id(job.headers)) is not None:
+        attributes[ROOT_ID] = str(root_id)
     sdk.get_isolation_scope().set_new_propagation_context()
     if _HAS_TRANSACTIONS:
         span = sdk.start_transaction(sdk.continue_trace(trace_headers, _OPERATION, job.kind, "task", _ORIGIN))
@@ -149,6 +159,8 @@ def _tag_scope(scope: Scope, job: Job) -> None:
     scope.clear_breadcrumbs()
     scope.set_transaction_name(job.kind, source="task")
     scope.set_tags({"job.id": str(job.id), "job.kind": job.kind, "job.queue": job.queue})
+    if (root_id := root_job_id(job.headers)) is not None:
+        scope.set_tag("job.root_id", str(root_id))
     fields = ("id", "kind", "queue", "attempt", "max_attempts", "crashes")
     scope.set_context("job", {name: getattr(job, name) for name in fields})
 

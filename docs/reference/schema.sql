@@ -402,6 +402,17 @@ create table job_after (
 );
 create index job_after_child on job_after (child);
 
+-- A row is the tags of a job whose result, logs or other data may outlive it.
+create table kept_tags (
+    job_id     bigint not null,
+    check_at   timestamptz not null,
+    tags       text[] not null,
+    task_label text,
+    primary key (job_id)
+);
+create index kept_tags_check on kept_tags (check_at);
+create index kept_tags_tags on kept_tags using gin (tags) with (fastupdate=off);
+
 -- A row is where some waiting jobs of a key begin, or which jobs hold it.
 create table key_bound (
     gate       smallint not null,
@@ -459,6 +470,16 @@ create table kind_parking (
     checked_at timestamptz not null default '1970-01-01 00:00:00+00'::timestamptz,
     behind     boolean not null default true,
     primary key (kind)
+);
+
+-- A row is the last job without a `fair_key` in a long lane, behind which inherited keys are placed.
+create table lane_scan (
+    queue      text not null,
+    priority   smallint not null,
+    unkeyed_at timestamptz,
+    read_to    timestamptz not null,
+    expires_at timestamptz not null,
+    primary key (queue, priority)
 );
 
 -- A row is a message to a job.
@@ -887,9 +908,11 @@ create table signal (
     sent_at    timestamptz not null default clock_timestamp(),
     expires_at timestamptz not null,
     unset      json,
+    tags       text[],
     primary key (name)
 );
 create index signal_expires on signal (expires_at);
+create index signal_tags on signal using gin (tags) with (fastupdate=off) where tags is not null;
 
 -- A row is a question where a running job is, or its answer.
 create table stack (

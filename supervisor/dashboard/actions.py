@@ -13,6 +13,7 @@ from urllib.parse import unquote
 from supervisor.core.adapters.psycopg import PsycopgAdapter
 from supervisor.core.control import job_commands, jobs, signals
 from supervisor.core.control.commands import JobCommand
+from supervisor.core.control.selection import Selection
 from supervisor.core.db.connections.dashboard_pool import Conn
 from supervisor.core.model.payload import parse_json
 from supervisor.core.runtime.durations import SECONDS_PER_UNIT
@@ -75,6 +76,15 @@ async def run_batch(answers: SharedAnswers, command: str, ids: list[int], fields
     result, change = await answers.pool.run_and_commit(_apply, command, ids, fields)
     report(answers, change)
     return result
+
+
+async def delete_signals(answers: SharedAnswers, selection: Selection) -> None:
+    """Delete the signals that belong to a deletion of *selection*, and commit."""
+
+    def delete(conn: Conn, schema: str) -> int:
+        return PsycopgAdapter(conn).run(job_commands.DeleteJobs.delete_signals(schema, selection))
+
+    await answers.pool.run_and_commit(delete)
 
 
 def _apply(

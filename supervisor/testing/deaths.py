@@ -1,4 +1,4 @@
-"""Runs one job in a test, and simulates the death of its process.
+"""Runs one job in a test, and simulates the death of its process, or of those of its child jobs.
 
     handler --stores a step, commits, ends--> Process.at(point) --the planned one?--> Died --> the job runs again
 
@@ -20,7 +20,7 @@ from supervisor.core.db.queries.streams import StreamChange
 from supervisor.core.model.claims import ClaimedJob
 from supervisor.core.model.new_job import NewJob
 from supervisor.core.model.outcome import Outcome
-from supervisor.core.model.steps import WHEN_DEAD_SOURCE_JOB_HEADER, current_step
+from supervisor.core.model.steps import PARENT_HEADER, WHEN_DEAD_SOURCE_JOB_HEADER, current_step
 from supervisor.core.model.transitions import JobEvent
 from supervisor.service.inline.due_jobs import Runs
 from supervisor.service.inline.job_services import ConnectionStore, services_on_connection
@@ -58,6 +58,36 @@ class DeathPlan:
         return self.points[self.dies_at - 1] if died and self.dies_at else None
 
 
+@dataclass(slots=True)
+class ChildDeaths:
+    """When the processes of child jobs die, at any depth. Their failure handlers count as child jobs here.
+
+    All chosen jobs die in the same trial, each once. So the number of trials does not grow with a fan-out.
+
+    Attributes:
+        kind, dies_at: The jobs of this kind die at the point with this number. None: none dies.
+        among: Only the jobs with these positions die. Those of a kind count from 0, in the order of their first runs.
+        plans: For each kind, the plan of each job that has run, by its id.
+    """
+
+    kind: str | None = None
+    dies_at: int | None = None
+    among: range = range(0)
+    plans: dict[str, dict[int, DeathPlan]] = field(default_factory=dict)
+
+    def plan_of(self, job: ClaimedJob) -> DeathPlan:
+        """The plan of the child *job*, which is about to run."""
+        plans = self.plans.setdefault(job.kind, {})
+        is_chosen = job.kind == self.kind and len(plans) in self.among
+        return plans.setdefault(job.id, DeathPlan(self.dies_at if is_chosen else None))
+
+    @property
+    def deaths(self) -> list[str]:
+        """The points at which processes have died, each once."""
+        plans = self.plans.get(self.kind or "", {}).values()
+        return [*dict.fromkeys(plan.death for plan in plans if plan.death is not None)]
+
+
 class Process:
     """The process of one run. *suffix* ends the names of its points."""
 
@@ -91,27 +121,52 @@ class Process:
 
 
 class MortalRuns(Runs):
-    """Runs due jobs as a drain does. The processes of one job, and of its failure handler, die as planned.
+    """Runs due jobs as a drain does. The processes of one tree of jobs, and of its failure handlers, die as planned.
 
     Attributes:
         job_id: The job. None as long as it is not enqueued.
     """
 
-    def __init__(self, conn: object, adapter: Adapter, schema: str, plan: DeathPlan) -> None:
+    def __init__(self, conn: object, adapter: Adapter, schema: str, plan: DeathPlan, children: ChildDeaths) -> None:
         super().__init__(conn, adapter, schema)
         self.job_id: int | None = None
         self._plan = plan
-        self._process = Process(plan)
+        self._children = children
+        self._tree_ids = set[int]()  # those that have run
+        self._process: Process | None = None
 
-    def may_crash(self, job_id: int, headers: str) -> bool:
+    def is_job_or_cleanup(self, job_id: int, headers: str) -> bool:
         """Whether this is the job or its failure handler. *headers* is JSON text."""
         return self.job_id in (job_id, json.loads(headers).get(WHEN_DEAD_SOURCE_JOB_HEADER))
 
+    def is_cleanup_in_tree(self, headers: str) -> bool:
+        """Whether a job with these *headers* is the failure handler of a job of the tree."""
+        return json.loads(headers).get(WHEN_DEAD_SOURCE_JOB_HEADER) in self._tree_ids
+
+    @property
+    def has_just_died(self) -> bool:
+        """Whether the process of the latest run has died."""
+        return self._process is not None and self._process.dead
+
+    def _process_of(self, job: ClaimedJob) -> Process | None:
+        """The process of the next run of *job*. None if the job does not belong to the tree."""
+        parent_id = str(json.loads(job.headers).get(PARENT_HEADER))
+        if self.is_job_or_cleanup(job.id, job.headers):
+            process = Process(self._plan, "" if job.id == self.job_id else ", in its failure handler")
+        elif parent_id.isdecimal() and int(parent_id) in self._tree_ids:
+            process = Process(self._children.plan_of(job), f", in the child job {job.kind}")
+        elif self.is_cleanup_in_tree(job.headers):
+            process = Process(self._children.plan_of(job), f", in the failure handler {job.kind} of a child job")
+        else:
+            return None
+        self._tree_ids.add(job.id)
+        return process
+
     def shared_services(self, job: ClaimedJob) -> SharedServices:
         """The surroundings of the next run of *job*."""
-        if not self.may_crash(job.id, job.headers):
+        process = self._process = self._process_of(job)
+        if process is None:
             return super().shared_services(job)
-        process = self._process = Process(self._plan, "" if job.id == self.job_id else ", in its failure handler")
 
         def session() -> int:
             # A transaction asks for the session right before its last statement and the commit.
@@ -124,10 +179,10 @@ class MortalRuns(Runs):
 
     def ended(self, inline_run: InlineRun) -> None:
         """A handler has ended. If its process is dead, the job goes back as after a deploy."""
-        run = inline_run.run
-        if not self.may_crash(run.job.id, run.job.headers):
+        run, process = inline_run.run, self._process
+        if process is None:
             return
-        process, outcome = self._process, run.outcome
+        outcome = run.outcome
         if not process.dead and not run.finished and outcome is not None and outcome.event != JobEvent.WAITING:
             with suppress(Died):
                 process.at(AT_THE_END)

@@ -144,3 +144,11 @@ def test_odd_and_forbidden_commands_change_nothing(db: Database, dashboard: Star
         assert page.client.post(address).status_code == quiet.order(address).status_code == 403
     assert "/all?" not in quiet.get("/jobs").text + quiet.get("/queues").text
     assert (ids(db, "queued"), db.rows("select from supervisor.queue")) == (queued, [])
+
+
+def test_a_deletion_by_tag_names_its_signals_and_deletes_them(db: Database, dashboard: Start) -> None:
+    db.execute("select supervisor.signal('go', p_tags => '{ann}'), supervisor.signal('other')")
+    page = dashboard()
+    assert "1 signal with these tags" in page.get("/jobs/all?order=delete&tag=ann").text
+    finish(page, page.json("/jobs/all?order=delete&tag=ann"))
+    assert db.rows("select name from supervisor.signal") == [("other",)]

@@ -101,7 +101,7 @@ def test_data_that_outlasts_the_history_is_deleted_by_id(db: Database) -> None:
     finished(db, job, f'"{MARK}"')
     db.execute("delete from supervisor.history")
     store_log(db, job, [MARK])
-    assert marked(db) == {"result", "run_log"}
+    assert marked(db) == {"result", "run_log", "kept_tags"}
     assert [delete_jobs(db.connect(), job) for _ in range(2)] == [(1, 0), (0, 0)]
     assert naming(db) == set()
 

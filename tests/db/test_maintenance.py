@@ -250,11 +250,13 @@ def test_a_wrong_rule_is_refused(text, said):
 
 
 @pytest.mark.parametrize("table", ["result", "run_log", "stream_part"])
-async def test_a_tagged_job_is_not_removed_early_while_only_its_tag_finds_its_data(db, table):
+async def test_a_job_that_is_removed_early_leaves_its_tags_with_its_data(db, table):
     add_days(db, [2])
     db.execute(OVERDUE["history"].replace("n, now(),", "n, now() - interval '48h',"), {"rows": 4})
     db.execute(OVERDUE[table], {"rows": 3})
     db.execute("update supervisor.history set tags = '{ann}' where id <> 1")
     db.execute(f"update supervisor.{table} set expires_at = now() + '1 hour' where job_id <= 2")
     await retain(db, keep_history_by="kind:ping=1h")
-    assert db.rows("select id from supervisor.history") == [(2,)]
+    assert db.rows("select id from supervisor.history") == []
+    assert (2, ["ann"]) in db.rows("select job_id, tags from supervisor.kept_tags")
+    assert db.rows("select from supervisor.kept_tags where job_id in (1, 4)") == []

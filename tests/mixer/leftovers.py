@@ -24,7 +24,7 @@ FOR_A_TIME: Final = {
     "dead_letter": "finished_at", "failed_job": "at", "result": "expires_at", "run_log": "expires_at",
     "signal": "expires_at", "unique_hold": "until", "rate": "until", "rate_owed": "until", "need_site": "at",
     "message": "check_at", "stream_part": "expires_at", "stack": "at", "celery_state": "expires_at",
-    "cause": "check_at",
+    "cause": "check_at", "kept_tags": "check_at", "lane_scan": "expires_at",
 }  # fmt: skip
 """These are pruned by the time in this column."""
 WITH_PARTS: Final = ("stream_event",)
@@ -64,7 +64,8 @@ def leftovers(db: Database, deadline_s: float) -> list[str]:
             pass
     causes = None
     while causes != (causes := db.value("select count(*) from supervisor.cause")):  # one generation goes each day
-        db.execute("update supervisor.cause set check_at = check_at - interval '100 days'")
+        for table in ("cause", "kept_tags"):
+            db.execute(f"update supervisor.{table} set check_at = check_at - interval '100 days'")
         while db.value(pruning(limit=100000)):
             pass
     return found + [row for table in (*EMPTY, *WITH_DEAD_JOBS, *FOR_A_TIME, *WITH_PARTS) for row in _rows(db, table)]

@@ -2,8 +2,8 @@
 
 import pytest
 
-from supervisor import NewJob, cancel_jobs, delete_jobs, remove_signal, send_or_start, signal
-from tests.support.erasure import MARK, marked
+from supervisor import NewJob, cancel_jobs, delete_jobs, enqueue, remove_signal, send, send_or_start, signal
+from tests.support.erasure import MARK, let_days_pass, marked, rows_with
 
 OTHER = "bob@example.org"
 ENDS = ("done", "dead", "need", "jobs")
@@ -46,3 +46,31 @@ def test_nothing_of_a_customer_stays(db, service, tagged):
 
     assert marked(db) == set()
     assert db.rows("select * from supervisor.jobs order by id") == others
+
+
+@pytest.mark.parametrize(("day", "history_days"), [(0, 7), (9, 7), (29, 7), (0, 0)])
+def test_no_marker_of_a_tenant_s_trees_stays_whenever_it_is_erased(db, service, day, history_days):
+    conn = db.connect()
+    with conn.transaction():
+        for mark in (MARK, OTHER):
+            signal(conn, mark, mark, tags=[mark])
+            for fails in (False, True):
+                job_id = enqueue(
+                    conn, "erased.batch", {"mark": mark, "fails": fails}, tags=[mark], fair_key=mark, max_attempts=1
+                ).id
+                for topic in (mark, "never received"):
+                    send(conn, job_id, topic, mark)
+    running = service(
+        handlers="tests.support.erased_handlers", processes=1, keep_history_days=history_days, keep_log_days=30
+    )
+    db.wait_for("select count(*)::int from supervisor.job", 0, 60)
+    running.stop()
+    let_days_pass(db, day)
+    assert marked(db) >= {"dead_letter", "result", "run_log", "signal", "unique_hold", "step", "message"}
+    assert ("history" in marked(db)) == (day < history_days)
+    others = rows_with(db, OTHER)
+
+    assert delete_jobs(conn, tags=MARK, dry_run=True) == delete_jobs(conn, tags=MARK)
+
+    assert rows_with(db, MARK) == []
+    assert rows_with(db, OTHER) == others

@@ -328,3 +328,17 @@ def test_tracing_can_be_turned_off(db: Database, service: Traced) -> None:
     wait_done(db, 1)
     assert "trace_id" not in one.wait_event("told.inside")
     assert one.stop() == exit_codes.OK
+
+
+def test_each_span_and_line_of_a_tree_names_its_root(db: Database, traced: Traced, file: Path) -> None:
+    one = traced()
+    [root] = enqueue(db, "o.tree", {"depth": 3})
+    [other] = enqueue(db, "o.sync")
+    wait_done(db, 5)
+    assert one.stop() == exit_codes.OK
+    [other_trace] = {span["context"]["trace_id"] for span in of_job(file, other)}
+    for span in spans(file):
+        expected = None if span["context"]["trace_id"] == other_trace else str(root)
+        assert span["attributes"].get("supervisor.job.root_id") == expected, span["name"]
+    assert {span["name"] for span in spans(file)} >= {"run o.tree", "step work", "inner"}
+    assert [line.get("root_job_id") for line in one.events("in.tree")] == [None, root, root, root]

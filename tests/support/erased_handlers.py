@@ -2,8 +2,9 @@
 
 import logging
 
-from supervisor import Ended, Job, Unavailable, handler
+from supervisor import Backoff, Ended, Job, Unavailable, handler, workflow
 
+_LONG = 40 * 86_400
 log = logging.getLogger("erased")
 
 
@@ -40,3 +41,27 @@ async def order(job: Job, mark: str, end: str) -> str:
     if end == "jobs":
         await job.gather("later", [letter.at(in_=3600).new_job(mark)])
     return mark
+
+
+@handler("erased.page", backoff=Backoff(0.01, 0.01))
+async def page(job: Job, mark: str, depth: int) -> str:
+    async def write() -> str:
+        job.stream(mark).write(mark)
+        return mark
+
+    log.info("reading for %s", mark)
+    if job.token == 1:
+        raise ValueError(mark)
+    await job.step(mark, write)
+    if depth:
+        await job.gather(mark, [page.at(unique_key=f"{mark}{job.id}", unique_for=_LONG).new_job(mark, depth - 1)])
+    return mark
+
+
+@workflow("erased.batch")
+async def batch(job: Job, mark: str, fails: bool) -> None:
+    await job.wait_for(mark)
+    await job.receive(mark)
+    await job.gather(mark, [page.new_job(mark, 1) for _ in range(2)])
+    if fails:
+        raise ValueError(mark)

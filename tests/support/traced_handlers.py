@@ -18,7 +18,7 @@ from opentelemetry.sdk.resources import Resource
 from opentelemetry.sdk.trace import ReadableSpan, SpanProcessor, TracerProvider
 from opentelemetry.sdk.trace.export import BatchSpanProcessor, SpanExporter, SpanExportResult
 
-from supervisor import Cancel, Job, handler
+from supervisor import Cancel, Job, SyncJob, handler, workflow
 
 tracer = trace.get_tracer("shop")
 log = structlog.get_logger("shop")
@@ -198,3 +198,14 @@ def steps_sync(job: Job) -> None:
     with contextlib.suppress(ValueError):
         job.step("refund", _fails, "swordfish")
     job.gather("tell", [run_async.new_job()])
+
+
+@workflow("o.tree")
+def tree(job: SyncJob, depth: int) -> None:
+    def work() -> None:
+        with tracer.start_as_current_span("inner"):
+            log.info("in.tree", depth=depth)
+
+    job.step("work", work)
+    if depth:
+        job.gather("below", [tree.new_job(depth - 1)])

@@ -84,6 +84,7 @@ ORDER = [
     "after the end of the wait 'children'",
     "after 'children' is stored",
     "after the end of the handler, before that is stored",
+    "after the end of the handler, before that is stored, in the child job v.child",
 ]
 
 

@@ -246,16 +246,21 @@ def test_a_custom_producer_still_enqueues_many_jobs(stored):
         (
             "select on supervisor.job, supervisor.step",
             {"paused_kinds", "repeated_steps", "pending_follow_up", "command_effects", "needed_by_cleanups"}
-            | {"cause", "submission"},
+            | {"cause", "submission", "count_tagged_signals", "workflows_above"},
         ),
         (
             "execute on function supervisor.matching",
-            {"paused_kinds", "repeated_steps", "pending_follow_up", "command_effects", "needed_by_cleanups"},
+            {"paused_kinds", "repeated_steps", "pending_follow_up", "command_effects", "needed_by_cleanups"}
+            | {"count_tagged_signals", "workflows_above"},
         ),
-        ("execute on function supervisor.delete_job", {"needed_by_cleanups", "note_submission", "submission"}),
+        (
+            "execute on function supervisor.delete_job",
+            {"needed_by_cleanups", "note_submission", "submission", "count_tagged_signals", "remove_tagged_signals"}
+            | {"workflows_above"},
+        ),
         ("execute on function supervisor.pause_queue", {"note_submission", "submission"}),
         ("execute on function supervisor.celery_put", {"celery_swap", "celery_expire"}),
-        ("execute on function supervisor.signal", {"add_signal"}),
+        ("execute on function supervisor.signal", {"add_signal", "signal"}),
         ("select on supervisor.signal", set()),
         ("execute on function supervisor.await_results", {"result_note"}),
         ("execute on function supervisor.job_to_correct", {"note_unset_fields"}),

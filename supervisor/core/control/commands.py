@@ -41,6 +41,7 @@ class JobCommandResult:
         orphans: How many child jobs it has left out, because their workflow has been compensated.
         orphan_ids: Those of them that were in a batch.
         seen: The jobs of a retry's batches so far.
+        signals: How many signals it has deleted.
     """
 
     done: int = 0
@@ -53,6 +54,7 @@ class JobCommandResult:
     orphans: int = 0
     orphan_ids: list[int] = field(default_factory=list)
     seen: set[int] = field(default_factory=set, compare=False)
+    signals: int = 0
 
     def add_batch(
         self, batch: list[int], done: Collection[int], left: Collection[int] = (), asked_to_stop: int = 0

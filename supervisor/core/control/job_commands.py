@@ -15,6 +15,7 @@ from supervisor.core.control import paging
 from supervisor.core.control.commands import JobCommand, JobCommandResult
 from supervisor.core.control.selection import STATUSES, Selection
 from supervisor.core.db.queries import job_commands as commands
+from supervisor.core.db.queries import signals as signals_sql
 from supervisor.errors import InvalidJob
 
 DEPENDENT_WORK_CHOICES: Final = {"keep": "Keep the dependent work", "repeat": "Repeat the dependent work"}
@@ -225,6 +226,9 @@ class DeleteJobs(JobCommand):
     Running jobs are skipped. A filter also skips compensations and failure handlers that are queued or dead, and the
     jobs that they need. A filter without a tag skips the child jobs of a queued or running workflow, unless it deletes
     that workflow too. If a deleted job had not succeeded, the jobs that wait for it are cancelled.
+
+    A filter that has only tags also deletes the data of jobs that have left the history, and the signals with these
+    tags. If it skips a job, the signals stay until you delete again.
     """
 
     name = verb = permission = "delete"
@@ -247,8 +251,24 @@ class DeleteJobs(JobCommand):
     keep_cleanups: bool = False  # skip unfinished compensations and failure handlers, and the jobs that they need
     keep_children: bool = False  # skip the descendants of unfinished workflows that are not deleted too
 
+    @classmethod
+    def select(cls, values: Mapping[str, Any], *, any_name: bool = False) -> Selection:
+        selection = super().select(values, any_name=any_name)
+        return replace(selection, with_gone=selection.conditions.keys() == {"tags"})
+
     def for_filter(self, *, by_tag: bool = False) -> Self:
         return replace(self, keep_cleanups=True, keep_children=not by_tag)
+
+    @staticmethod
+    def count_signals(schema: str, selection: Selection) -> Operation[int]:
+        """Count the signals that a deletion of *selection* takes too."""
+        return (yield from signals_sql.count_tagged(schema, tags)) if (tags := _signal_tags(selection)) else 0
+
+    @staticmethod
+    def delete_signals(schema: str, selection: Selection) -> Operation[int]:
+        """Delete those signals. Call this only if no job was skipped, because a compensation may still need them."""
+        tags = _signal_tags(selection)
+        return (yield from signals_sql.remove_tagged(schema, tags, paging.BATCH)) if tags else 0
 
     def kept_among(self, schema: str, ids: list[int]) -> Operation[set[int]]:
         """Return the jobs that `keep_cleanups` and `keep_children` leave out of a deletion of *ids*."""
@@ -295,7 +315,7 @@ class DeleteJobs(JobCommand):
         return not (set(selection.statuses) >= set(STATUSES) and selection.conditions.keys() <= _STABLE_CONDITIONS)
 
     def restrict_to_ids(self, selection: Selection, ids: Iterable[int]) -> Selection:
-        return replace(super().restrict_to_ids(selection, ids), statuses=STATUSES)
+        return replace(super().restrict_to_ids(selection, ids), statuses=STATUSES, with_gone=selection.with_gone)
 
     def carry_out(
         self,
@@ -323,6 +343,7 @@ class DeleteJobs(JobCommand):
         return replace(
             answer,
             done=done + answer.done,
+            signals=0 if answer.skipped or cleanups else (yield from self.delete_signals(schema, jobs)),
             skipped=sorted({*answer.skipped, *cleanups}),
             enqueued_meanwhile=added if repeats else [],
         )
@@ -337,6 +358,12 @@ class DeleteJobs(JobCommand):
 
         ordered = yield from self.dependents_first(schema, batch)  # the Python API may pass any number of ids
         yield from paging.batches(schema, ordered, erase)
+
+
+def _signal_tags(selection: Selection) -> list[str]:
+    """The tags of *selection*, if it selects everything that has them. Signals have no status, kind or queue."""
+    is_erasure = selection.with_gone and set(selection.statuses) >= set(STATUSES)
+    return list(selection.conditions["tags"]) if is_erasure else []
 
 
 COMMANDS: Final[tuple[type[JobCommand], ...]] = (

@@ -18,10 +18,20 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
-from supervisor.core.model.steps import INHERITED_HEADER, RESOLVED_HEADER, SEED_HEADER, STARTED_HEADER, UNSET_HEADER
+from supervisor.core.model.steps import (
+    INHERITED_HEADER,
+    INHERITED_KEY_HEADER,
+    PARENT_HEADER,
+    RESOLVED_HEADER,
+    ROOT_HEADER,
+    SEED_HEADER,
+    STARTED_HEADER,
+    UNSET_HEADER,
+)
 from supervisor.errors import InvalidJob
 
 _TRACE_AND_CRON_HEADERS: Final = frozenset({"traceparent", "tracestate", "baggage", "sentry-trace", "schedule", "tick"})
+_MAX_ID_DIGITS: Final = 19
 COPIED_TIMEOUT_HEADERS: Final = {
     "timeout": "supervisor-declared-timeout",
     "progress_timeout": "supervisor-declared-progress-timeout",
@@ -37,6 +47,8 @@ MARKERS: Final = frozenset(
         UNFIT_CALL_HEADER,
         STARTED_HEADER,
         RESOLVED_HEADER,
+        ROOT_HEADER,
+        INHERITED_KEY_HEADER,
         SEED_HEADER,
         UNSET_HEADER,
     }
@@ -53,6 +65,12 @@ OWN_MARKER: Final = OwnMarker("true")
 def has_marker(headers: str, marker: str) -> bool:
     """Whether the JSON text *headers* has the header *marker*. Its name may also occur in another header's value."""
     return marker in headers and marker in json.loads(headers)
+
+
+def root_job_id(headers: Mapping[str, Any]) -> int | None:
+    """The id of the job at the top of a child job's tree. None if *headers* are not those of a child job."""
+    text = str(headers.get(ROOT_HEADER, headers[PARENT_HEADER])) if PARENT_HEADER in headers else ""
+    return int(text) if text.isdecimal() and len(text) <= _MAX_ID_DIGITS else None
 
 
 def without_copied_markers(headers: Mapping[str, Any]) -> Mapping[str, Any]:

@@ -50,7 +50,7 @@ _OUTCOMES: Final = {
     "job.no_key": "cannot be decrypted here",
 }
 _COMMON_FIELDS: Final = frozenset({"timestamp", "level", "event", "logger", "worker"})
-_JOB_FIELDS: Final = frozenset({"job_id", "kind", "queue", "attempt", "slot", "trace_id", "span_id"})
+_JOB_FIELDS: Final = frozenset({"job_id", "root_job_id", "kind", "queue", "attempt", "slot", "trace_id", "span_id"})
 _MULTILINE_FIELDS: Final = ("traceback", "exception", "stack")
 
 

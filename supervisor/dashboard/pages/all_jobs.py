@@ -23,7 +23,7 @@ from starlette.datastructures import QueryParams
 
 from supervisor.core.control import missed_tasks, paging
 from supervisor.core.control.commands import JobCommand
-from supervisor.core.control.job_commands import RetryJobs
+from supervisor.core.control.job_commands import DeleteJobs, RetryJobs
 from supervisor.core.control.paging import BatchCursor
 from supervisor.core.control.selection import Selection
 from supervisor.dashboard import actions, job_groups, parameters
@@ -61,6 +61,7 @@ async def confirmation_page(answers: SharedAnswers, params: Mapping[str, str]) -
         extra_context={
             **page.extra_context,
             "missed_tasks": missed,
+            "signals": await answers.read(partial(DeleteJobs.count_signals, selection=selection)),
             "groups": await job_groups.read(answers, matches),
             "cancelled": await _cancelled_too(answers, params),
             "lines": preview.lines,
@@ -143,16 +144,20 @@ async def _run_for_a_while(
                     await answers.read_long_operation(partial(job_command.changed_by_cascade, unprocessed=unprocessed))
                 ),
             )
-            return result, None, None
-        async for ids, next_place in answers.batches(selection, place, paging.BATCH):
-            if ids:
-                result += await actions.run_batch(answers, command, ids, _fields(params))
-            place = next_place
-            if time.monotonic() >= deadline:
-                break
+        else:
+            async for ids, next_place in answers.batches(selection, place, paging.BATCH):
+                if ids:
+                    result += await actions.run_batch(answers, command, ids, _fields(params))
+                if next_place is None:
+                    break
+                place = next_place
+                if time.monotonic() >= deadline:
+                    return result, place, None
+        if selection.with_gone and not result.taken:
+            await actions.delete_signals(answers, selection)
     except SupervisorError as error:
         return result, place, page_for_error(error)
-    return result, place, None
+    return result, None, None
 
 
 async def _check(answers: SharedAnswers, command: JobCommand, selection: Selection) -> None:

@@ -225,10 +225,45 @@ begin
 end
 $fn$;
 
+-- pass_on_to_children: give the own members of the workflow p_id its tags, its fair_key, and the root of its tree. Internal.
+--
+-- Fair key A member without one gets it with its weight. A header marks it as inherited (fair_scheduling.sql).
+-- Root     Only the jobs below the root's own children need the header.
+create or replace function {schema}.pass_on_to_children(p_id bigint, p_members bigint[]) returns void
+language plpgsql {pinned_joins} as $fn$
+declare
+    v_parent record;
+    v_fair   bigint[];
+begin
+    select j.tags, j.fair_key, j.fair_weight,
+           jsonb_strip_nulls(jsonb_build_object({root_header}, case when j.headers ? {parent_header}
+               then coalesce(j.headers -> {root_header}, j.headers -> {parent_header}) end)) as headers
+      into v_parent from {schema}.job j where j.id = p_id;
+    if v_parent.tags is null and v_parent.fair_key is null and v_parent.headers = '{}' then
+        return;
+    end if;
+    with changed as (
+        update {schema}.job j
+           set tags = tsvector_to_array(array_to_tsvector(j.tags || v_parent.tags)),
+               fair_key = coalesce(j.fair_key, v_parent.fair_key),
+               fair_weight = case when j.fair_key is null then v_parent.fair_weight else j.fair_weight end,
+               headers = j.headers || v_parent.headers
+                         || case when j.fair_key is null and v_parent.fair_key is not null
+                                 then jsonb_build_object({inherited_key_header}, true) else '{}' end
+         where j.id = any (p_members) and j.headers ->> {parent_header} = p_id::text
+        returning j.id, j.headers ? {inherited_key_header} as inherits)
+    select array_agg(c.id) into v_fair from changed c where c.inherits;
+    if v_fair is not null then
+        update {schema}.gated g set fair_key = v_parent.fair_key where g.job_id = any (v_fair) and g.turn is null;
+        perform {schema}.take_turns(v_fair);
+    end if;
+end
+$fn$;
+
 -- begin_gather: record the members of a gather. Internal; called by start_gather.
 --
 -- Params   p_members: in result order; an id repeats if two jobs had the same unique key. p_found: members that already
---          existed with that key. Own members inherit the tags of p_id.
+--          existed with that key.
 -- Returns  no row on success. Otherwise a member that waits for p_id, as in gather_circle. In that case nothing is
 --          recorded, and the caller must roll back.
 -- Locks    that of order_links if a member can wait for another job, because two gathers could form a cycle together.
@@ -238,7 +273,6 @@ returns table (member bigint, ordering_key text)
 language plpgsql security definer
 set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
 declare
-    v_tags     constant text[] := (select j.tags from {schema}.job j where j.id = p_id);
     v_joined   bigint[];
     v_may_wait bigint[] := p_found || array(
         select g.job_id from {schema}.gated g where g.job_id = any (p_members) and g.gate in ({parents_gate}, {order_gate}));
@@ -251,8 +285,7 @@ begin
             return;
         end if;
     end if;
-    update {schema}.job j set tags = tsvector_to_array(array_to_tsvector(j.tags || v_tags))
-     where v_tags is not null and j.id = any (p_members) and j.headers ->> {parent_header} = p_id::text;
+    perform {schema}.pass_on_to_children(p_id, p_members);
     update {schema}.step s set jobs = p_members where s.job_id = p_id and s.name = p_name and s.number = p_number;
     if p_found <> '{}' then
         v_joined := array(

@@ -105,9 +105,9 @@ if gate = {step_gate} and starts_with(key, {signal_prefix}) then
 end if;
 
 
--- ids_with_data(ids): those of these jobs that have messages or streams.
-select m.job_id from {schema}.message m where m.job_id = any ($ids)
-union select p.job_id from {schema}.stream_part p where p.job_id = any ($ids)
+-- ids_with_data(ids): those of these jobs that have messages or streams, and when retention checks them.
+select m.job_id, m.check_at from {schema}.message m where m.job_id = any ($ids)
+union all select p.job_id, p.expires_at from {schema}.stream_part p where p.job_id = any ($ids)
 
 
 -- erase(ids): delete the messages and streams of these jobs. prune_gates deletes their steps.

@@ -246,7 +246,8 @@ end
 $fn$;
 
 -- add_signal: as signal, with the note of the value's unset fields (core/model/unset_fields.py). Internal.
-create or replace function {schema}.add_signal(p_name text, p_value json, p_unset text, p_keep interval) returns boolean
+create or replace function {schema}.add_signal(p_name text, p_value json, p_unset text, p_keep interval, p_tags text[])
+returns boolean
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 declare
     v_earlier {schema}.signal;
@@ -255,11 +256,13 @@ begin
         raise exception 'the name of a signal must have 1 to 512 bytes' using errcode = '22023';
     elsif p_keep is null or p_keep not between interval '1 second' and interval '366 days' then
         raise exception 'a signal is kept for 1 second to 366 days' using errcode = '22023';
+    elsif p_tags <> '{}' and {schema}.tags_problem(p_tags) is not null then
+        raise exception '%', {schema}.tags_problem(p_tags) using errcode = '22023';
     end if;
     perform {schema}.check_value(p_value);
     loop
-        insert into {schema}.signal (name, value, unset, expires_at)
-        values (p_name, coalesce(p_value, 'null'), p_unset::json, clock_timestamp() + p_keep)
+        insert into {schema}.signal (name, value, unset, expires_at, tags)
+        values (p_name, coalesce(p_value, 'null'), p_unset::json, clock_timestamp() + p_keep, nullif(p_tags, '{}'))
             on conflict (name) do nothing;
         exit when found;
         select g.* into v_earlier from {schema}.signal g where g.name = p_name for update;
@@ -283,14 +286,17 @@ $fn$;
 -- The signal is delivered when your transaction commits. Workflows that are waiting for it resume immediately.
 --
 -- Params   p_value: the value that `job.wait_for` returns. p_keep: how long the signal stays available to later waits.
---          A workflow that is already waiting receives it however late it resumes.
+--          A workflow that is already waiting receives it however late it resumes. p_tags: labels by which
+--          `supervisor jobs delete --tag` deletes the signal.
 -- Returns  true if this is the first signal with this name. Sending it again while it is kept has no effect.
 -- Locks    If another transaction has sent this name and has not committed, this waits for it.
 -- Rights   those of its owner, as an enqueue.
-create or replace function {schema}.signal(p_name text, p_value json default 'null', p_keep interval default '30 days') returns boolean
+create or replace function {schema}.signal(
+    p_name text, p_value json default 'null', p_keep interval default '30 days', p_tags text[] default null
+) returns boolean
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 begin
-    return {schema}.add_signal(p_name, p_value, null, p_keep);
+    return {schema}.add_signal(p_name, p_value, null, p_keep, p_tags);
 end
 $fn$;
 
@@ -318,5 +324,41 @@ begin
         for no key update skip locked;
     perform {schema}.hand_signal(v_signal, null);
     return true;
+end
+$fn$;
+
+-- count_tagged_signals: how many signals have all these tags. Internal.
+--
+-- Index    signal_tags.
+-- Rights   those of its owner, as find_jobs.
+create or replace function {schema}.count_tagged_signals(p_tags text[]) returns bigint
+language sql stable security definer set search_path = pg_catalog, pg_temp set enable_seqscan = off as $fn$
+    select count(*) from {schema}.signal g where g.tags @> p_tags and p_tags <> '{}'
+$fn$;
+
+-- remove_tagged_signals: as remove_signal, for up to p_most signals that have all these tags. Internal.
+--
+-- A timer has the name of its signal, so it is deleted too, unless it has yet to wake a workflow.
+-- Returns  how many signals were deleted.
+-- Index    signal_tags; gate_note_pkey, for the timers that are due.
+-- Rights   as retry_job.
+create or replace function {schema}.remove_tagged_signals(p_tags text[], p_most integer) returns integer
+language plpgsql security definer set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off as $fn$
+declare
+    c_names constant text[] := array(
+        select x.name from (select g.name from {schema}.signal g where g.tags @> p_tags and p_tags <> '{}' limit p_most for update) x);
+    c_now   constant timestamptz := clock_timestamp();
+    v_timer_keys text[];
+begin
+    if c_names = '{}' then
+        return 0;
+    end if;
+    perform {schema}.remove_signal(n.name) from unnest(c_names) as n (name);
+    v_timer_keys := array(select {signal_prefix} || n.name from unnest(c_names) as n (name)
+                           where not exists (select from {schema}.step s where s.signal = n.name and s.state = 'waiting' offset 0));
+    delete from {schema}.gate_note n where n.ctid = any (array(
+        select x.ctid from {schema}.gate_note x
+         where x.at <= c_now and x.gate = {step_gate} and x.key = any (v_timer_keys) for update skip locked));
+    return cardinality(c_names);
 end
 $fn$;

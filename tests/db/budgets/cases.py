@@ -48,7 +48,7 @@ DEFAULTS = {
     **dict.fromkeys(("foreign", "running", "found", "errors", "agains", "pauses_s", "items", "identities", "untils",
                      "fors_s", "signals", "gone", "living", "detail", "payload", "headers", "options"), "{}"),
     **dict.fromkeys(("tids", "backlog", "since", "at", "kill_after_s", "upto", "among", "service", "text"), None),
-    "unset": None, "notes": "{}",
+    "unset": None, "notes": "{}", "tags": "{t}",
     "of_kind": None, "every_s": None, "from_step": None, "jitter_s": None, "pooled": False, "ddl": True,
 }
 
@@ -221,6 +221,8 @@ CASES = [
     case("add_signal", "journal_of", name="go"), case("select result_note($running)"),
     case("signal_many", *_GATES, names="{go}"),
     case("signal", "pass_gates", "remove_signal", name="go", since=0),
+    case("select last_unkeyed('default', 0, 'epoch', now())"),
+    case("signal", "count_tagged_signals", "remove_tagged_signals", name="go"),
     case("try_send", *_GATES, id="$receiving"),
     case("try_send_or_start", job='{"kind": "k", "unique_key": "u"}'),
     case("try_send", "listed_messages", "discard_message", id="$receiving", message=1),

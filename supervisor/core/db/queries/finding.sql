@@ -16,9 +16,9 @@ select f.ids, f.edge, f.looked,
 -- last_id: read the highest job id. A long command leaves out jobs above it, so that it ends while new jobs are added.
 --
 -- Returns  one row: the id (0 when there are no jobs), and the database's time in whole seconds since 1970.
--- Index    job_pkey, dead_letter_pkey, history_id, from their upper ends.
+-- Index    job_pkey, dead_letter_pkey, history_id, kept_tags_pkey, from their upper ends.
 select greatest((select max(id) from {schema}.job), (select max(id) from {schema}.dead_letter),
-                ({schema}.done_span(null, null, 1, '-infinity')).highest, 0),
+                ({schema}.done_span(null, null, 1, '-infinity')).highest, {schema}.last_gone_id(), 0),
        floor(extract(epoch from clock_timestamp()))::bigint
 
 

@@ -44,9 +44,10 @@ _CLIENT_CALLS: Final = {
     "job_to_correct": ("note_unset_fields",),
     "retry_job": ("repeated_steps", "orphans", "workflow_fate", "workflows_above", "workflows_to_resume"),
     "retry_job_from": ("repeated_steps", "retry_workflows", "workflows_above", "workflows_to_resume"),
-    "delete_job": ("needed_by_cleanups", "workflows_above"),
+    "find_jobs": ("last_gone_id",),
+    "delete_job": ("needed_by_cleanups", "workflows_above", "remove_tagged_signals", "count_tagged_signals"),
     "repeated_steps": ("command_effects",),
-    "command_effects": ("needed_by_cleanups", "workflows_above"),  # the dry run of a deletion
+    "command_effects": ("needed_by_cleanups", "workflows_above", "count_tagged_signals"),  # the dry run of a deletion
     "family_notices": ("saga_notices",),
     "step": ("repeated_steps", "command_effects"),
     "job": ("paused_kinds",),

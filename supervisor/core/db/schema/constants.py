@@ -35,6 +35,7 @@ from supervisor.core.model.steps import (
     FAILURES_HEADER,
     HELD_PREFIX,
     INHERITED_HEADER,
+    INHERITED_KEY_HEADER,
     MAX_ENDED_BYTES,
     MAX_MESSAGES,
     MAX_STEP_BYTES,
@@ -44,6 +45,7 @@ from supervisor.core.model.steps import (
     REPLACED_HEADER,
     RESOLVE_CHILD_STEP,
     RESOLVED_HEADER,
+    ROOT_HEADER,
     ROUND_HEADER,
     SEED_HEADER,
     STARTED_HEADER,
@@ -84,7 +86,7 @@ Add new ones at the end: `next_by_id` and the seam `filter_conditions` refer to 
 
 PRUNED: Final = (
     "dead", "done", "history_default", "results", "logs", "failures", "unique_keys", "rates", "signals", "messages",
-    "streams", "tally", "run_stats", "need_sites", "awaited", "sessions", "celery", "causes",
+    "streams", "tally", "run_stats", "need_sites", "awaited", "sessions", "celery", "causes", "tags",
 )  # fmt: skip
 """The retention tasks (functions/091_retention.sql)."""
 
@@ -248,6 +250,8 @@ PLACEHOLDERS: Final = {
     "paused_prefix": f"'{PAUSED_PREFIX}'",
     "need_header": f"'{NEED_HEADER}'",
     "parent_header": f"'{PARENT_HEADER}'",
+    "root_header": f"'{ROOT_HEADER}'",
+    "inherited_key_header": f"'{INHERITED_KEY_HEADER}'",
     "dependent_header": f"'{DEPENDENT_WORK_HEADER}'",
     "dependent_question": "'" + DEPENDENT_WORK_ERROR.replace("'", "''") + "'",
     "seed_header": f"'{SEED_HEADER}'",

@@ -530,7 +530,7 @@ class Worker:
             case CancelJob():
                 run = self._claim_loop.cancel(message.job_id, message.token)
                 if run is not None:
-                    logger.info("job.cancelling", job_id=message.job_id, kind=run.job.kind)
+                    logger.info("job.cancelling", **run.log_fields())
             case HandBack():
                 self._executor.release_queue(message.queue)
             case Isolate():

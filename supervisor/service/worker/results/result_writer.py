@@ -327,7 +327,7 @@ class ResultWriter:
         except DatabaseError as error:
             if is_transient_sqlstate(error.sqlstate):
                 raise
-            log.error("result.refused", job_id=late[0].job.id, reason=f"{error.sqlstate}: {first_line(error)}")
+            log.error("result.refused", **late[0].log_fields(), reason=f"{error.sqlstate}: {first_line(error)}")
         late_ids = set(map(id, late))
         self._with_result = [run for run in self._with_result if id(run) not in late_ids]
         self._count_done(late)
@@ -344,7 +344,7 @@ class ResultWriter:
         except DatabaseError as error:
             if is_transient_sqlstate(error.sqlstate):
                 raise
-            log.error("result.refused", job_id=run.job.id, reason=f"{error.sqlstate}: {first_line(error)}")
+            log.error("result.refused", **run.log_fields(), reason=f"{error.sqlstate}: {first_line(error)}")
         self._with_result.remove(run)
         run.outcome = refusal
         self._job_log.stored(run, SettledJob(run.job.id, "dead", None))
@@ -392,7 +392,7 @@ class ResultWriter:
             await self._store_with_results(batch[middle:])
             return
         run = batch[0]
-        log.error("result.refused", job_id=run.job.id, reason=f"{error.sqlstate}: {first_line(error)}")
+        log.error("result.refused", **run.log_fields(), reason=f"{error.sqlstate}: {first_line(error)}")
         text = f"the database could not store the handler's result ({error.sqlstate})"
         run.outcome, run.result = Outcome(JobEvent.DEAD, text, reason="result"), None
         self._with_result.remove(run)
@@ -460,7 +460,7 @@ class ResultWriter:
             run.outcome = run.outcome.with_ascii_error()
             await self._settle(batch)
             return
-        log.error("result.refused", job_id=run.job.id, reason=f"{error.sqlstate}: {first_line(error)}")
+        log.error("result.refused", **run.log_fields(), reason=f"{error.sqlstate}: {first_line(error)}")
         text = f"the database could not store the error of this attempt ({error.sqlstate})"
         run.outcome = replace(run.outcome, error=text, reason="unstorable")
         await self._settle(batch)
@@ -569,7 +569,7 @@ def settlement_of(run: Run, default: Backoff) -> Settlement:
     if outcome.event == JobEvent.FAILED and outcome.delay is None and callable(backoff):
         delay, problem = evaluate_backoff(backoff, run.job.attempt)
         if problem is not None:
-            log.warning("backoff.ignored", kind=run.job.kind, job_id=run.job.id, reason=problem)
+            log.warning("backoff.ignored", **run.log_fields(), reason=problem)
         outcome = replace(outcome, delay=delay)
     chosen_backoff = backoff if isinstance(backoff, Backoff) else default
     if outcome.event == JobEvent.UNAVAILABLE and outcome.delay is not None and not outcome.reported:

@@ -18,6 +18,7 @@ Elsewhere: how a run ends (core/model/run_policy.py); starting and stopping (exe
 """
 
 import asyncio
+import json
 import math
 import sys
 import time
@@ -32,7 +33,7 @@ from supervisor.core.features.stacks.collect import last_stack
 from supervisor.core.model.claims import Ack, ClaimedJob
 from supervisor.core.model.handler import Handler, Job
 from supervisor.core.model.hooks import hooks
-from supervisor.core.model.inherited import batch_key
+from supervisor.core.model.inherited import batch_key, root_job_id
 from supervisor.core.model.outcome import COMMITTED, Outcome
 from supervisor.core.model.progress_timeout import PROGRESS_HEADER, progress_timeout_of
 from supervisor.core.model.return_values import (
@@ -267,7 +268,15 @@ class Run:
     def log_fields(self) -> dict[str, Any]:
         """The fields of every log line about this run, and of every line that its handler writes."""
         job = self.job
-        return {"job_id": job.id, "kind": job.kind, "queue": job.queue, "attempt": job.attempt}
+        fields = {"job_id": job.id, "kind": job.kind, "queue": job.queue, "attempt": job.attempt}
+        if PARENT_HEADER in job.headers and (root_id := self.root_job_id) is not None:
+            fields["root_job_id"] = root_id
+        return fields
+
+    @property
+    def root_job_id(self) -> int | None:
+        """The id of the job at the top of its tree. None unless it is a child job."""
+        return root_job_id(json.loads(self.job.headers)) if PARENT_HEADER in self.job.headers else None
 
     @property
     def task_rules(self) -> TaskRules | None:

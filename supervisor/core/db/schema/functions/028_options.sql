@@ -67,6 +67,21 @@ language sql stable as $fn$
     end
 $fn$;
 
+-- tags_problem: validate the tags of a job or a signal. Internal; inlined.
+create or replace function {schema}.tags_problem(p_tags text[]) returns text
+language sql stable as $fn$
+    select case
+        when array_ndims(p_tags) > 1 or array_position(p_tags, null) is not null then 'tags must be a list of texts, without null'
+        when strpos(array_to_string(p_tags, ''), ',') > 0
+            then 'tags must not hold a comma, which separates tags in filters: give each tag by itself'
+        when '' = any (p_tags) or array_to_string(p_tags, ',') collate "C" ~ '[^,]{101}' then 'tags must be 1 to 100 characters long each'
+        when array_to_string(p_tags, ',') collate "C" ~ E'[\\u0001-\\u001f\\u007f]|(^|,) | (,|$)'
+            then 'tags must not hold control characters, or begin or end with a space'
+        when length(array_to_tsvector(p_tags)) > {max_tags}
+            then 'tags are ' || length(array_to_tsvector(p_tags))::text || ', the limit is {max_tags} with those of the handler'
+    end
+$fn$;
+
 -- options_problem: validate the remaining options: keys, limits, prerequisites, uniqueness and tags. Internal; inlined.
 --
 -- It is separate from `problem`, so that jobs without these options do not pay for it.
@@ -123,14 +138,7 @@ language sql stable as $fn$
         when p_max_delay_s <= 0 or p_max_delay_s > {max_delay_s} then 'max_delay must be above 0 and at most 3660 days'
         when p_batch_window_s not between 0.001 and 86400 then 'batch_window must be 1 millisecond to 1 day'
         when p_tags is null then null
-        when array_ndims(p_tags) > 1 or array_position(p_tags, null) is not null then 'tags must be a list of texts, without null'
-        when strpos(array_to_string(p_tags, ''), ',') > 0
-            then 'tags must not hold a comma, which separates tags in filters: give each tag by itself'
-        when '' = any (p_tags) or array_to_string(p_tags, ',') collate "C" ~ '[^,]{101}' then 'tags must be 1 to 100 characters long each'
-        when array_to_string(p_tags, ',') collate "C" ~ E'[\\u0001-\\u001f\\u007f]|(^|,) | (,|$)'
-            then 'tags must not hold control characters, or begin or end with a space'
-        when length(array_to_tsvector(p_tags)) > {max_tags}
-            then 'tags are ' || length(array_to_tsvector(p_tags))::text || ', the limit is {max_tags} with those of the handler'
+        else {schema}.tags_problem(p_tags)
     end
 $fn$;
 

@@ -141,6 +141,7 @@ declare
     v_lost           bigint[];
     v_gated          bigint[];            -- the acknowledged jobs that had gates
     v_started        timestamptz[];       -- and when they were claimed
+    v_tagged         {schema}.kept_tags[];  -- the acknowledged jobs that had tags
     -- set by the seams; all are null unless the acknowledged jobs had keys, or a queue has settings
     v_admitted       bigint[];            -- jobs that the acknowledgements have unblocked
     v_rows           tid[];               -- those of them that the claim takes while they are parked,
@@ -180,10 +181,11 @@ begin
                 delete from {schema}.job j
                  using unnest(p_ids, p_claims, p_took, p_tids) as a (id, claims, took, tid)
                  where j.ctid = a.tid and j.id - a.id = 0 and j.lease = p_session and j.claims = a.claims
-                returning j.id, j.gated, j.started_at)
+                returning j.id, j.gated, j.started_at, j.tags, j.unique_key)
             select coalesce(array_agg(g.id), '{}'), array_agg(g.id) filter (where g.gated),
-                   array_agg(g.started_at) filter (where g.gated)
-              into v_acked, v_gated, v_started from deleted g;
+                   array_agg(g.started_at) filter (where g.gated),
+                   {core.tags_to_keep(g)}
+              into v_acked, v_gated, v_started, v_tagged from deleted g;
         else
             with deleted as (
                 delete from {schema}.job j
@@ -194,8 +196,9 @@ begin
                 insert into {schema}.history (finished_at, started_at, {history_columns})
                 select v_now, v_now - make_interval(secs => g.took), {g.history_columns}
                   from deleted g)
-            select coalesce(array_agg(g.id), '{}'), array_agg(g.id) filter (where g.gated), array_agg(g.started_at) filter (where g.gated)
-              into v_acked, v_gated, v_started from deleted g;
+            select coalesce(array_agg(g.id), '{}'), array_agg(g.id) filter (where g.gated), array_agg(g.started_at) filter (where g.gated),
+                   {core.tags_to_keep(g)}
+              into v_acked, v_gated, v_started, v_tagged from deleted g;
         end if;
         if cardinality(v_acked) < cardinality(p_ids) then
             v_moved_ids := array(select x from unnest(p_ids) x where x <> all (v_acked));
@@ -211,12 +214,13 @@ begin
                        {g.history_columns}
                   from deleted g where p_keep > 0)
             select v_acked || coalesce(array_agg(g.id), '{}'), v_gated || array_agg(g.id) filter (where g.gated),
-                   v_started || array_agg(g.started_at) filter (where g.gated)
-              into v_acked, v_gated, v_started from deleted g;
+                   v_started || array_agg(g.started_at) filter (where g.gated), v_tagged || {core.tags_to_keep(g)}
+              into v_acked, v_gated, v_started, v_tagged from deleted g;
         end if;
         if cardinality(v_acked) < cardinality(p_ids) then
             select array_agg(x) into v_lost from unnest(p_ids) x where x <> all (v_acked);
         end if;
+        {core.keep_tags(v_tagged)}
         -- Unblock jobs only if this call also claims. Otherwise it may be in a handler's long transaction.
         {seam.done(v_acked, v_gated, v_started, v_now, p_limit > 0 and p_queues <> '{}', v_admitted)}
         if p_limit > 0 then

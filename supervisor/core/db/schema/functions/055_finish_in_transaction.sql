@@ -29,6 +29,9 @@ begin
         insert into {schema}.history (finished_at, started_at, {history_columns})
         values (v_now, v_now - make_interval(secs => p_took), {g.history_columns});
     end if;
+    if g.tags is not null then
+        perform {schema}.keep_tags(array[row(g.id, null, g.tags, g.unique_key)::{schema}.kept_tags], p_keep = 0);
+    end if;
     {seam.done_in_transaction(p_id, g.gated, g.started_at)}
 end
 $fn$;
@@ -109,7 +112,8 @@ begin
     insert into {schema}.dead_letter
     select * from jsonb_populate_record(null::{schema}.dead_letter,
         jsonb_build_object('run_at', now(), 'created_at', now(), 'max_crashes', 0, 'errors', '[]'::jsonb,
-                           'payload', '{}'::jsonb, 'headers', '{}'::jsonb) || coalesce(v_done, '{}')
+                           'payload', '{}'::jsonb, 'headers', '{}'::jsonb,
+                           'tags', (select k.tags from {schema}.kept_tags k where k.job_id = v_id)) || coalesce(v_done, '{}')
         || p_job || jsonb_build_object('status', 'dead', 'reason', 'committed', 'finished_at', clock_timestamp()))
      where v_done is not null or p_keep = 0
         on conflict do nothing;

@@ -77,7 +77,7 @@ $fn$;
 -- a hundred of the next jobs has them, reading by id is faster.
 -- Params   p_from: jobs that finished earlier cannot match.
 -- Returns  tagged: whether all returned jobs are known to have the tags.
--- Index    job_tags, dead_letter_tags, history_tags.
+-- Index    job_tags, dead_letter_tags, history_tags, kept_tags_tags.
 create or replace function {schema}.ids_by_tags(p_filter jsonb, p_after bigint, p_upto bigint, p_most integer, p_from timestamptz,
                                                 out ids bigint[], out tagged boolean)
 language plpgsql stable set enable_bitmapscan = off as $fn$
@@ -102,7 +102,9 @@ begin
           from (values ('{queued, due, scheduled, waiting, running}'::text[], '{schema}.job', null),
                        ('{dead, cancelled}', '{schema}.dead_letter', null),
                        (array['done'], '(select * from {schema}.history where finished_at between $5 and $6) h',
-                        '{schema}.done_with_tags($1) as id')) as t (statuses, rows, tagged)
+                        '{schema}.done_with_tags($1) as id'),
+                       (case when p_filter ? 'with_gone' then array['done'] end, '(select job_id as id, tags from {schema}.kept_tags) k',
+                        null)) as t (statuses, rows, tagged)
          where p_filter -> 'status' ?| t.statuses
     loop
         execute 'select count(*) = $4 and count(*) filter (where tags @> $1) < $4 / 100

@@ -203,6 +203,7 @@ $fn$;
 --          workflow waits for the job), holds_order (dead, and keeping its ordering_key), no_follow_ups (see
 --          follows_up), no_rejected, no_committed, no_replaced (see was_replaced), no_compensated (see
 --          blame_children) and with_held (of the dead jobs, only those that can be cancelled).
+--          with_gone also finds, as done, the jobs of which only data with the filter's tags is left (092_kept_tags.sql).
 --          p_after: read ascending from above this id; null: descending. p_upto: the highest id, or null.
 --          p_among: read only these ids; null: all. p_most: the most ids to return; null: all that match.
 -- Returns  ids, in reading order. edge: the last id covered; null at the end. looked: how many rows were read.
@@ -217,7 +218,7 @@ set search_path = pg_catalog, pg_temp {pinned_joins} set enable_sort = off as $f
 declare
     c_known_keys  constant text[] := '{status, at, queue, kind, key, tags, waits_for, need, parent, is_gathered, holds_order, descendants_of,
                                   failure, older_than, within, payload_contains, error_contains, no_follow_ups,
-                                  arguments, compensation, no_rejected, no_committed, no_replaced, no_compensated, with_held}';
+                                  arguments, compensation, no_rejected, no_committed, no_replaced, no_compensated, with_held, with_gone}';
     c_now         constant timestamptz := coalesce(to_timestamp((p_filter ->> 'at')::bigint), clock_timestamp());
     c_from        constant timestamptz := coalesce(c_now - make_interval(secs => (p_filter ->> 'within')::float8), '-infinity');
     v_relatives   bigint[] := case when p_filter ? 'parent' then {schema}.ids_by_parent((p_filter ->> 'parent')::bigint) end;
@@ -261,6 +262,10 @@ begin
         select r.* into ids, edge, looked, v_hit_limit
           from {schema}.read_jobs(p_filter, p_after, p_upto, p_among, case when p_among is null then p_window else v_index_limit end, p_most,
                                   case when p_among is null then c_index_key end, v_index_limit, c_now, c_from, v_relatives) r;
+        if p_filter ? 'with_gone' and p_filter -> 'status' ? 'done' then
+            ids := {schema}.next_of(ids || {schema}.gone_with_tags(p_among, array(select jsonb_array_elements_text(p_filter -> 'tags'))),
+                                    p_after, p_upto, p_most);
+        end if;
         exit when (v_hit_limit and v_index_limit < p_window and cardinality(ids) < p_most) is not true;
         v_index_limit := p_window;  -- too many had another status
     end loop;

@@ -83,10 +83,8 @@ begin
     select array(select b.id from busy b),
            array(select l.id from not_done l
                   union select h.id from {schema}.done_jobs(p_ids) h
-                  -- These rows may outlive the job's history row.
-                  {seam.ids_with_data(p_ids)}
-                  union select f.job_id from {schema}.failed_job f where f.job_id = any (p_ids)
-                  union select u.job_id from {schema}.unique_hold u where u.job_id = any (p_ids)
+                  union select x.job_id from {schema}.data_of(p_ids) x
+                  union select k.job_id from {schema}.kept_tags k where k.job_id = any (p_ids)
                  except select b.id from busy b)
       into v_busy, v_ids;
     v_gates := array(select g from {schema}.gated g where g.job_id = any (v_ids));
@@ -102,6 +100,7 @@ begin
     {seam.deleted(v_ids, v_errors)}
     delete from {schema}.failed_job f where f.job_id = any (v_ids);
     delete from {schema}.unique_hold u where u.job_id = any (v_ids);
+    delete from {schema}.kept_tags k where k.job_id = any (v_ids);
     if v_has_timers or v_gates <> '{}' then
         perform {schema}.forget_notes(v_ids, v_gates);
     end if;

@@ -153,8 +153,7 @@ $fn$;
 -- thin_history: delete done jobs whose retention is shorter than their partition's. Internal; called by prune_piece.
 --
 -- An index for this would slow down every acknowledgement. Instead, a pass scans a partition page by page and records
--- when the remaining rows need another pass. A job with tags is kept as long as its result, logs, streams and messages,
--- up to the longest retention, because deleting by tag finds those only through the job.
+-- when the remaining rows need another pass. It keeps the tags of the jobs, which those from before release 0.12 still lack.
 -- Params   p_rules: as in kept_for. p_limit: a call reads p_limit / 10 pages.
 -- Returns  whether a pass was due.
 -- Locks    one partition, and the rows that it removes.
@@ -188,25 +187,21 @@ begin
     v_end_page := v_pass.page + greatest(1, p_limit / 10);
     execute format($pass$
         with scanned as materialized (
-            select h.ctid as tid, h.finished_at,
-                   greatest(k.keep, case when h.tags is not null and h.finished_at + k.keep < now() and k.keep < $4 then (
-                       select least($4, max(least(e.at, now() + $4)) - h.finished_at)
-                         from (select r.expires_at from {schema}.result r where r.job_id = h.id
-                                union all select l.expires_at from {schema}.run_log l where l.job_id = h.id
-                                union all select p.expires_at from {schema}.stream_part p where p.job_id = h.id
-                                union all select 'infinity' from {schema}.message m where m.job_id = h.id) as e (at)
-                       having count(*) > 0) end) as keep,
+            select h.ctid as tid, h.finished_at, k.keep,
                    200 + coalesce(pg_column_size(h.payload), 0) + coalesce(pg_column_size(h.steps), 0)
                        + coalesce(pg_column_size(h.errors), 0) + coalesce(pg_column_size(h.headers), 0) as bytes
               from {schema}.%1$I h, lateral (select {schema}.kept_for($1, h.queue, h.kind) offset 0) as k (keep)
              where h.ctid >= $2 and h.ctid < $3),
         deleted as (
             delete from {schema}.%1$I h
-             where h.ctid = any (array(select s.tid from scanned s where s.finished_at + s.keep < now() and s.keep < $4)) returning 1)
+             where h.ctid = any (array(select s.tid from scanned s where s.finished_at + s.keep < now() and s.keep < $4))
+            returning h.id, h.tags, h.unique_key)
         select min(s.finished_at + {schema}.thinned_after(s.keep)) filter (where s.keep < $4) as next_at,
-               coalesce(sum(s.bytes), 0) as bytes, exists (select from deleted) as removed
+               coalesce(sum(s.bytes), 0) as bytes, exists (select from deleted) as removed,
+               (select {core.tags_to_keep(d)} from deleted d) as tagged
           from scanned s where s.finished_at + s.keep >= now() or s.keep = $4$pass$, v_pass.part)
        into v_remaining using p_rules, format('(%s,0)', v_pass.page)::tid, format('(%s,0)', v_end_page)::tid, v_retention.longest;
+    perform {schema}.keep_tags(v_remaining.tagged, false) where v_remaining.tagged is not null;
     v_is_complete := v_end_page * current_setting('block_size')::bigint >= pg_relation_size(v_pass.relation);
     v_pass.next_at := least(v_pass.next_at, v_remaining.next_at);
     insert into {schema}.thinning as t (part, rules, due_at, page, next_at, kept_bytes, removed_at)

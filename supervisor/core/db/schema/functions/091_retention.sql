@@ -55,8 +55,9 @@ $fn$;
 create or replace function {schema}.remove_dead(p_ids bigint[], p_before timestamptz, p_limit integer) returns bigint
 language plpgsql {pinned_joins} as $fn$
 declare
-    v_ids   bigint[];
-    v_links integer;
+    v_ids    bigint[];
+    v_links  integer;
+    v_tagged {schema}.kept_tags[];
 begin
     v_ids := array(select d.id from {schema}.dead_letter d where d.id = any (p_ids) and (d.finished_at < p_before) is true
                       for update skip locked);
@@ -64,10 +65,11 @@ begin
     with deleted as (
         delete from {schema}.dead_letter d
          where d.id = any (v_ids) and not exists (select from {schema}.job_after l where l.parent = d.id offset 0)
-        returning d.id)
-    select coalesce(array_agg(deleted.id), '{}') into v_ids from deleted;
+        returning d.id, d.tags, d.unique_key)
+    select coalesce(array_agg(d.id), '{}'), {core.tags_to_keep(d)} into v_ids, v_tagged from deleted d;
     delete from {schema}.failed_job f where f.job_id = any (v_ids);
     {seam.pruned_dead(v_ids)}
+    perform {schema}.keep_tags(v_tagged, false) where v_tagged is not null;
     return cardinality(v_ids) + v_links;
 end
 $fn$;
@@ -103,6 +105,7 @@ begin
     when 'dead' then return {schema}.remove_dead({schema}.overdue_dead(p_keep, p_limit), now(), p_limit);
     when 'done' then return {schema}.thin_history(p_keep -> 'done', p_limit)::integer * p_limit;
     when 'unique_keys' then return {schema}.prune_holds(p_limit);
+    when 'tags' then return {schema}.prune_tags(p_limit);
     when 'expired_days' then
         return {schema}.empty_expired_days('{schema}.history', ({schema}.kept_between(array[p_keep -> 'done'])).longest, p_limit);
     when 'history_default' then

@@ -44,3 +44,13 @@ begin
     return {schema}.add_message(p_job, p_topic, p_value, null, p_key, p_starts);
 end
 $fn$;
+
+-- turn_places: for keys that are not inherited. Internal.
+--
+-- Callers  function bodies of release 0.11.0 that are under way during the migration.
+create or replace function {schema}.turn_places(
+    p_queues text[], p_priorities integer[], p_keys text[], p_weights integer[], p_not bigint[]
+) returns timestamptz[]
+language sql as $fn$
+    select {schema}.turn_places(p_queues, p_priorities, p_keys, p_weights, p_not, null)
+$fn$;

@@ -15,7 +15,7 @@ begin
                join pg_catalog.pg_proc new using (pronamespace)
               where pronamespace = {schema_literal}::regnamespace
                 and (old.proname = new.proname and old.pronargs < new.pronargs
-                     and old.proname in ('enqueue', 'set_queue', 'add_schedule', 'set_schedule', 'store_logs')
+                     and old.proname in ('enqueue', 'set_queue', 'add_schedule', 'set_schedule', 'store_logs', 'signal')
                      or old.proname = new.proname || ' replaced')
     loop
         begin

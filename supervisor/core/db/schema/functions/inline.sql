@@ -62,3 +62,15 @@ end loop;
 -- return_refusal(position, holder, jobs): end a bulk enqueue that has added nothing. Only the refused job's row has an id.
 return query select n::integer, case when n = $position then $holder end, null::boolean from generate_series(1, $jobs) n;
 return;
+
+
+-- tags_to_keep(job): an aggregate of the jobs that have tags, for keep_tags. Null if none has any.
+array_agg(row($job.id, null, $job.tags, $job.unique_key)::{schema}.kept_tags) filter (where $job.tags is not null)
+
+
+-- keep_tags(jobs): record the tags of jobs that have just succeeded. jobs: a variable, from tags_to_keep.
+--
+-- Uses     p_keep, as in work.
+if $jobs is not null then
+    perform {schema}.keep_tags($jobs, p_keep = 0);
+end if;

@@ -528,10 +528,18 @@ end;
 {job_logs.block_writers()}
 
 
--- ids_with_data(ids): more branches for a union, with the ids whose data in a feature's tables may outlive the job.
-union {results.ids_with_data($ids)}
-union {job_logs.ids_with_data($ids)}
-union {durable.ids_with_data($ids)}
+-- ids_with_data(ids): more branches for a union, with the id and the expiry of each row that may outlive its job.
+union all {results.ids_with_data($ids)}
+union all {job_logs.ids_with_data($ids)}
+union all {durable.ids_with_data($ids)}
+
+
+-- task_label(key, tags): what names the data of a job with this unique key and these tags, if its id does not.
+{celery.label($key, $tags)}
+
+
+-- tasks_with_state(ids): as ids_with_data, for the data that kept_tags.task_label names.
+union all {celery.kept_states($ids)}
 
 
 -- before_delete(ids, not_done): these jobs are about to be deleted. not_done: those that have not succeeded.
@@ -587,3 +595,4 @@ perform {schema}.prune_gates($ids, 0);
 
 -- prune_small_tables(now): retention for tables that are too small for a task of their own.
 {stacks.prune($now)}
+{keys.prune_scans($now)}

@@ -188,10 +188,32 @@ begin
 end
 $fn$;
 
+-- untagged_children: the child jobs among the members of the workflow p_id that are gone, and have a result without
+-- tags. Internal.
+--
+-- Nothing says any more whose child such a job was. A member that was joined by its unique key is told by any sign of
+-- another origin: an earlier id, a link, a cause, or a result that was stored when tags were already kept.
+create or replace function {schema}.untagged_children(p_id bigint, p_members bigint[]) returns setof bigint
+language plpgsql stable {pinned_joins} as $fn$
+declare
+    c_ids constant bigint[] := array(
+        select r.job_id from {schema}.result r
+         where r.job_id = any (p_members) and r.job_id - p_id > 0
+           and r.stored_at < (select m.applied_at from {schema}.migration m where m.version = 72)
+           and not exists (select from {schema}.kept_tags k where k.job_id = r.job_id offset 0)
+           and not exists (select from {schema}.job_after l where l.parent = r.job_id and l.child + 0 = p_id and l.joined offset 0)
+           and not exists (select from {schema}.job_after l where l.parent = r.job_id and l.child <> p_id and l.joined is null offset 0)
+           and not exists (select from {schema}.cause c where c.job_id = r.job_id and c.parent is distinct from p_id offset 0));
+begin
+    return query select unnest(c_ids) except select h.id from {schema}.done_jobs(c_ids) h;
+end
+$fn$;
+
 -- bequeath_tags: copy the tags of jobs being deleted to their failure handlers and own child jobs, so that deleting by
 -- tag still finds those. Those that were stored under the rules of release 0.3.0 have not inherited tags. Internal.
 --
 -- An unfinished failure handler without the tags is left out. Deleting it could lose a refund that nobody has selected.
+-- A child job that has left the history before release 0.12 could keep its tags gets them in kept_tags.
 create or replace function {schema}.bequeath_tags(p_ids bigint[]) returns void
 language plpgsql {pinned_joins} as $fn$
 declare
@@ -202,10 +224,13 @@ begin
         select x.id, x.tags, f.id as follow_up,
                array(select unnest(s.jobs) from {schema}.step s where s.job_id = x.id
                       union select unnest(s.jobs) from {schema}.past_step s where s.job_id = x.id
-                      union select unnest(e.jobs) from json_to_recordset(x.steps) as e (jobs bigint[])) as members
+                      union select unnest(e.jobs) from json_to_recordset(x.steps) as e (jobs bigint[])
+                      union select c.job_id from {schema}.cause c where c.parent = x.id and (c.type = 'gather') = true) as members
           from (select j.id, j.tags, j.headers, null::json as steps from {schema}.job j where j.id = any (p_ids)
                  union all select d.id, d.tags, d.headers, null from {schema}.dead_letter d where d.id = any (p_ids)
-                 union all select h.id, h.tags, h.headers, h.steps from {schema}.done_jobs(p_ids) h) x
+                 union all select h.id, h.tags, h.headers, h.steps from {schema}.done_jobs(p_ids) h
+                 union all select k.job_id, k.tags, null, null from {schema}.kept_tags k
+                            where k.job_id = any ({schema}.gone_with_tags(p_ids, '{}'))) x
          cross join lateral (select substring(x.headers -> {when_dead_header} ->> 'id' from '^[0-9]{1,18}$')::bigint) as f (id)
          where x.tags <> '{}'
     loop
@@ -213,6 +238,8 @@ begin
             r.follow_up := null;
         end if;
         continue when r.members = '{}' and r.follow_up is null;
+        perform {schema}.keep_tags(array_agg(row(c.id, null, r.tags, null)::{schema}.kept_tags), false)
+           from {schema}.untagged_children(r.id, r.members) as c (id) having count(*) > 0;
         loop  -- a job that moves to another table meanwhile is missed once
             v_heirs := array(
                 select j.id from {schema}.jobs_of(r.members || r.follow_up) j

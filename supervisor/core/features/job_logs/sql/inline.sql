@@ -1,8 +1,8 @@
 -- The SQL for job logs that is pasted into core functions (core/db/schema/functions/seams.sql).
 
 
--- ids_with_data(ids): those of these jobs that have logs.
-select l.job_id from {schema}.run_log l where l.job_id = any ($ids)
+-- ids_with_data(ids): those of these jobs that have logs, and when they expire.
+select l.job_id, l.expires_at from {schema}.run_log l where l.job_id = any ($ids)
 
 
 -- block_writers(): take the lock that store_logs shares, so that no log is stored unseen before a deletion commits.

@@ -42,6 +42,7 @@ begin
         on conflict (job_id, claims) do update
        set logged = excluded.logged, lines = excluded.lines, expires_at = excluded.expires_at
      where l.logged <= excluded.logged;
+    perform {schema}.keep_tags_of_done(p_ids);
     for v_id in select distinct r.id from unnest(p_ids, p_claims) as r (id, claims) where p_most < any (p_claims) and r.claims > p_most loop
         delete from {schema}.run_log l where l.job_id = v_id and l.claims = any (array(
             select x.claims from {schema}.run_log x where x.job_id = v_id

@@ -9,18 +9,64 @@
 --          gives round-robin order. A weight of n divides the gap by n.
 -- Gap      10 microseconds, since jobs are never claimed faster. In a large batch the last places may be in the future.
 --          That time has usually passed once the rows are written, and await_place waits for the rest.
+-- Inherited  A child job that has its workflow's key is placed behind the lane's last job without a key. Nobody has chosen
+--          fair scheduling for its queue, so it must not starve the other jobs there.
 -- Races    Concurrent producers neither see nor wait for each other, so their jobs may get equal places.
 -- Later    A job due later is placed when it becomes due, by a timer (046_timers.sql) of {turn_gate} with its id as
 --          key.
 
+-- last_unkeyed: the run_at of a lane's last job that is due by p_now and has no fair_key, or null. Internal.
+--
+-- No index has these jobs, because every job would pay for it. So the lane is read backwards. In a long lane of jobs
+-- with keys, that would take quadratic time, so the answer is kept in lane_scan for 10 seconds, and only the new part is
+-- read meanwhile. A job that is backdated or commits over a second late into such a lane is missed for that long.
+-- Locks    never waits: of concurrent callers, one stores its answer.
+-- Index    job_lane.
+-- Rights   those of its owner.
+create or replace function {schema}.last_unkeyed(p_queue text, p_priority integer, p_head timestamptz, p_now timestamptz) returns timestamptz
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} set enable_sort = off as $fn$
+declare
+    c_few   constant integer := 200;
+    v_scan  {schema}.lane_scan;
+    v_rows  integer := 0;
+    v_at    timestamptz;
+    r       record;
+begin
+    select s.* into v_scan from {schema}.lane_scan s where s.queue = p_queue and s.priority = p_priority and s.expires_at > p_now;
+    for r in
+        select j.run_at, j.fair_key is null as is_unkeyed from {schema}.job j
+         where j.queue = p_queue and j.priority = p_priority and j.run_at between p_head and p_now
+         order by j.run_at desc, j.id + 0 desc
+    loop
+        v_rows := v_rows + 1;
+        if r.is_unkeyed then
+            v_at := r.run_at;
+            exit;
+        elsif v_rows > c_few and r.run_at < v_scan.read_to - interval '1 second' then
+            v_at := v_scan.unkeyed_at;
+            exit;
+        end if;
+    end loop;
+    if v_rows > c_few + 1 and current_setting('transaction_isolation') = 'read committed'
+       and pg_try_advisory_xact_lock(hashtextextended(concat_ws(' ', 'pg-supervisor lane scan', {schema_literal}, p_priority, p_queue), 0)) then
+        insert into {schema}.lane_scan (queue, priority, unkeyed_at, read_to, expires_at)
+        values (p_queue, p_priority, v_at, p_now, coalesce(v_scan.expires_at, p_now + interval '10 seconds'))
+            on conflict (queue, priority) do update
+           set unkeyed_at = excluded.unkeyed_at, read_to = excluded.read_to, expires_at = excluded.expires_at;
+    end if;
+    return v_at;
+end
+$fn$;
+
 -- turn_places: compute the run_at of jobs that are due now. Internal.
 --
 -- Params   p_queues, p_priorities, p_keys, p_weights: parallel arrays. A job without a key gets -infinity, because null
---          elements would make subscripting the result slow. p_not: existing jobs to ignore.
+--          elements would make subscripting the result slow. p_not: existing jobs to ignore. p_inherited: also
+--          parallel, whether each key is inherited; null: none is.
 -- Returns  the places, in the same order. The first one of each key is not in the future.
 -- Index    job_fair once per key; job_lane once per lane, from its published mark.
 create or replace function {schema}.turn_places(
-    p_queues text[], p_priorities integer[], p_keys text[], p_weights integer[], p_not bigint[]
+    p_queues text[], p_priorities integer[], p_keys text[], p_weights integer[], p_not bigint[], p_inherited boolean[]
 ) returns timestamptz[]
 language plpgsql {pinned_scans} set enable_sort = off as $fn$
 declare
@@ -29,6 +75,8 @@ declare
     v_queue     text;
     v_priority  integer;
     v_lane_head timestamptz;  -- the place of the job that is next in the lane
+    v_behind    timestamptz;  -- the first place for an inherited key; null: not read yet
+    v_first     timestamptz;  -- the first place for the present key
     v_place     timestamptz;
     v_ignored   constant jsonb := jsonb_object(p_not::text[], p_not::text[]);  -- an array would be searched from its start
     v_gap       interval;
@@ -36,12 +84,13 @@ declare
     r           record;
 begin
     for r in
-        select k.queue, k.priority, k.key, array(select unnest(k.turns) order by 1) as turns, k.weights_differ
-          from (select n.queue, n.priority, n.key, array_agg(n.turn) as turns, min(coalesce(n.weight, 1)) < max(n.weight) as weights_differ
-                  from (select unnest(p_queues), unnest(p_priorities), unnest(p_keys), unnest(p_weights),
-                               generate_series(1, cardinality(p_keys))) as n (queue, priority, key, weight, turn)
+        select k.queue, k.priority, k.key, k.is_inherited, array(select unnest(k.turns) order by 1) as turns, k.weights_differ
+          from (select n.queue, n.priority, n.key, n.is_inherited, array_agg(n.turn) as turns,
+                       min(coalesce(n.weight, 1)) < max(n.weight) as weights_differ
+                  from (select unnest(p_queues), unnest(p_priorities), unnest(p_keys), unnest(p_weights), unnest(p_inherited),
+                               generate_series(1, cardinality(p_keys))) as n (queue, priority, key, weight, is_inherited, turn)
                  where n.key is not null
-                 group by n.queue, n.priority, n.key
+                 group by n.queue, n.priority, n.key, n.is_inherited
                 offset 0) k  -- so that the keys are sorted, and not the jobs
          order by k.queue, k.priority
     loop
@@ -56,13 +105,18 @@ begin
                     where j.queue = v_queue and j.priority = v_priority and j.lease is null and j.run_at between mark.at and v_now
                       and not v_ignored ? j.id::text
                     order by j.run_at, j.id + 0 limit 1) j;
+            v_behind := case when v_lane_head is null then v_now end;
         end if;
+        if r.is_inherited and v_behind is null then
+            v_behind := greatest(v_lane_head, {schema}.last_unkeyed(v_queue, v_priority, v_lane_head, v_now) + interval '1 microsecond');
+        end if;
+        v_first := case when r.is_inherited then v_behind else coalesce(v_lane_head, v_now) end;
         v_gap := make_interval(secs => 0.00001 / coalesce(p_weights[r.turns[1]], 1));
         select j.run_at + v_gap into v_place from {schema}.job j
          where j.queue = v_queue and j.priority = v_priority and j.fair_key = r.key and not v_ignored ? j.id::text
-           and j.run_at between coalesce(v_lane_head, v_now) - v_gap and v_now  -- an earlier job would not change the place
+           and j.run_at between v_first - v_gap and v_now  -- an earlier job would not change the place
          order by j.run_at desc limit 1;
-        v_place := least(greatest(v_place, coalesce(v_lane_head, v_now)), v_now) - v_gap;
+        v_place := least(greatest(v_place, v_first), v_now) - v_gap;
         foreach v_turn in array r.turns loop
             v_place := v_place + case when r.weights_differ then make_interval(secs => 0.00001 / coalesce(p_weights[v_turn], 1))
                                       else v_gap end;
@@ -99,11 +153,13 @@ declare
     v_priorities integer[];
     v_keys       text[];
     v_weights    integer[];
+    v_inherited  boolean[];
     v_places     timestamptz[];
     r            record;
 begin
     for r in
-        select j.id, j.queue, j.priority, j.run_at, j.fair_key, j.fair_weight from {schema}.job j
+        select j.id, j.queue, j.priority, j.run_at, j.fair_key, j.fair_weight, j.headers ? {inherited_key_header} as is_inherited
+          from {schema}.job j
          where j.id = any (p_ids) and num_nonnulls(j.fair_key) = 1 and j.lease is null
            and (j.run_at < {schema}.parked_at()) is true  -- so that job_lane is not used
          order by j.id
@@ -118,12 +174,13 @@ begin
             v_priorities := array_append(v_priorities, r.priority::integer);
             v_keys := array_append(v_keys, r.fair_key);
             v_weights := array_append(v_weights, r.fair_weight::integer);
+            v_inherited := array_append(v_inherited, r.is_inherited);
         end if;
     end loop;
     if v_ids is null then
         return;
     end if;
-    v_places := {schema}.turn_places(v_queues, v_priorities, v_keys, v_weights, v_ids);
+    v_places := {schema}.turn_places(v_queues, v_priorities, v_keys, v_weights, v_ids, v_inherited);
     update {schema}.job j set run_at = p.at
       from unnest(v_ids, v_places) as p (id, at)
      cross join lateral (select x.ctid from {schema}.job x where x.id = p.id offset 0) target

@@ -13,7 +13,7 @@ if p.fair_key is not null and not v_gated and p.run_at <= p.created_at then
     if p.on_conflict = any ({replacing}) then
         v_holders := {schema}.unique_holders(p.unique_key);
     end if;
-    v_place := ({schema}.turn_places(array[p.queue], array[p.priority], array[p.fair_key], array[p.fair_weight], v_holders))[1];
+    v_place := ({schema}.turn_places(array[p.queue], array[p.priority], array[p.fair_key], array[p.fair_weight], v_holders, null))[1];
     p.run_at := v_place;
 end if;
 
@@ -22,7 +22,7 @@ end if;
 --
 -- Uses     the variables of enqueue_many. Sets v_places. v_has.turns says whether any job has a fair_key.
 if v_has.turns and v_has.keyed = 0 then  -- with unique keys, some jobs may yet be skipped
-    select {schema}.turn_places(array_agg(n.queue), array_agg(n.priority), array_agg(n.key), array_agg(n.fair_weight), '{}')
+    select {schema}.turn_places(array_agg(n.queue), array_agg(n.priority), array_agg(n.key), array_agg(n.fair_weight), '{}', null)
       into v_places
       from (select n.queue, n.priority, n.fair_weight,
                    case when n.run_at <= v_now and not n.gated then n.fair_key end as key
@@ -176,6 +176,11 @@ end if;
 
 -- prune(limit): the retention task for the records of rate limits, and the baselines of keys.
 when 'rates' then return {schema}.prune_gates('{}', $limit) + {schema}.prune_marks($limit);
+
+
+-- prune_scans(now): delete the stored answers of last_unkeyed that have long expired.
+delete from {schema}.lane_scan s where s.ctid = any (array(
+    select x.ctid from {schema}.lane_scan x where x.expires_at < $now - interval '1 minute' for update skip locked));
 
 
 -- counts_as_start(job): every claim uses up its rate key, unless the job never started and would wait over a second again.

@@ -1,8 +1,8 @@
 -- The SQL for results that is pasted into core functions (core/db/schema/functions/seams.sql).
 
 
--- ids_with_data(ids): those of these jobs that have a result.
-select r.job_id from {schema}.result r where r.job_id = any ($ids)
+-- ids_with_data(ids): those of these jobs that have a result, and when it expires.
+select r.job_id, r.expires_at from {schema}.result r where r.job_id = any ($ids)
 
 
 -- erase(ids): delete the results of these jobs.

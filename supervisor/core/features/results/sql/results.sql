@@ -24,6 +24,7 @@ declare
     v_gated   bigint[];
     v_started timestamptz[];
     v_admitted bigint[];
+    v_tagged  {schema}.kept_tags[];
     v_has_child_workflow boolean;
 begin
     if current_setting('transaction_isolation') <> 'read committed' then
@@ -55,8 +56,10 @@ begin
          where p_values[g.place] is not null
             on conflict (job_id) do update
            set value = excluded.value, exact = excluded.exact, unset = excluded.unset, stored_at = excluded.stored_at, expires_at = excluded.expires_at)
-    select coalesce(array_agg(g.id), '{}'), array_agg(g.id) filter (where g.gated), array_agg(g.started_at) filter (where g.gated)
-      into v_acked, v_gated, v_started from gone g;
+    select coalesce(array_agg(g.id), '{}'), array_agg(g.id) filter (where g.gated), array_agg(g.started_at) filter (where g.gated),
+           {core.tags_to_keep(g)}
+      into v_acked, v_gated, v_started, v_tagged from gone g;
+    {core.keep_tags(v_tagged)}
     if p_keep = 0 and 0 = any (p_for_s) then
         insert into {schema}.result (job_id, value, stored_at, expires_at, owed_by)
         select a.job_id, 'null', v_now, max(a.until), 0 from {schema}.awaited a
