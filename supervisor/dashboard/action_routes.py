@@ -1,6 +1,7 @@
 """The addresses that forms are sent to, and what all of them do with a form.
 
-    form --> its command --+-- an Answer      back to the form's page, which shows the answer once
+    form --> its command --+-- an Answer      back to the form's page, which shows the answer once,
+                           |                  or a page of the jobs that have changed and were left alone
                            +-- a Page         a question, or the progress of a long command
                            +-- a refusal      the form's page as it is now, with the reason and the filled form
                            '-- an outage      the filled form, and whether the command may have taken effect
@@ -23,7 +24,9 @@ from supervisor.dashboard.pages import (
     all_jobs,
     all_queues,
     backfill,
+    changed_jobs,
     confirmation,
+    dropping,
     failures,
     job,
     jobs,
@@ -49,7 +52,7 @@ class ActionRoute:
         here: Its entry in the navigation.
         run: Carries out the form, or returns a question about it. Raises RequestRefused.
         page: Reads the page that has the form. After a refusal, it shows how things are now.
-        back: The address to go to after the command. By default, the list of `here` with the filters of the address.
+        back: The address on which the operator began. By default, the list of `here` with the filters of the address.
     """
 
     here: str
@@ -57,22 +60,30 @@ class ActionRoute:
     page: Callable[[Submission, DatabaseView], Awaitable[Page]]
     back: Callable[[Submission], str] | None = None
 
+    def origin(self, form: Submission) -> str:
+        """The address that Back leads to from any page about *form*, relative to the root of its database's pages."""
+        return self.back(form) if self.back else _list_of(self.here, form)
+
     def address_after(self, form: Submission) -> str:
-        """The address to go to after *form*, relative to the root of its database's pages."""
-        return self.back(form) if self.back else _list_address(f"/{self.here}", _filters(str(form.params)))
+        """The address to go to after *form* has been carried out. A deleted job has no page."""
+        origin = self.origin(form)
+        return "/jobs" if form.fields.get("order") == "delete" and origin.startswith("/jobs/") else origin
 
     async def carry_out(self, form: Submission, view: DatabaseView) -> Answer | Page:
-        """What `run` returns, or the answer that *form* has had before."""
+        """What `run` returns, or the answer that *form* has had before. An answer that lists jobs becomes a page."""
         try:
-            return await self.run(form, view)
+            outcome = await self.run(form, view)
         except RequestRefused:
             if (answer := await form.earlier_answer()) is None:
                 raise
-            return answer
+            outcome = answer
+        if isinstance(outcome, Answer) and outcome.left:
+            return changed_jobs.page(outcome, self.address_after(form))
+        return outcome
 
     async def refusal_page(self, form: Submission, view: DatabaseView, error: Exception) -> Page:
         """The page for a *form* that has ended in *error*."""
-        refusal = refusals.describe(form, error, self.address_after(form))
+        refusal = refusals.describe(form, error, self.origin(form))
         page = refusals.blank_page(refusal)
         if isinstance(error, RequestRefused):
             if isinstance(error, PageOutdated):
@@ -92,19 +103,23 @@ def _list_address(path: str, filters: QueryParams) -> str:
     return f"{path}?{urlencode(filters.multi_items())}" if filters else path
 
 
+def _list_of(name: str, form: Submission) -> str:
+    return _list_address(f"/{name}", _filters(str(form.params)))
+
+
 async def _run_for_jobs(form: Submission, _: DatabaseView) -> Answer | Page:
     fields, ids = form.fields, actions.parse_ids(form.values("id"))
     if fields.get("ask"):
-        facts = await form.answers.pool.run_read_only(actions.require_shown, form, ids)
+        unchanged, facts = await form.answers.pool.run_read_only(actions.unchanged_jobs, form, ids)
         if fields.get("order") in ("signal", "send") or {"signal", "topic"} & fields.keys():
             return sending.confirmation_page(ids[0], fields, facts)
-        if question := await confirmation.page_for_jobs(form, ids, facts):
+        if question := await confirmation.page_for_jobs(form, unchanged, facts, _address_of_jobs(form)):
             return question
     return await actions.run_job_action(form, ids)
 
 
 async def _page_of_jobs(form: Submission, view: DatabaseView) -> Page:
-    if "back" in form.fields and (len(form.values("id")) != 1 or form.fields["back"]):
+    if "back" in form.fields:
         return await jobs.page(view.answers, _filters(form.fields["back"]))
     return await job.page(view.answers, actions.parse_ids(form.values("id"))[0])
 
@@ -119,9 +134,15 @@ def _address_of_jobs(form: Submission) -> str:
 async def _run_for_failure(form: Submission, view: DatabaseView) -> Answer | Page:
     if not view.has_trials and form.fields.get("order") != "retry":
         raise RequestRefused(400, "For a dry run or a canary, use `manage.py supervisor jobs retry`.")
-    if form.fields.get("ask") and (question := await confirmation.page_for_failure(form)):
+    if form.fields.get("ask") and (question := await confirmation.page_for_failure(form, _list_of("failures", form))):
         return question
     return await failure_actions.run_failure_action(form, view.trials)
+
+
+async def _run_for_events(form: Submission, _: DatabaseView) -> Answer | Page:
+    if form.fields.get("ask") and form.fields.get("order") == "drop":
+        return await dropping.confirmation_page(form, _list_of("outbox", form))
+    return await queue_actions.run_event_action(form)
 
 
 def _page_of_queues(form: Submission, view: DatabaseView) -> Awaitable[Page]:
@@ -164,7 +185,7 @@ ACTIONS: Final[Mapping[str, ActionRoute]] = {
     ),
     "/outbox/order": ActionRoute(
         "outbox",
-        lambda form, _: queue_actions.run_event_action(form),
+        _run_for_events,
         lambda form, view: outbox.page(view.answers, form.params),
     ),
 }

@@ -22,14 +22,16 @@ from supervisor.dashboard import parameters, versions
 from supervisor.dashboard.correction import correct
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.job_results import FORCE_GRACE_S, JOB_COMMANDS, JobsResult
+from supervisor.dashboard.left_alone import LeftAlone
 from supervisor.dashboard.shared_answers import SharedAnswers
-from supervisor.dashboard.submissions import Answer, AppliedChange, Submission, report
+from supervisor.dashboard.submissions import Answer, AppliedChange, PageOutdated, Submission, report
 from supervisor.errors import InvalidJob, MessageRefused
 
 COMMANDS: Final = (*JOB_COMMANDS, "force", "answer", "signal", "send", "correct")
 _MAX_IDS: Final = 200
 _MAX_DELAY_S: Final = 10 * 366 * 86400.0
 _RECORDED_OPTIONS: Final = ("from_step", "from_start", "new_keys", "dependent")
+_OPTIONS: Final = ("order", "in", "unit", "at", "skip_orphans", "by_filter", *_RECORDED_OPTIONS)
 
 
 def job_command(command: str, fields: Mapping[str, str]) -> JobCommand:
@@ -49,32 +51,46 @@ def _with_options(command: str, fields: Mapping[str, str]) -> JobCommand:
     return job_commands.CancelJobs(FORCE_GRACE_S) if command == "force" else JOB_COMMANDS[command]()
 
 
-def require_shown(conn: Conn, schema: str, form: Submission, ids: Sequence[int]) -> versions.Facts:
-    """The facts of the jobs *ids*. Raises PageOutdated if the page of *form* showed others."""
+def unchanged_jobs(conn: Conn, schema: str, form: Submission, ids: list[int]) -> tuple[list[int], versions.Facts]:
+    """Those of *ids* that are as the page of *form* showed them, and their facts. Raises PageOutdated if none is."""
     facts = versions.of_jobs(conn, schema, ids, with_due_time=form.fields.get("order") == "reschedule")
-    form.require_shown(facts)
-    return facts
+    unchanged = form.unchanged_jobs(ids, facts)
+    return unchanged, {f"job {job_id}": facts[f"job {job_id}"] for job_id in unchanged}
 
 
 async def run_job_action(form: Submission, ids: list[int]) -> Answer:
     """Carry out *form* for the jobs of *ids*. Raises RequestRefused for what cannot be done."""
-    command = form.fields.get("order", "")
+    command, fields = form.fields.get("order", ""), form.fields
     for_one_job = {"answer": _answer_step, "signal": _send_signal, "send": _send_message, "correct": correct}
 
     def run(conn: Conn, schema: str) -> Answer:
-        require_shown(conn, schema, form, ids)
+        unchanged, facts = unchanged_jobs(conn, schema, form, ids)
         if command in for_one_job:
-            return for_one_job[command](conn, schema, ids, form.fields)
-        result, change = _apply(conn, schema, command, ids, form.fields)
-        return result.answer(named(ids), change)
+            _require_bound_retry(conn, schema, form, ids, facts)
+            return for_one_job[command](conn, schema, ids, fields)
+        result, change = _apply(conn, schema, command, unchanged, fields, form.left_alone)
+        options: dict[str, str] = {name: fields[name] for name in _OPTIONS if name in fields}
+        return form.with_changed_jobs(result.answer(named(ids), change), options)
 
     return await form.commit("job", run)
 
 
-async def run_batch(answers: SharedAnswers, command: str, ids: list[int], fields: Mapping[str, str]) -> JobsResult:
-    """Carry out *command* on one batch of the jobs that match a filter, and commit it."""
-    result, change = await answers.pool.run_and_commit(_apply, command, ids, fields)
-    report(answers, change)
+def _require_bound_retry(conn: Conn, schema: str, form: Submission, ids: list[int], facts: versions.Facts) -> None:
+    """Raise PageOutdated if the retry that follows an answer or an edit would do more than its question said."""
+    if (binding := form.left_alone.binding) is None:
+        return
+    if changed := PsycopgAdapter(conn).run(binding.changed_among(schema, retry_command(form.fields), ids)):
+        differences = [
+            versions.Difference(f"job {job_id}", "outcome", "as confirmed", f"different: {reason}")
+            for job_id, reason in changed.items()
+        ]
+        raise PageOutdated(differences, facts)
+
+
+async def run_batch(form: Submission, command: str, ids: list[int], fields: Mapping[str, str]) -> JobsResult:
+    """Carry out *command* on one batch of the jobs that match the filter of *form*, and commit it."""
+    result, change = await form.answers.pool.run_and_commit(_apply, command, ids, fields, form.left_alone)
+    report(form.answers, change)
     return result
 
 
@@ -88,12 +104,13 @@ async def delete_signals(answers: SharedAnswers, selection: Selection) -> None:
 
 
 def _apply(
-    conn: Conn, schema: str, command: str, ids: list[int], fields: Mapping[str, str]
+    conn: Conn, schema: str, command: str, ids: list[int], fields: Mapping[str, str], left_alone: LeftAlone
 ) -> tuple[JobsResult, AppliedChange]:
-    done = PsycopgAdapter(conn).run(job_command(command, fields).carry_out(schema, ids))
+    done = PsycopgAdapter(conn).run(job_command(command, fields).carry_out(schema, ids, binding=left_alone.binding))
+    left_alone.add_batch(ids, done.changed)
     waiting = sum(moved_job.may_keep_waiting for moved_job in done.rescheduled.values())
     result = JobsResult(command, done.done, done.asked_to_stop, len(done.skipped), len(done.missing), waiting)
-    unchanged_ids = {*done.skipped, *done.missing, *done.orphan_ids}
+    unchanged_ids = {*done.skipped, *done.missing, *done.orphan_ids, *done.changed}
     values = {name: fields[name] for name in _RECORDED_OPTIONS if command == "retry" and fields.get(name)}
     if command == "reschedule":
         delay = fields.get("in", "").strip()

@@ -238,8 +238,11 @@ class Dashboard:
 
         return guarded_endpoint
 
-    def answer(self, request: Request, page: Page, *, here: str) -> Response:
-        """*page* as HTML or JSON, whichever the request asks for. *here* names its entry in the navigation."""
+    def answer(self, request: Request, page: Page, *, here: str, origin: str = "/") -> Response:
+        """*page* as HTML or JSON, whichever the request asks for. *here* names its entry in the navigation.
+
+        If the page answers a POST, the address *origin* takes its place in the browser's history.
+        """
         if wants_json(request):
             return as_json(page.data, page.status)
         is_authorized = self.guard.is_allowed_host(request) and self.guard.is_authenticated(request)
@@ -264,6 +267,7 @@ class Dashboard:
             "flash": last_answer,
             "address": _root(request) + quote(path) + (f"?{request.url.query}" if request.url.query else ""),
             "query": request.url.query,
+            "posted_from": _root(request) + origin if request.method == "POST" else None,
             "document": _json_url(request) if here not in ("", "login") else None,
             **self._database_menu(request, here),
         }

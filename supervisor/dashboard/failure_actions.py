@@ -1,12 +1,13 @@
 """Carries out an operator's commands for all dead jobs of a failure: a retry, a dry run or a canary.
 
-Always true: a command that the operator was asked about reaches no job that has died since the question.
+Always true: a command that the operator was asked about reaches no job that has died since the question, and none
+that has changed (left_alone.py).
 
 Elsewhere: the question (pages/confirmation.py); dry runs and canaries (trials.py).
 """
 
 from collections.abc import Mapping
-from dataclasses import asdict, replace
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
@@ -14,7 +15,7 @@ from supervisor.core.adapters.operation import Operation
 from supervisor.core.control import job_commands, paging
 from supervisor.core.control.selection import Selection
 from supervisor.core.db.queries.failures import MAX_COUNTED, check_failure_id
-from supervisor.dashboard import actions, job_groups, parameters
+from supervisor.dashboard import actions, parameters
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.job_results import JobsResult
 from supervisor.dashboard.submissions import Answer, Submission, log_command
@@ -55,13 +56,18 @@ async def run_failure_action(form: Submission, trials: Trials) -> Answer:
     selection = job_commands.RetryJobs.select({"failure": failure})
     asked_at = parameters.batch_cursor(form.params)
     start: paging.BatchCursor = asked_at if asked_at is not None else await answers.read(paging.initial_cursor)
-    groups = await job_groups.require_shown(form, selection, start)
-    name = f"the failure {failure}" + (f" of {', '.join(groups.kinds)}" if groups.kinds else "")
+    binding = form.left_alone.binding
+    name = f"the failure {failure}" + (f" of {', '.join(sorted(binding.kinds))}" if binding and binding.kinds else "")
+    offer = {"order": "retry", **retry_fields(form.fields)}
 
     async def start_trial() -> dict[str, Any]:
-        trials.start(failure, {"rehearse": "rehearsal"}.get(command, command), start)
+        if binding is not None:
+            async for ids, _ in answers.batches(selection, start):
+                changed = partial(binding.changed_among, command=actions.retry_command(offer), ids=ids)
+                form.left_alone.add_batch(ids, await answers.read_long_operation(changed))
+        trials.start(failure, {"rehearse": "rehearsal"}.get(command, command), start, {*form.left_alone.reasons})
         log_command("dashboard.order", order=command, failure=failure)
-        return asdict(Answer(command, f"{_STARTED[command]} Selected: {name}."))
+        return form.with_changed_jobs(Answer(command, f"{_STARTED[command]} Selected: {name}."), offer).stored()
 
     async def retry() -> dict[str, Any]:
         left_out = partial(_count_left_out, selection=selection)
@@ -73,9 +79,9 @@ async def run_failure_action(form: Submission, trials: Trials) -> Answer:
         )
         async for ids, _ in answers.batches(selection, start):
             if ids:
-                result += await actions.run_batch(answers, "retry", ids, retry_fields(form.fields))
+                result += await actions.run_batch(form, "retry", ids, retry_fields(form.fields))
         log_command("dashboard.order", order="retry", failure=failure, done=result.done)
-        return asdict(replace(result, missing=0).answer(name))
+        return form.with_changed_jobs(replace(result, missing=0).answer(name), offer).stored()
 
     return Answer.from_stored(await form.run_in_parts(retry if command == "retry" else start_trial))
 

@@ -7,7 +7,7 @@ Elsewhere: the rules of every form (submissions.py); the timing of a schedule (s
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import Final
+from typing import Any, Final
 
 from supervisor.core.db.connections.dashboard_pool import Conn
 from supervisor.core.features.cron import listing
@@ -158,7 +158,7 @@ async def run_event_action(form: Submission) -> Answer:
 
     def run(conn: Conn, schema: str) -> Answer:
         if form.shown:
-            form.require_shown(_event_facts(conn, schema, ids))
+            require_shown_events(conn, schema, form, ids)
         changed_ids = sorted(apply(conn, schema, ids))
         done, missing = len(changed_ids), len(ids) - len(changed_ids)
         sentences = [f"{done:,} event{'s' * (done != 1)} {phrase}"] if done else []
@@ -170,12 +170,17 @@ async def run_event_action(form: Submission) -> Answer:
     return await form.commit("event", run)
 
 
-def _event_facts(conn: Conn, schema: str, ids: Sequence[int]) -> versions.Facts:
+def require_shown_events(conn: Conn, schema: str, form: Submission, ids: Sequence[int]) -> list[dict[str, Any]]:
+    """Those of the events *ids* that are parked. Raises PageOutdated if the page of *form* showed them otherwise."""
     facts: versions.Facts = {}
+    parked = []
     for event_id in ids:
-        events = outbox_sql.events(conn, schema, "parked", after=event_id - 1, limit=1)
-        facts |= versions.of_event(event_id, next((row["parked_at"] for row in events if row["id"] == event_id), None))
-    return facts
+        rows = outbox_sql.events(conn, schema, "parked", after=event_id - 1, limit=1)
+        event = next((row for row in rows if row["id"] == event_id), None)
+        facts |= versions.of_event(event_id, event["parked_at"] if event else None)
+        parked += [event] if event else []
+    form.require_shown(facts)
+    return parked
 
 
 def _switched(command: str, subject: str, name: str, changed: object) -> Answer:

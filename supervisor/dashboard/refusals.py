@@ -14,8 +14,9 @@ from supervisor.core.db.queries.operator import StatementRefused
 from supervisor.dashboard import csrf, versions
 from supervisor.dashboard.actions import named
 from supervisor.dashboard.error_pages import RequestRefused, page_for_error
+from supervisor.dashboard.form_records import ID_FIELD
 from supervisor.dashboard.render import Page
-from supervisor.dashboard.submissions import ID_FIELD, UNSURE_FIELD, PageOutdated, Submission
+from supervisor.dashboard.submissions import UNSURE_FIELD, PageOutdated, Submission
 from supervisor.errors import DatabaseUnavailable
 
 TYPED_FIELDS: Final = {
@@ -39,6 +40,8 @@ TYPED_FIELDS: Final = {
 }
 """The label of each field that users fill in. All other fields are sent again unseen."""
 _VERBS: Final = {"correct": "edit", "rehearse": "dry run", "open_need": "resume the jobs that need", "unset": "reset"}
+_FIXED_FIELDS: Final = {"unlimit": "max_running", "unrate": "rate", "resume_kind": "kind"}
+"""The field of each command that users must not edit: the command ignores it, or its page has shown that very thing."""
 _MAX_DIFFERENCES: Final = 20
 
 
@@ -80,13 +83,16 @@ class RefusedForm:
     @property
     def typed(self) -> list[tuple[str, str, str]]:
         """The name, label and value of each field that the user can edit."""
-        return [(name, TYPED_FIELDS[name], value) for name, value in self.items if name in TYPED_FIELDS]
+        return [(name, TYPED_FIELDS[name], value) for name, value in self.items if self._is_typed(name)]
 
     @property
     def hidden(self) -> list[tuple[str, str]]:
         """The other fields. If the user can edit the form, or its things have changed, any question is asked again."""
-        items = [item for item in self.items if item[0] not in (*TYPED_FIELDS, csrf.FIELD, ID_FIELD)]
+        items = [item for item in self.items if not (self._is_typed(item[0]) or item[0] in (csrf.FIELD, ID_FIELD))]
         return [*items, ("ask", "1")] if (self.typed or self.differences) and "ask" not in self.fields else items
+
+    def _is_typed(self, name: str) -> bool:
+        return name in TYPED_FIELDS and name != _FIXED_FIELDS.get(self.fields.get("order", ""))
 
 
 class TokenOutdated(RequestRefused):

@@ -8,7 +8,6 @@ application/json, with < > & as escapes, so that no browser reads it as HTML.
 import hashlib
 import json
 import re
-import secrets
 import unicodedata
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, is_dataclass
@@ -27,7 +26,7 @@ from supervisor.core.db.schema import job_columns
 from supervisor.core.runtime import formatting
 from supervisor.core.runtime.formatting import indented_json
 from supervisor.core.runtime.tracebacks import shorten_traceback
-from supervisor.dashboard import backlog, cookies, csrf, plots, versions
+from supervisor.dashboard import backlog, cookies, csrf, form_records, plots, versions
 from supervisor.dashboard.cookies import DASHBOARD_ROOT_SCOPE_KEY
 from supervisor.dashboard.navigation import NAV
 from supervisor.dashboard.ranges import RANGES
@@ -108,11 +107,12 @@ def as_html(request: Request, page: Page, common: Mapping[str, Any], key: bytes)
                 "form_field": csrf.FIELD,
                 "form_token": csrf.form_token(key, cookie),
                 "refusal": None,
+                "posted_from": None,
                 "now": datetime.now(UTC),
                 **common,
                 **page.data,
                 **page.extra_context,
-                "submission": page.extra_context.get("submission") or secrets.token_hex(16),
+                "submission": page.extra_context.get("submission") or form_records.new_id(),
             }
         )
     )

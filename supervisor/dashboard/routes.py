@@ -18,7 +18,7 @@ POST  /queues/order, /schedules/order, /needs/order          order=..., and the 
 GET, POST  /schedules/edit?name=...                order=set, cron=..., tz=..., or order=unset; ask=1 only previews
 GET, POST  /schedules/backfill?name=...            order=backfill, first=..., last=...; ask=1 only previews
 POST  /kinds/order                                           order=pause_kind or resume_kind, and kind
-POST  /outbox/order                                order=replay|drop, id=...
+POST  /outbox/order                                order=replay|drop, id=...; with ask=1, a drop first names the events
 GET, POST  /login, POST /logout                    if a token is set
 GET   /static/...
 
@@ -33,6 +33,7 @@ import itertools
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Protocol
+from urllib.parse import urlencode
 
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
@@ -78,7 +79,7 @@ class DashboardProtocol(Protocol):
     guard: AccessGuard
 
     def with_error_page(self, endpoint: Endpoint) -> Endpoint: ...
-    def answer(self, request: Request, page: Page, *, here: str) -> Response: ...
+    def answer(self, request: Request, page: Page, *, here: str, origin: str = "/") -> Response: ...
     def refused(self, request: Request, what: str) -> None: ...
     def note_trouble(self, request: Request, error: SupervisorError) -> None: ...
     async def form(self, request: Request) -> list[tuple[str, str]]: ...
@@ -173,7 +174,7 @@ def _action_endpoint(dashboard: DashboardProtocol, view: DatabaseView, action: A
                 dashboard.note_trouble(request, error)
             outcome = await action.refusal_page(form, view, error)
         if isinstance(outcome, Page):
-            return dashboard.answer(request, outcome, here=action.here)
+            return dashboard.answer(request, outcome, here=action.here, origin=action.origin(form))
         if form.is_for_program:
             return as_json(outcome.document(), outcome.status)
         response = _redirect(request, action.address_after(form))
@@ -238,7 +239,9 @@ def _login(dashboard: DashboardProtocol) -> Endpoint:
             {"is_wrong_token": is_wrong_token, "to": _safe_local_path(target)},
             status=403 if is_wrong_token else 200,
         )
-        return dashboard.answer(request, page, here="login")
+        return dashboard.answer(
+            request, page, here="login", origin=f"/login?{urlencode({'to': _safe_local_path(target)})}"
+        )
 
     return endpoint
 

@@ -10,6 +10,7 @@ Elsewhere: rehearsing (tools/rehearsal/); the rounds of a canary (core/control/c
 """
 
 import asyncio
+from collections.abc import Container
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -59,8 +60,8 @@ class Trials:
             for failure, trial in self._trials.items()
         }
 
-    def start(self, failure: str, mode: str, start: BatchCursor) -> None:
-        """Begin a rehearsal or a canary for the jobs up to *start*. Raises RequestRefused if one is under way."""
+    def start(self, failure: str, mode: str, start: BatchCursor, left_out: Container[int]) -> None:
+        """Begin a rehearsal or a canary for the jobs up to *start*, without *left_out*. Raises RequestRefused."""
         earlier = self._trials.pop(failure, None)
         if earlier is not None and earlier.running:
             self._trials[failure] = earlier
@@ -69,7 +70,11 @@ class Trials:
         for old in [name for name, trial in self._trials.items() if not trial.running][: -_MAX_FINISHED_TRIALS or None]:
             del self._trials[old]
         trial = self._trials[failure] = Trial(mode, "Starting")
-        work = (self._rehearse if mode == "rehearsal" else self._retry)(failure, start, trial)
+        work = (
+            self._rehearse(failure, start, trial)
+            if mode == "rehearsal"
+            else self._retry(failure, start, trial, left_out)
+        )
         trial.task = asyncio.get_running_loop().create_task(self._run_trial(failure, trial, work))
 
     def stop(self, failure: str) -> bool:
@@ -127,8 +132,8 @@ class Trials:
         trial.is_ok = all(result.end in rehearsal.GOOD for result in groups)
         trial.text = "; ".join(result.text for result in groups) or "None of these jobs is still dead"
 
-    async def _retry(self, failure: str, start: BatchCursor, trial: Trial) -> None:
-        canary = Canary(await self._ids(failure, start), _CANARY_SHARE)
+    async def _retry(self, failure: str, start: BatchCursor, trial: Trial, left_out: Container[int]) -> None:
+        canary = Canary([job_id for job_id in await self._ids(failure, start) if job_id not in left_out], _CANARY_SHARE)
         while True:
             await self._answers.run_and_commit(canary.advance)
             trial.text, trial.is_ok = canary.text, canary.state != "stopped"

@@ -22,6 +22,7 @@ type Facts = dict[str, dict[str, str]]
 """The facts of each thing, by its name."""
 
 FIELD: Final = "shown"
+NOT_PAUSED: Final = "not paused"
 _DIGEST_MARK: Final = "#"
 _MAX_NAMES_CHARS: Final = 8_000
 _LABELS: Final = {"max_running": "concurrency limit", "rate": "rate limit", "cron": "timing", "tz": "time zone"}
@@ -85,7 +86,7 @@ def of_jobs(conn: Conn, schema: str, ids: Sequence[int], *, with_due_time: bool 
 def of_pause(thing: str, paused_at: datetime | None, paused_by: str | None) -> Facts:
     """Whether a queue, a kind or a schedule is paused. A later pause may have another reason, so it differs."""
     author = f" by {paused_by}" if paused_by else ""
-    return {thing: {"state": f"paused{author} since {_moment(paused_at)}" if paused_at else "not paused"}}
+    return {thing: {"state": f"paused{author} since {_moment(paused_at)}" if paused_at else NOT_PAUSED}}
 
 
 def of_limits(queue: str, max_running: int | None, rate: str | None) -> Facts:
@@ -118,12 +119,12 @@ def of_event(event_id: int, parked_at: datetime | None) -> Facts:
     return {f"event {event_id}": {"state": f"parked since {_moment(parked_at)}" if parked_at else "not parked"}}
 
 
-def of_matching_queues(names: Sequence[str]) -> Facts:
-    """The queues that a command for all matches would change."""
+def of_matching(noun: str, names: Sequence[str]) -> Facts:
+    """The queues or schedules that a command for all matches would change."""
     text = ", ".join(names)
     if len(text) > _MAX_NAMES_CHARS:
         text = _DIGEST_MARK + hashlib.sha256(text.encode()).hexdigest()
-    return {"the queues that match": {"list": text}}
+    return {f"the {noun} that match": {"list": text}}
 
 
 def _moment(at: datetime) -> str:

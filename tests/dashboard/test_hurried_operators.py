@@ -4,6 +4,7 @@ import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
+from selenium.webdriver import ActionChains
 from selenium.webdriver.common.keys import Keys
 
 from supervisor import NewEvent, cancel_jobs
@@ -77,7 +78,7 @@ def test_enter_sends_nothing_that_cannot_be_undone(db, dashboard, browser):
     [later] = enqueue(db, "later", delay=3600)
     page = dashboard()
     for path, clicks, field in (
-        ("/outbox", ["#parked input[name=id]", "#drop summary"], "#parked input[name=id]"),
+        ("/outbox", ["#parked input[name=id]"], "#parked input[name=id]"),
         ("/jobs?status=dead", ["#list input[name=id]"], "#list input[name=id]"),
         ("/jobs/all?order=reschedule", [], "input[name=in]"),
     ):
@@ -185,6 +186,92 @@ def test_a_double_click_reports_what_the_first_click_has_done(name, db, dashboar
     assert sum(db.statuses().values()) == jobs
 
 
+def ticked(browser):
+    return [int(box.get_attribute("value")) for box in browser.all("input[name=id]:checked")]
+
+
+def test_after_back_no_tick_has_moved_to_another_row(db, dashboard, browser):
+    first, second, third = park(db, *(NewEvent(topic) for topic in "abc"))
+    jobs = [dead(db, "k")[0] for _ in range(3)]
+    address = dashboard().address
+    for path, one, button in (("/jobs?status=dead", jobs[-1], "Retry"), ("/outbox", first, "Replay")):
+        browser.open(address + path)
+        browser.one(f"input[name=id][value='{one}']").click()
+        press(browser, button)
+        browser.driver.back()
+        browser.wait(lambda: len(browser.all("tbody [name=id]")) == 2, 10, "the list without that row")
+        assert ticked(browser) == [], path
+
+    browser.one(f"input[name=id][value='{third}']").click()
+    press(browser, "Drop…")
+    assert (browser.text("h1"), browser.text("#events tbody").split()[:2]) == ("Drop 1 event?", [str(third), "c"])
+    browser.screenshot("drop-question")
+    press(browser, "Drop 1 event")
+    assert parked(db) == [second]
+
+
+def test_the_second_click_of_a_double_click_does_not_hit_the_next_page(db, dashboard, browser):
+    [job_id] = enqueue(db, "k")
+    cancel_jobs(db.connect(), job_id)
+    browser.open(f"{dashboard().address}/jobs/{job_id}")
+    browser.driver.execute_cdp_cmd("Animation.setPlaybackRate", {"playbackRate": 0})  # however slow this machine is
+    try:
+        browser.script("document.querySelector('#orders button[value=retry]').click()")
+        button = browser.one("#orders button[value=cancel]")
+        browser.script("addEventListener('click', (event) => (window.hit = event.target.tagName))")
+        ActionChains(browser.driver).click(button).perform()
+        assert browser.script("return window.hit") == "FORM"
+    finally:
+        browser.driver.execute_cdp_cmd("Animation.setPlaybackRate", {"playbackRate": 1})
+    assert db.statuses() == {"queued": 1}
+    press(browser, "Cancel")
+    assert db.statuses() == {"cancelled": 1}
+
+
+def test_a_page_that_has_sent_a_form_to_another_tab_can_send_it_again(db, dashboard, browser):
+    enqueue(db, "k")
+    browser.open(f"{dashboard().address}/queues")
+    first_tab, first_id = browser.driver.current_window_handle, value(browser, "#queues [name=submission]")
+    button, is_paused = browser.one("#queues button"), "select count(paused_at) from supervisor.queue"
+    browser.wait(lambda: browser.script("return !document.getAnimations().length"), 10, "the buttons take clicks")
+    ActionChains(browser.driver).key_down(Keys.CONTROL).click(button).key_up(Keys.CONTROL).perform()
+    db.wait_for(is_paused, 1)
+    db.execute("select supervisor.resume_queue('default')")
+    for tab in set(browser.driver.window_handles) - {first_tab}:
+        browser.driver.switch_to.window(tab)
+        browser.driver.close()
+    browser.driver.switch_to.window(first_tab)
+    browser.script("document.addEventListener('refreshed', () => (window.isFresh = true))")
+    browser.wait(lambda: browser.script("return window.isFresh"), 20, "a refresh")
+    browser.wait(lambda: value(browser, "#queues [name=submission]") != first_id, 10, "a new submission")
+    browser.wait_text("Pause", "#queues button")
+
+    press(browser, "Pause")
+
+    assert db.value(is_paused) == 1
+
+
+@pytest.mark.parametrize("name", ["retry ticked jobs", "retry all matches", "retry a failure", "edit a schedule"])
+def test_back_leads_to_the_list_with_its_filters(name, db, dashboard, browser):
+    row, address = TABLE[name], dashboard().address
+    row.prepare(db)
+    browser.open(address + row.page)
+    if name == "retry ticked jobs":
+        browser.one("[data-choose-all]").click()
+    elif name == "edit a schedule":
+        fill(browser, "cron", row.typed["cron"])
+    for label in row.buttons:
+        back_links = [link.get_attribute("href") for link in browser.all("main a.button") if link.text == "Back"]
+        press(browser, "Retry all…" if label == "Retry all" else label)
+    browser.one(".notice.good")
+
+    browser.driver.back()
+
+    browser.wait(lambda: browser.all("form.filter") and not browser.all(".question"), 10, "the list")
+    assert [browser.driver.current_url] == back_links == [address + (row.back or row.page)]
+    browser.quiet()
+
+
 def test_an_edit_outlasts_an_outage(db, dashboard, browser):
     job_id, _ = dead(db, "k", '{"to": "ann"}')
     with Proxy(db.conninfo) as proxy:
@@ -255,8 +342,8 @@ def test_the_counts_follow_an_action_although_a_supervisor_has_stored_older_ones
     browser.open(f"{dashboard().address}/jobs?status=dead")
     assert "dead 1" in browser.text("#counts")
     browser.one("#list input[name=id]").click()
-    browser.one("#sure-delete summary").click()
-    press(browser, "Delete")
+    press(browser, "Delete…")
+    press(browser, "Delete job 6001")
     assert "dead 0" in browser.text("#counts")
 
 

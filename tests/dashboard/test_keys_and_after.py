@@ -39,6 +39,7 @@ def test_a_click_releases_the_key_of_a_dead_job(
     assert "account:7" in browser.text("#facts")
     browser.screenshot("job-holds-its-key")
     browser.one("#orders button[value=release]").click()
+    browser.one("#command button").click()
     browser.wait_text("1 job released: the next job with the same ordering key", ".notice.good")
     browser.wait(lambda: not browser.all("#orders button[value=release]"), 10, "there is nothing to let go any more")
     look(db.connect())

@@ -51,8 +51,8 @@ def test_chosen_events_are_replayed_and_dropped(db: Database, dashboard: Start, 
     assert [row[0] for row in db.rows("select id from supervisor.outbox order by id")] == ids[:2]
     assert parked(db) == ids[2:]
     browser.one(f"input[value='{ids[2]}']").click()
-    browser.one("#drop summary").click()
     browser.one("button[value=drop]").click()
+    browser.one("#command button").click()
     browser.wait_text("1 event dropped", ".notice.good")
     assert parked(db) == ids[3:]
     assert db.value("select count(*)::int from supervisor.outbox") == 2
@@ -105,7 +105,6 @@ def test_the_page_fits_its_window_and_is_saved_as_a_screenshot(
     elif look == "phone":
         browser.size(*PHONE)
     browser.open(f"{page.address}/outbox")
-    browser.one("#drop summary").click()
     browser.screenshot(f"{look}-outbox")
     wide, window = browser.script("return [document.documentElement.scrollWidth, window.innerWidth]")
     assert wide <= window, f"it is {wide} pixels wide in a window of {window}"

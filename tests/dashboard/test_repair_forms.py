@@ -105,7 +105,7 @@ def test_a_running_job_cannot_be_deleted(db, dashboard):
     running, queued = enqueue(db, "k", count=2)
     Holder(db).claim()
     page = dashboard()
-    assert ("Delete" in buttons(page, running), "Delete" in buttons(page, queued)) == (False, True)
+    assert ("Delete…" in buttons(page, running), "Delete…" in buttons(page, queued)) == (False, True)
 
 
 @pytest.mark.parametrize(("reason", "offered"), [("attempts", True), ("handled", False), ("in_doubt", False)])

@@ -1,11 +1,14 @@
 """Finding a job in Django's admin: its filters, its search, its counts, and its pages in a real browser."""
 
+import threading
+
 import pytest
 from django.contrib.staticfiles.handlers import StaticFilesHandler
 from django.db import connection, transaction
 from django.test.testcases import LiveServerThread
 from django.test.utils import CaptureQueriesContext
 
+from supervisor.schedules import add_schedule
 from tests.django.admin_site import (
     EVIL,
     browser,  # noqa: F401
@@ -31,6 +34,42 @@ def address(site):
     assert server.error is None
     yield f"http://127.0.0.1:{server.port}"
     server.terminate()
+
+
+def test_a_double_click_runs_a_schedule_once_and_back_sends_nothing_again(db, browser, address):  # noqa: F811
+    add_schedule(db.connect(), "nightly", "k", cron="0 3 * * *")
+    user = browser("view_schedule", "change_schedule", "view_job", "delete_job")
+    with started() as page:
+        session = {"name": "sessionid", "value": user.cookies["sessionid"].value, "url": address}
+        page.driver.execute_cdp_cmd("Network.setCookie", session)
+
+        def choose(path, action):
+            page.open(address + path)
+            page.one(".action-select").click()
+            page.one(f"select[name=action] [value={action}]").click()
+            return page.one("button[name=index]")
+
+        button = choose("/admin/supervisor/schedule/", "run")
+        holder = db.connect(autocommit=False)  # so that the first request is still running at the second click
+        holder.execute("lock table supervisor.submission")
+        waiting = "select count(*) from pg_locks where not granted and relation = 'supervisor.submission'::regclass"
+        releasing = threading.Thread(target=lambda: (db.wait_for(waiting, 2), holder.rollback()))
+        releasing.start()
+        page.script("arguments[0].click(); setTimeout(() => arguments[0].click(), 400)", button)
+        releasing.join()
+        page.wait_text("Enqueued a job: 1", ".messagelist")
+        assert db.statuses() == {"queued": 1}
+
+        enqueue(db, "k")
+        choose(f"{JOBS}?kind=k", "delete").click()
+        page.wait_text("Selected: 2.", "#ids")
+        page.one("input[value=Yes]").click()
+        page.wait_text("Deleted: 1", ".messagelist")
+        for _ in range(2):  # the question, and the list with its tick
+            page.driver.back()
+            page.one("#result_list")
+            assert (page.driver.current_url, page.all(".action-select:checked")) == (f"{address}{JOBS}?kind=k", [])
+        page.quiet()
 
 
 def test_a_dead_job_is_found_by_choices_and_shows_its_error_first(db, admin, address):

@@ -20,6 +20,7 @@ from selenium import webdriver
 from selenium.common.exceptions import NoAlertPresentException, StaleElementReferenceException, WebDriverException
 from selenium.webdriver.chrome.service import Service as Driver
 from selenium.webdriver.common.by import By
+from selenium.webdriver.remote.command import Command
 from selenium.webdriver.remote.webelement import WebElement
 
 from tests.support.service import ROOT
@@ -34,6 +35,17 @@ TALLEST: Final = 4000
 CANARY: Final = "__canary"
 _LOOK_AGAIN_S: Final = 0.15
 T = TypeVar("T")
+
+
+class _PatientChrome(webdriver.Chrome):
+    """Waits before a click until the element takes clicks, as a user does who reads a page first."""
+
+    def execute(self, driver_command: Any, params: dict[str, Any] | None = None) -> Any:
+        if driver_command == Command.CLICK_ELEMENT and params is not None:
+            element = self.create_web_element(params["id"])
+            is_inert = "return getComputedStyle(arguments[0]).pointerEvents == 'none'"
+            wait_until(lambda: not self.execute_script(is_inert, element), 10, "it takes clicks", rest_s=_LOOK_AGAIN_S)
+        return super().execute(driver_command, params)
 
 
 class Browser:
@@ -179,7 +191,7 @@ def started() -> Iterator[Browser]:
         options.add_argument(argument)
     options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
     options.set_capability("unhandledPromptBehavior", "ignore")
-    driver = webdriver.Chrome(options=options, service=Driver(chromedriver))
+    driver = _PatientChrome(options=options, service=Driver(chromedriver))
     driver.set_page_load_timeout(30)
     try:
         yield Browser(driver)

@@ -5,7 +5,10 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from html.parser import HTMLParser
-from typing import Any, Self
+from typing import Any, Final, Self
+from urllib.parse import urlencode
+
+FORM_TYPE: Final = "application/x-www-form-urlencoded"
 
 
 @dataclass(frozen=True)
@@ -40,12 +43,15 @@ class _Forms(HTMLParser):
 
     def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
         given: dict[str, Any] = dict(attrs)
-        if tag == "form" and given["method"] == "post":
-            self._form = self.by_id[given.get("id")] = Form(given["action"], [], set())
+        if tag == "form" and given.get("method") == "post":
+            self._form = self.by_id[given.get("id")] = Form(given.get("action", ""), [], set())
         owner = self.by_id.get(given["form"]) if "form" in given else self._form
         if tag == "button" and owner is not None:
             self._text = []
             self.buttons.append((owner, given, self._text))
+        if tag == "input" and given.get("type") == "submit" and "value" in given and owner is not None:
+            self.buttons.append((owner, given, [given["value"]]))
+            return
         if self._form is None:
             return
         if tag in ("textarea", "select"):
@@ -119,3 +125,14 @@ class Operator:
     def press(self, page: str, label: str, **values: Any) -> str:
         """Fill in a form of *page*, press its button, and return the next page."""
         return self.follow(self.send(form(page, label).filled(**values)))
+
+
+def requests_of(client: Any) -> Callable[[str, str, list[tuple[str, str]]], Any]:
+    """What an Operator needs of an httpx client."""
+    headers = {"content-type": FORM_TYPE}
+    return lambda method, url, items: client.request(method, url, content=urlencode(items), headers=headers)
+
+
+def operator_of(dashboard: Any) -> Operator:
+    """An operator of a dashboard that needs no login."""
+    return Operator(requests_of(dashboard.client))

@@ -22,6 +22,7 @@ from supervisor.core.control.selection import QUEUED_SORTS, Selection, select
 from supervisor.core.db.queries import job_commands
 from supervisor.core.db.queries.job_commands import RescheduledJob
 from supervisor.core.db.schema.constants import GATES
+lazy from supervisor.core.control.bindings import Binding
 
 
 @dataclass(slots=True)
@@ -42,6 +43,7 @@ class JobCommandResult:
         orphan_ids: Those of them that were in a batch.
         seen: The jobs of a retry's batches so far.
         signals: How many signals it has deleted.
+        changed: The jobs that it has left alone because they have changed since its confirmation, each with the reason.
     """
 
     done: int = 0
@@ -55,6 +57,7 @@ class JobCommandResult:
     orphan_ids: list[int] = field(default_factory=list)
     seen: set[int] = field(default_factory=set, compare=False)
     signals: int = 0
+    changed: dict[int, str] = field(default_factory=dict)
 
     def add_batch(
         self, batch: list[int], done: Collection[int], left: Collection[int] = (), asked_to_stop: int = 0
@@ -144,8 +147,12 @@ class JobCommand(ABC):
         jobs: Selection | list[int],
         start: paging.BatchCursor | None = None,
         on_batch: Callable[[JobCommandResult, int], object] | None = None,
+        binding: Binding | None = None,
     ) -> Operation[JobCommandResult]:
-        """Apply the command to *jobs*. After each batch, *on_batch* gets the answer so far and the batch size."""
+        """Apply the command to *jobs*. After each batch, *on_batch* gets the answer so far and the batch size.
+
+        With the *binding* of a confirmation, the jobs that have changed since are left alone.
+        """
         answer = JobCommandResult()
         unprocessed = set[int]()
         parts: list[Selection] | list[list[int]]
@@ -163,7 +170,7 @@ class JobCommand(ABC):
 
         def apply_batch(batch: list[int]) -> Operation[None]:
             missing_before = len(answer.missing)
-            yield from self.apply(schema, batch, answer)
+            yield from (binding.apply(schema, self, batch, answer) if binding else self.apply(schema, batch, answer))
             unprocessed.difference_update(set(batch).difference(answer.missing[missing_before:]))
             if on_batch is not None:
                 on_batch(answer, len(batch))

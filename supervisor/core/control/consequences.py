@@ -16,7 +16,7 @@ from supervisor.core.control import paging
 from supervisor.core.runtime.formatting import first_few
 
 if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation
+    from supervisor.core.adapters.operation import Operation, Row, Rows
     from supervisor.core.control.commands import JobCommand
 
 _MAX_LINES: Final = 100
@@ -87,6 +87,27 @@ _NOTES: Final = {
 _LISTING: Final = ("with_workflow", "needs_id", "workflow_stays", "workflow_refused")
 """These name each job."""
 _CHILD_PREFIX: Final = "child_"
+_SAME_OUTCOMES: Final = {
+    "maybe_compensated": "compensated",
+    "parent_compensated": "compensated",
+    "parent_handler": "handler",
+}
+
+
+def describe(effect: str, step: str | None, job_id: int | str) -> str:
+    """An *effect* on the *step* of a job, for people."""
+    return (_URGENT | _WARNINGS | _EFFECTS | _NOTES)[effect.removeprefix(_CHILD_PREFIX)].format(step=step, first=job_id)
+
+
+def is_binding(effect: str) -> bool:
+    """Whether a command may have *effect* only if its confirmation has listed it. The others change nothing."""
+    return effect not in ("orphan_skipped", "workflow_refused") and effect.removeprefix(_CHILD_PREFIX) not in _NOTES
+
+
+def outcome_of(effect: str) -> str:
+    """One name for the effects that differ only in how certain they are, or in which relative causes them."""
+    effect = effect.removeprefix(_CHILD_PREFIX)
+    return _SAME_OUTCOMES.get(effect, effect)
 
 
 class Consequence(NamedTuple):
@@ -115,8 +136,7 @@ class Consequence(NamedTuple):
             subject = f"jobs {first_few(self.ids)}"
         if self.effect.startswith(_CHILD_PREFIX):
             subject += ", retried with its workflow"
-        template = (_URGENT | _WARNINGS | _EFFECTS | _NOTES)[self.effect.removeprefix(_CHILD_PREFIX)]
-        text = template.format(step=self.step, first=self.first if self.jobs == 1 else "ID")
+        text = describe(self.effect, self.step, self.first if self.jobs == 1 else "ID")
         return f"{self.kind} ({subject}): {text}"
 
     def document(self) -> dict[str, Any]:
@@ -157,15 +177,22 @@ class Preview(NamedTuple):
 
 def preview(schema: str, command: JobCommand, ids: list[int], *, more: bool = False) -> Operation[Preview]:
     """Find the consequences of *command* for the jobs *ids*. With *more*, it may reach other jobs too."""
-    jobs: defaultdict[tuple[str, str | None, str], set[int]] = defaultdict(set)  # batches can share a workflow
+    rows: list[Row] = []
 
     def read(batch: list[int]) -> Operation[None]:
-        for kind, step, effect, affected in (yield from command.consequences(schema, batch)):
-            jobs[kind, step, effect].update(json.loads(affected))
+        rows.extend((yield from command.consequences(schema, batch)))
 
     if not command.affects_steps:
         return Preview([])
     yield from paging.batches(schema, ids, read)
+    return summarize(rows, len(ids) if more else None)
+
+
+def summarize(rows: Rows, read: int | None) -> Preview:
+    """The preview that has the *rows* of all batches of a command."""
+    jobs: defaultdict[tuple[str, str | None, str], set[int]] = defaultdict(set)  # batches can share a workflow
+    for kind, step, effect, places in rows:
+        jobs[kind, step, effect].update(job_id for job_id, _ in json.loads(places))
     consequences = (
         Consequence(*key, len(affected), min(affected), tuple(sorted(affected)) if key[2] in _LISTING else ())
         for key, affected in jobs.items()
@@ -178,4 +205,4 @@ def preview(schema: str, command: JobCommand, ids: list[int], *, more: bool = Fa
             line.effect.removeprefix(_CHILD_PREFIX) in _NOTES,
         ),
     )
-    return Preview(ordered, len(ids) if more else None)
+    return Preview(ordered, read)

@@ -17,6 +17,7 @@ from supervisor.core.control.selection import STATUSES, Selection
 from supervisor.core.db.queries import job_commands as commands
 from supervisor.core.db.queries import signals as signals_sql
 from supervisor.errors import InvalidJob
+lazy from supervisor.core.control.bindings import Binding
 
 DEPENDENT_WORK_CHOICES: Final = {"keep": "Keep the dependent work", "repeat": "Repeat the dependent work"}
 """What a retry can do with work that may depend on a compensated step, and the label of each button."""
@@ -323,9 +324,10 @@ class DeleteJobs(JobCommand):
         jobs: Selection | list[int],
         start: paging.BatchCursor | None = None,
         on_batch: Callable[[JobCommandResult, int], object] | None = None,
+        binding: Binding | None = None,
     ) -> Operation[JobCommandResult]:
         if isinstance(jobs, list):
-            return (yield from super().carry_out(schema, jobs, start, on_batch))
+            return (yield from super().carry_out(schema, jobs, start, on_batch, binding))
         # Jobs that a deleted job has started inherit its tags, so one round can make more jobs match.
         repeats = "tags" in jobs.conditions and jobs.only_ids is None and not self.changes_matches(jobs)
         start = start or (yield from paging.initial_cursor(schema))
@@ -335,7 +337,7 @@ class DeleteJobs(JobCommand):
             if on_batch is not None:
                 on_batch(replace(answer, done=done + answer.done), size)
 
-        while (answer := (yield from super().carry_out(schema, jobs, start, report_total))).done and repeats:
+        while (answer := (yield from super().carry_out(schema, jobs, start, report_total, binding))).done and repeats:
             done += answer.done
         current_place = yield from paging.initial_cursor(schema)
         added = (yield from paging.count(schema, jobs, current_place._replace(after=start.upto), kept=None)).ids
@@ -343,7 +345,9 @@ class DeleteJobs(JobCommand):
         return replace(
             answer,
             done=done + answer.done,
-            signals=0 if answer.skipped or cleanups else (yield from self.delete_signals(schema, jobs)),
+            signals=0
+            if answer.skipped or answer.changed or cleanups
+            else (yield from self.delete_signals(schema, jobs)),
             skipped=sorted({*answer.skipped, *cleanups}),
             enqueued_meanwhile=added if repeats else [],
         )

@@ -9,6 +9,7 @@ for others, one request lists them all and then changes them all: an address can
 
 Always true: the statement of the list decides which jobs match. A command reaches no job that was added or has died
 after the operator was asked, so a request whose answer was lost may be sent again. Each batch is committed by itself.
+The forms of all parts carry what the question has bound (left_alone.py). Programs send no such field.
 """
 
 import time
@@ -53,7 +54,7 @@ async def confirmation_page(answers: SharedAnswers, params: Mapping[str, str]) -
         )
         matches = await answers.read(count)
         missed = await answers.read(partial(missed_tasks.notice, selection=selection, budget_s=budget_s))
-    preview = await confirmation.preview(answers, job_command, matches)
+    preview, binding = await confirmation.preview(answers, job_command, matches)
     page = _page(params, selection, JobsResult(command), place, {"matching": matches.total, "at_least": matches.more})
     return replace(
         page,
@@ -61,6 +62,7 @@ async def confirmation_page(answers: SharedAnswers, params: Mapping[str, str]) -
         extra_context={
             **page.extra_context,
             "missed_tasks": missed,
+            "binding": binding,
             "signals": await answers.read(partial(DeleteJobs.count_signals, selection=selection)),
             "groups": await job_groups.read(answers, matches),
             "cancelled": await _cancelled_too(answers, params),
@@ -90,20 +92,23 @@ async def run_next_part(form: Submission) -> Answer | Page:
     so_far = JobsResult(command, *(parameters.number(params, name, "a count") or 0 for name in _COUNTS))
     if not start.after:
         await _check(answers, actions.job_command(command, _fields(params)), selection)
-    await job_groups.require_shown(form, selection, start)
 
     async def run() -> dict[str, Any]:
-        result, place, error = await _run_for_a_while(answers, params, selection, start, so_far)
-        return {"result": asdict(result), "place": place, "error": error and {**error.data, "status": error.status}}
+        result, place, error = await _run_for_a_while(form, selection, start, so_far)
+        problem = error and {**error.data, "status": error.status}
+        return {"result": asdict(result), "place": place, "error": problem, "left": form.left_alone.pairs()}
 
     stored = await form.run_in_parts(run)
     result, error = JobsResult(**stored["result"]), dict(stored["error"] or {})
+    form.left_alone.reasons = dict(stored.get("left", ()))
     status = error.pop("status", 200)
     page = _page(params, selection, result, BatchCursor(*stored["place"]) if stored["place"] else None, error)
     if page.data["next"] or form.is_for_program:
-        return replace(page, status=status)
+        carried = {"binding": form.left_alone.binding, "left_alone": form.left_alone.pairs()}
+        return replace(page, extra_context={**page.extra_context, **carried}, status=status)
     conditions = [f"{FILTERS[name].replace('_', ' ')} {text}" for name, text in page.data["filter"].items()]
-    return result.answer(f"the jobs with {', '.join(conditions)}" if conditions else "all jobs")
+    answer = result.answer(f"the jobs with {', '.join(conditions)}" if conditions else "all jobs")
+    return form.with_changed_jobs(answer, {"order": command, **_fields(params)})
 
 
 def filters_of(form: Submission) -> QueryParams:
@@ -121,9 +126,10 @@ def question_of(form: Submission) -> QueryParams:
 
 
 async def _run_for_a_while(
-    answers: SharedAnswers, params: Mapping[str, str], selection: Selection, start: BatchCursor, result: JobsResult
+    form: Submission, selection: Selection, start: BatchCursor, result: JobsResult
 ) -> tuple[JobsResult, BatchCursor | None, Page | None]:
     """Add to *result*. Also return the place at which to go on, and the page of an error that has ended the work."""
+    answers, params, left_alone = form.answers, form.parameters, form.left_alone
     command, deadline = result.command, time.monotonic() + REQUEST_BUDGET_S
     job_command = actions.job_command(command, _fields(params))
     place: BatchCursor | None = start
@@ -136,7 +142,7 @@ async def _run_for_a_while(
             for part in parts:
                 async for ids, _ in answers.batches(part, place, paging.BATCH):
                     if ids:
-                        result += await actions.run_batch(answers, command, ids, _fields(params))
+                        result += await actions.run_batch(form, command, ids, _fields(params))
                         unprocessed.difference_update(ids)
             result += JobsResult(
                 command,
@@ -147,13 +153,16 @@ async def _run_for_a_while(
         else:
             async for ids, next_place in answers.batches(selection, place, paging.BATCH):
                 if ids:
-                    result += await actions.run_batch(answers, command, ids, _fields(params))
+                    result += await actions.run_batch(form, command, ids, _fields(params))
                 if next_place is None:
                     break
                 place = next_place
                 if time.monotonic() >= deadline:
                     return result, place, None
-        if selection.with_gone and not result.taken:
+        if left_alone.binding is not None:
+            missed = await answers.read_long_operation(partial(left_alone.binding.missed, command=job_command))
+            left_alone.reasons = missed | left_alone.reasons
+        if selection.with_gone and not (result.taken or left_alone.reasons):
             await actions.delete_signals(answers, selection)
     except SupervisorError as error:
         return result, place, page_for_error(error)

@@ -38,7 +38,7 @@ async def pause_or_resume(form: Submission) -> Answer:
     command, names = data["order"], data["queues"]
 
     def run(conn: Conn, schema: str) -> Answer:
-        form.require_shown(versions.of_matching_queues(names))
+        form.require_shown(versions.of_matching("queues", names))
         if command == "pause":
             changed = [name for name in names if pause_queue(conn, name, by=form.author, schema=schema)]
         else:

@@ -21,12 +21,13 @@ from supervisor.core.features.cron.backfill import Backfill, BackfillRun, backfi
 from supervisor.core.features.cron.backfill_notes import notes_on, outcome_of, summary_of
 from supervisor.dashboard import parameters, versions
 from supervisor.dashboard.error_pages import RequestRefused
+from supervisor.dashboard.form_records import ID_FIELD
 from supervisor.dashboard.pages.schedule import name_of
 from supervisor.dashboard.pages.schedules import describe_schedule, list_position
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.schedule_timing import require_schedule
 from supervisor.dashboard.shared_answers import SharedAnswers
-from supervisor.dashboard.submissions import ID_FIELD, Answer, AppliedChange, Submission
+from supervisor.dashboard.submissions import Answer, AppliedChange, Submission
 from supervisor.errors import InvalidSchedule
 
 _COMMAND = "backfill_schedule"

@@ -1,16 +1,17 @@
-"""The page that asks before a command changes several jobs, or reverses, repeats or brings forward work.
+"""The page that asks before a command changes several jobs, cannot be undone, or affects the work of workflows.
 
 It changes nothing. A form asks for it with the field `ask`. If a command for one job has no such consequences, there is
 no page, and it runs at once.
 
-Elsewhere: the consequences (core/control/consequences.py); the commands (actions.py).
+Elsewhere: the consequences (core/control/consequences.py); what the page binds (core/control/bindings.py); the
+commands (actions.py).
 """
 
 from collections.abc import Mapping
 from functools import partial
 from urllib.parse import urlencode
 
-from supervisor.core.control import consequences, paging
+from supervisor.core.control import bindings, consequences, paging
 from supervisor.core.control.commands import JobCommand
 from supervisor.core.control.job_commands import DEPENDENT_WORK_CHOICES, RetryJobs
 from supervisor.dashboard import actions, failure_actions, job_groups, versions
@@ -19,12 +20,12 @@ from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.dashboard.submissions import OWN_FIELDS, UNSURE_FIELD, Submission
 
 
-async def preview(answers: SharedAnswers, command: JobCommand, matches: paging.MatchCount) -> consequences.Preview:
-    """The consequences of *command* for the jobs that were *matches*."""
+async def preview(
+    answers: SharedAnswers, command: JobCommand, matches: paging.MatchCount
+) -> tuple[consequences.Preview, bindings.Binding]:
+    """The consequences of *command* for the jobs that were *matches*, and their binding."""
     has_more = matches.more or matches.total > len(matches.ids)
-    return await answers.read_long_operation(
-        partial(consequences.preview, command=command, ids=matches.ids, more=has_more)
-    )
+    return await answers.read_long_operation(partial(bindings.preview, command=command, ids=matches.ids, more=has_more))
 
 
 def choices(effects: consequences.Preview, fields: Mapping[str, str]) -> Mapping[str, str]:
@@ -36,8 +37,11 @@ def choices(effects: consequences.Preview, fields: Mapping[str, str]) -> Mapping
     )
 
 
-async def page_for_jobs(form: Submission, ids: list[int], facts: versions.Facts) -> Page | None:
-    """The question for a *form* with a command for the jobs *ids*, or None. Raises RequestRefused."""
+async def page_for_jobs(form: Submission, ids: list[int], facts: versions.Facts, back: str) -> Page | None:
+    """The question for a *form* with a command for the jobs *ids*. Raises RequestRefused.
+
+    None if there is nothing to ask. The form is then bound to having no consequences.
+    """
     fields = form.fields
     order = fields.get("order", "")
     if order == "correct" and not fields.get("retry"):
@@ -46,15 +50,16 @@ async def page_for_jobs(form: Submission, ids: list[int], facts: versions.Facts)
         actions.retry_command(fields) if order in ("retry", "answer", "correct") else actions.job_command(order, fields)
     )
     matches = paging.MatchCount(len(ids), ids, False)
-    effects, groups = await preview(form.answers, command, matches), await job_groups.read(form.answers, matches)
+    effects, form.left_alone.binding = await preview(form.answers, command, matches)
+    groups = await job_groups.read(form.answers, matches)
     is_early = command.name == "retry" and groups.not_due
-    if not (len(ids) > 1 or effects.lines or is_early or command.name == "compensate"):
+    if not (len(ids) > 1 or form.left_alone.reasons or effects.lines or is_early or command.final):
         return None
-    back = f"/jobs/{ids[0]}" if len(ids) == 1 else "/jobs"
-    return _page(form, command, matches, effects, groups, {"action": "/jobs/order", "back": back, "facts": facts})
+    context = {"action": "/jobs/order", "back": back, "facts": facts, "ids": ids}
+    return _page(form, command, matches, effects, groups, context)
 
 
-async def page_for_failure(form: Submission) -> Page | None:
+async def page_for_failure(form: Submission, back: str) -> Page | None:
     """The question for a retry of the dead jobs of a failure. None for other commands. Raises RequestRefused."""
     answers, fields = form.answers, form.fields
     if fields.get("order") not in ("retry", "canary"):
@@ -66,9 +71,10 @@ async def page_for_failure(form: Submission) -> Page | None:
         partial(paging.count, selection=selection, start=start, max_count=limit, kept=limit)
     )
     command = actions.retry_command(failure_actions.retry_fields(fields))
-    effects, groups = await preview(answers, command, matches), await job_groups.read(answers, matches)
+    effects, form.left_alone.binding = await preview(answers, command, matches)
+    groups = await job_groups.read(answers, matches)
     query = urlencode({**form.params, "upto": start.upto, "at": start.at})
-    context = {"action": f"/failures/order?{query}", "back": "/failures", "facts": groups.facts()}
+    context = {"action": f"/failures/order?{query}", "back": back, "facts": {}, "ids": []}
     return _page(form, command, matches, effects, groups, context)
 
 
@@ -89,7 +95,9 @@ def _page(
         "choices": choices(effects, form.fields),
         "command": command,
         "label": label,
-        "fields": [item for item in form.items if item[0] not in OWN_FIELDS or item[0] == UNSURE_FIELD],
+        "fields": [item for item in form.items if item[0] not in (*OWN_FIELDS, "id") or item[0] == UNSURE_FIELD],
+        "binding": form.left_alone.binding,
+        "left_out": form.left_alone.pairs(),
         "submission": form.id,
         "document": None,
     }

@@ -8,7 +8,7 @@ Elsewhere: which steps run again (core/control/retry_preview.py); the retry (act
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from supervisor.core.control import consequences, retry_preview
+from supervisor.core.control import bindings, retry_preview
 from supervisor.core.control.handler_steps import HandlerStep, steps_of
 from supervisor.core.control.job_commands import RetryJobs
 from supervisor.core.db.queries import operator as operator_sql
@@ -68,8 +68,9 @@ async def page(answers: SharedAnswers, job_id: int, params: Mapping[str, str]) -
         "repeats": await repeated_steps(answers, job_id, from_step, from_start=from_step is None, new_keys=new_keys),
     }
     command = RetryJobs(from_step, from_step is None, new_keys=new_keys)
-    preview = await answers.read(lambda schema: consequences.preview(schema, command, [job_id]))
+    preview, binding = await answers.read(lambda schema: bindings.preview(schema, command, [job_id]))
     needs_confirmation = preview.has_dependent_work_choice or any(
         consequence.first != job_id or consequence.effect in _UNLISTED_EFFECTS for consequence in preview.found
     )
-    return Page("retry.html", f"Retry job {job_id}", data, {"needs_confirmation": needs_confirmation, "facts": facts})
+    hints = {"needs_confirmation": needs_confirmation, "facts": facts, "binding": binding}
+    return Page("retry.html", f"Retry job {job_id}", data, hints)

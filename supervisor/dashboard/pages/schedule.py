@@ -18,11 +18,12 @@ from supervisor.core.db.connections.dashboard_pool import Conn
 from supervisor.core.features.cron.pitfalls import pitfalls
 from supervisor.dashboard import parameters, versions
 from supervisor.dashboard.error_pages import RequestRefused
+from supervisor.dashboard.form_records import ID_FIELD
 from supervisor.dashboard.pages.schedules import describe_schedule, list_position
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.schedule_timing import TimingChange, change_timing, require_schedule
 from supervisor.dashboard.shared_answers import SharedAnswers
-from supervisor.dashboard.submissions import ID_FIELD, Answer, AppliedChange, Submission
+from supervisor.dashboard.submissions import Answer, AppliedChange, Submission
 
 
 def name_of(params: Mapping[str, str]) -> str:

@@ -6,8 +6,8 @@ from urllib.parse import unquote
 from supervisor.core.client.signals import DEFAULT_KEEP_S
 from supervisor.dashboard.actions import json_value
 from supervisor.dashboard.error_pages import RequestRefused
+from supervisor.dashboard.form_records import ID_FIELD
 from supervisor.dashboard.render import Page
-from supervisor.dashboard.submissions import ID_FIELD
 from supervisor.dashboard.versions import Facts
 
 

@@ -46,6 +46,7 @@ async function refresh() {
     return;
   }
   // The forms keep the id of their page, so that a refresh between two clicks does not make them two submissions.
+  // forms.js renews it after a submission.
   const submission = document.querySelector("input[name=submission]")?.value;
   if (submission) for (const field of page.querySelectorAll("input[name=submission]")) field.value = submission;
   document.dispatchEvent(new CustomEvent("fetched", { detail: page }));

@@ -7,6 +7,7 @@ import typer
 
 from supervisor.core.model.connections import SyncConn
 from supervisor.core.runtime import exit_codes
+from supervisor.core.runtime.formatting import count_with_noun, first_few
 from supervisor.outbox.queries import debezium as debezium_sql
 from supervisor.outbox.queries import operator as outbox_sql
 from supervisor.tools.cli import debezium, output, plan
@@ -165,15 +166,19 @@ def _change_parked_events(
             changed_ids = action(conn, db.schema, only_planned(ids))
             missing = sorted(set(ids) - set(changed_ids))
         else:
-            if not yes and not dry_run:
-                scope = "all parked events" if topic is None else f"all parked events of topic {topic!r}"
-                typer.confirm(f"{verb} {scope}?", abort=True, err=True)
+            parked_ids: list[int] = []
             after = -1
             while batch := _ids(
                 outbox_sql.events(conn, db.schema, "parked", topic=topic, after=after, limit=_BATCH_SIZE)
             ):
-                changed_ids += action(conn, db.schema, only_planned(batch))
+                parked_ids += only_planned(batch)
                 after = batch[-1]
+            if parked_ids and not yes and not dry_run:
+                events = count_with_noun(len(parked_ids), "parked event", "parked events")
+                scope = "" if topic is None else f" of topic {topic!r}"
+                typer.confirm(f"{verb} {events}{scope} (ids {first_few(parked_ids)})?", abort=True, err=True)
+            for offset in range(0, len(parked_ids), _BATCH_SIZE):
+                changed_ids += action(conn, db.schema, parked_ids[offset : offset + _BATCH_SIZE])
     if plan_file is not None and dry_run:
         plan.write(plan_file, changed_ids)
     if as_json:

@@ -285,6 +285,7 @@ CASES = [
     case("select forget_received($gathering), take_back_all($gathering)"),
     case("repeated_steps", id="$dead", step="charge",
          new_keys=False, from_start=False, dependent=None, grows=UNTIL_ANALYZED),
+    *each("job_progress lock_jobs", ids="{$dead,$gathering,$waiting}"),
     *(case("consequences", command=command, ids="{$dead,$gathering,$waiting}", grows=UNTIL_ANALYZED)
       for command in ("retry", "cancel", "delete", "compensate", "reschedule")),
     case("select step_undone($dead, $when_dead, 'charge', 1)", "select ask_operator($dead)",

@@ -112,6 +112,23 @@ def affected_steps(schema: str, command: str, ids: Sequence[int], **options: obj
     )
 
 
+class JobProgress(NamedTuple):
+    """How far a job has got. `steps` counts its finished steps, and is None unless it has compensations."""
+
+    id: int
+    kind: str
+    status: str
+    waits_for: str | None
+    claims: int
+    is_asked_to_stop: bool
+    steps: int | None
+
+
+def progress(schema: str, ids: Sequence[int]) -> Operation[list[JobProgress]]:
+    """The progress of those of *ids* that exist."""
+    return [JobProgress(*row) for row in (yield from ask(schema, "job_progress", ids=numbers(ids)))]
+
+
 def orphaned_child_jobs(schema: str, ids: Sequence[int], start: RestartPoint) -> Operation[Rows]:
     """The child jobs among *ids* whose workflow has been compensated and is not retried, each with that workflow."""
     return ask(schema, "orphans", ids=numbers(ids), **start._asdict())

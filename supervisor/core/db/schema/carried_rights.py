@@ -47,13 +47,17 @@ _CLIENT_CALLS: Final = {
     "find_jobs": ("last_gone_id",),
     "delete_job": ("needed_by_cleanups", "workflows_above", "remove_tagged_signals", "count_tagged_signals"),
     "repeated_steps": ("command_effects",),
-    "command_effects": ("needed_by_cleanups", "workflows_above", "count_tagged_signals"),  # the dry run of a deletion
+    "command_effects": ("needed_by_cleanups", "workflows_above", "count_tagged_signals", "job_progress"),  # previews
     "family_notices": ("saga_notices",),
     "step": ("repeated_steps", "command_effects"),
     "job": ("paused_kinds",),
     "matching": ("paused_kinds", "repeated_steps"),
     "run_schedule": ("backfill_ticks",),  # the same job, for another time
 }
+#: The commands that compare their jobs with a confirmation first (core/control/bindings.py).
+_CONFIRMED_COMMANDS: Final = (
+    "retry_job", "retry_job_from", "cancel_job", "delete_job", "reschedule_job", "compensate_job", "release_order",
+)  # fmt: skip
 #: The commands that the dashboard records with `note_submission`, except those that producers or workers have too.
 _FORM_COMMANDS: Final = (
     "retry_job", "retry_jobs", "retry_job_from", "cancel_job", "cancel_jobs", "delete_job", "reschedule_job",
@@ -178,6 +182,7 @@ def copy_rights() -> str:
     calls = sorted({f"{function.name} {called}" for function in invokers for called in function.calls})
     calls += [f"{name} {called}" for name, functions in _CLIENT_CALLS.items() for called in functions]
     calls += [f"{name} note_submission" for name in _FORM_COMMANDS]
+    calls += [f"{name} {called}" for name in _CONFIRMED_COMMANDS for called in ("lock_jobs", "job_progress")]
     worker_rights = [
         *(f"table {name} {right.upper()}" for name, access in TABLES.items() for right in access.of("worker")),
         *(f"function {name} EXECUTE" for name, purposes in FUNCTIONS.items() if "worker" in purposes),

@@ -39,14 +39,15 @@ select w.kind, count(*), min(w.id), max(w.version)
 -- consequences: what a command would do to the steps of workflows. See sql/previews.sql.
 --
 -- Params   command, ids. options: JSON text.
--- Returns  a row per kind, step and effect (control/consequences.py): those three, and the ids of the jobs as JSON.
+-- Returns  a row per kind, step and effect (control/consequences.py): those three, and as JSON the id of each job with
+--          the place of its step.
 -- Locks    none.
 with effects as materialized (
     select x.*, coalesce((select j.kind from {schema}.job j where j.id = x.id), (select d.kind from {schema}.dead_letter d where d.id = x.id)) as kind
       from {schema}.command_effects(%(command)s::text, %(ids)s::bigint[], %(options)s::text::jsonb) x),
 done as materialized (  -- successful child sagas, which may have left the history
     select jsonb_object_agg(h.id, h.kind) as kinds from {schema}.done_jobs(array(select distinct x.id from effects x where x.kind is null)) h)
-select coalesce(e.kind, d.kinds ->> e.id::text, 'child saga'), e.step, e.effect, json_agg(distinct e.id)::text
+select coalesce(e.kind, d.kinds ->> e.id::text, 'child saga'), e.step, e.effect, json_agg(distinct array[e.id, e.place])::text
   from effects e, done d
  group by 1, e.step, e.effect
  order by 1, min(e.place), e.effect

@@ -115,6 +115,27 @@ language sql security definer set search_path = pg_catalog, pg_temp as $fn$
     select c.id, c.what from {schema}.cancel_job(p_ids, null) c
 $fn$;
 
+-- lock_jobs: keep these jobs as they are until the transaction ends, so that a confirmed command can compare them first.
+--
+-- Returns  how many jobs it has locked. Jobs that are done cannot change, and are not locked.
+-- Locks    as cancel_job, and in the same order.
+-- Rights   as retry_job.
+create or replace function {schema}.lock_jobs(p_ids bigint[]) returns bigint
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+declare
+    v_dead       bigint;
+    v_unfinished bigint;
+begin
+    perform from {schema}.dead_letter d where d.id = any (p_ids) order by d.id for update;
+    get diagnostics v_dead = row_count;
+    perform from {schema}.job j where j.id = any (p_ids)
+      order by j.lease is not null, case when j.lease is null then {schema}.key_of(j.id, j.unique_key) end nulls first, j.id
+        for update;
+    get diagnostics v_unfinished = row_count;
+    return v_dead + v_unfinished;
+end
+$fn$;
+
 -- cancels_of: find out which of these runs were cancelled. A supervisor asks this for its own running jobs, because it
 -- may have missed a notification.
 --
