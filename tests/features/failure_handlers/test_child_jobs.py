@@ -166,7 +166,7 @@ def test_an_orphan_is_named_first_and_left_out_unless_its_workflow_resumes(db, c
     assert cli(*retry, "--skip-orphans", "--yes").code == 0
     for dry_run in (True, False):
         assert retry_jobs(trip.conn, kind="leg", skip_orphans=True, dry_run=dry_run).retried == 0
-    assert effects(db, RetryJobs(), [trip.dead_leg()]).keys() == {(None, "orphan")}
+    assert effects(db, RetryJobs(), [trip.dead_leg()]).keys() == {(None, "orphan"), (None, "workflow_stays")}
     monkeypatch.setattr(paging, "BATCH", 1)
     retry_jobs(trip.conn, [trip.id, trip.dead_leg()], dependent="keep", skip_orphans=True)
     assert sorted(trip.work()) == ["charge", "hotel", "mail"]

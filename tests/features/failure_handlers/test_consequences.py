@@ -62,7 +62,7 @@ def test_the_preview_includes_child_jobs_and_failure_handlers(db, sagas):
     assert effects(db, CancelJobs(), [job_id]) == {(None, "handler"): 2}
     cancel_jobs(conn, job_id)
     children = [one for (one,) in db.rows("select id from supervisor.jobs where kind = 'child'")]
-    assert effects(db, RetryJobs(), children) == {(None, "handler_pending"): 2}
+    assert effects(db, RetryJobs(), children) == {(None, "handler_pending"): 2, (None, "workflow_stays"): 1}
 
 
 def test_the_preview_includes_the_workflows_that_wait_for_a_job(db, sagas, monkeypatch):

@@ -68,9 +68,9 @@ def test_a_question_keeps_the_job_in_its_failure_group_and_does_not_depend_on_it
     saga = Subscription(db)
     failure = db.value("select failure from supervisor.failed_job where job_id = %s", [saga.id])
     saga.retry(saga.child)
-    assert (retry_jobs(saga.conn, failure=failure).retried, saga.work()) == (1, [])
+    assert (retry_jobs(saga.conn, failure=failure, kind="subscription").retried, saga.work()) == (1, [])
     db.execute("update supervisor.dead_letter set last_error = 'in other words'")
-    assert (retry_jobs(saga.conn, failure=failure).retried, saga.work()) == (1, ["open"])
+    assert (retry_jobs(saga.conn, failure=failure, kind="subscription").retried, saga.work()) == (1, ["open"])
 
 
 def test_a_question_of_release_0_6_is_not_asked_again(db):
@@ -109,6 +109,8 @@ def test_the_dashboard_has_a_button_for_each_choice(db, dashboard, way):
         shown, button = page.get(html.unescape(link)), "Retry 1 job"
     else:
         path, fields = ("/jobs/order", {"id": saga.id}) if way == "job" else ("/failures/order", {"failure": failure})
+        # The retry of a failure skips a compensated workflow if the error was that of its child job.
+        db.execute("update supervisor.dead_letter set errors = errors #- '{-1,cause}'")
         question = page.order(path, order="retry", ask=1, **fields).text
         shown = press(page, question, "Repeat the dependent work…", dependent="repeat")
         button = f"Retry job {saga.id}" if way == "job" else "Retry 2 jobs"  # the child job has the same failure
