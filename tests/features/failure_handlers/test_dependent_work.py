@@ -68,6 +68,7 @@ def test_a_question_keeps_the_job_in_its_failure_group_and_does_not_depend_on_it
     saga = Subscription(db)
     failure = db.value("select failure from supervisor.failed_job where job_id = %s", [saga.id])
     saga.retry(saga.child)
+    assert retry_jobs(saga.conn, failure=failure).retried == 0  # it is the failure of its child job
     assert (retry_jobs(saga.conn, failure=failure, kind="subscription").retried, saga.work()) == (1, [])
     db.execute("update supervisor.dead_letter set last_error = 'in other words'")
     assert (retry_jobs(saga.conn, failure=failure, kind="subscription").retried, saga.work()) == (1, ["open"])
