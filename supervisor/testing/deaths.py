@@ -18,6 +18,7 @@ from typing import Any, Final
 from supervisor.core.adapters import Adapter
 from supervisor.core.db.queries.streams import StreamChange
 from supervisor.core.model.claims import ClaimedJob
+from supervisor.core.model.handler import registry
 from supervisor.core.model.new_job import NewJob
 from supervisor.core.model.outcome import Outcome
 from supervisor.core.model.steps import PARENT_HEADER, WHEN_DEAD_SOURCE_JOB_HEADER, current_step
@@ -77,6 +78,8 @@ class ChildDeaths:
 
     def plan_of(self, job: ClaimedJob) -> DeathPlan:
         """The plan of the child *job*, which is about to run."""
+        if job.max_attempts == 1 and (handler := registry().get(job.kind)) and handler.max_crashes == 0:
+            return DeathPlan()  # it is meant to be dead after a crash, so no workflow could pass
         plans = self.plans.setdefault(job.kind, {})
         is_chosen = job.kind == self.kind and len(plans) in self.among
         return plans.setdefault(job.id, DeathPlan(self.dies_at if is_chosen else None))

@@ -68,6 +68,18 @@ def test_the_failure_handler_of_a_child_is_crashed_too(stage):
         check(stage, tolerant.new_job())
 
 
+def test_a_child_that_must_never_be_repeated_is_not_crashed(stage):
+    @handler("tree.transfer", max_attempts=1, max_crashes=0)
+    def transfer() -> None:
+        stage.do("transfer")
+
+    @workflow("tree.payout")
+    def payout(job: SyncJob) -> None:
+        job.gather("parts", [transfer.new_job()])
+
+    assert not any("tree.transfer" in death for death in check(stage, payout.new_job()))
+
+
 def test_a_job_that_is_merely_enqueued_is_not_crashed(stage):
     @handler("tree.mail")
     def mail() -> None:

@@ -21,6 +21,7 @@ from supervisor.core.adapters.psycopg import PsycopgAdapter
 from supervisor.core.control import children
 from supervisor.core.control.describe import describe
 from supervisor.core.model.steps import MAX_CHILD_JOBS
+from supervisor.core.runtime import advice
 from supervisor.testing import drain
 from tests.dashboard.conftest import dashboard  # noqa: F401
 from tests.db.budgets.meter import read_so_far
@@ -117,6 +118,20 @@ def test_a_role_that_may_execute_no_function_gets_the_same_counts(db, batch, mon
     monkeypatch.setattr("supervisor.core.db.queries.lookups._MAY_CALL", "select false")
     db.execute("drop function supervisor.not_done")
     assert (get_job(conn, root).children, counts.nested.unfinished) == (counts, 1)
+
+
+def test_a_role_that_may_not_read_the_tables_for_the_counts_still_gets_the_workflow(db, batch):
+    _, root = started(db, batch, ["review"])
+    said = []
+    with psycopg.connect(db.server.superuser_conninfo(db.name)) as conn, advice.redirected(said.append):
+        role = f"{db.name}_web"
+        conn.execute(f"create role {role}; grant usage on schema supervisor to {role}")
+        conn.execute(f"grant select on all tables in schema supervisor to {role}")
+        conn.execute(f"revoke select on supervisor.cause, supervisor.queue from {role}")
+        conn.execute(f"set role {role}")
+        job = get_job(conn, root)
+        conn.rollback()
+    assert (job.status, job.children.total, "grant this role SELECT on cause, queue" in said[0]) == ("queued", 0, True)
 
 
 def test_a_joined_job_is_no_child_but_is_named(db, batch):

@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from psycopg.types.json import Jsonb
 
 from supervisor import AsyncJob, Cancel, Reject, SyncJob, get_job, handler, list_jobs, retry_jobs, signal, workflow
 from supervisor.core.db.fetch import rows_sync
@@ -138,6 +139,35 @@ def test_retrying_a_failure_resumes_the_tree_unless_it_was_compensated(db, page,
     retry_jobs(conn, failure=failure.id)
     drain(conn)
     assert (get_job(conn, root).status, charges) == (("dead", [1, -1]) if is_saga else ("done", [1]))
+
+
+@pytest.mark.parametrize("option", [["--from-start"], ["--from", "read"]], ids=str)
+def test_repeating_the_steps_of_a_failure_repeats_none_of_the_workflows_above(db, broken, cli, option):
+    conn, calls = db.connect(), []
+
+    def call(number: int) -> None:
+        if number in broken:
+            raise Cancel("cannot read")
+        calls.append(number)
+
+    @workflow("chapter")
+    def chapter(job: SyncJob, number: int) -> None:
+        job.step("read", call, number)
+
+    @workflow("book")
+    def book(job: SyncJob) -> None:
+        job.step("charge", call, 0)
+        job.gather("chapters", [chapter.new_job(1), chapter.new_job(2)])
+
+    root = book.enqueue(conn).id
+    drain(conn)
+    broken.clear()
+    [failure] = failures.failures(conn, "supervisor", limit=9)
+    as_in_0_11 = Jsonb({"status": ["dead"], "failure": failure.id})
+    assert db.value("select ids from supervisor.find_jobs(%s, null, null, null, 9, 9)", [as_in_0_11]) == [root + 2]
+    assert "skipping 1 workflow" in cli("jobs", "retry", "--failure", failure.id, *option, "--yes").err
+    drain(conn)
+    assert (calls, get_job(conn, root).status) == ([0, 1, 2], "dead")
 
 
 @pytest.mark.parametrize("number", [2, 3])

@@ -14,7 +14,8 @@ from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
 from supervisor.core.adapters.operation import Operation
-from supervisor.core.db.queries.children import ChildGroup, GatheredCounts, child_groups
+from supervisor.core.db.queries.children import ChildGroup, GatheredCounts, child_groups, unreadable_tables
+from supervisor.core.runtime.advice import warn
 from supervisor.core.runtime.formatting import clean, first_few, format_duration
 
 MAX_NAMED: Final = 25
@@ -129,6 +130,9 @@ class ChildTree(NamedTuple):
 
 def read_trees(schema: str, ids: Sequence[int]) -> Operation[dict[int, ChildTree]]:
     """Summarize each of the workflows *ids*, with one statement for each generation."""
+    if ids and (tables := (yield from unreadable_tables(schema))):
+        warn(f"child jobs are not counted: grant this role SELECT on {', '.join(tables)} in the schema {schema}")
+        return dict.fromkeys(ids, ChildTree())
     found: dict[int, GatheredCounts] = {}
     unread, workflows_left, jobs_left = list(ids), _MAX_NESTED_WORKFLOWS, _MAX_NESTED_JOBS
     while unread and jobs_left > 0:

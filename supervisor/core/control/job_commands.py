@@ -69,6 +69,11 @@ class RetryJobs(JobCommand):
         return replace(self, skip_orphans=True)
 
     @property
+    def repeats_work(self) -> bool:
+        """Whether it makes workflows repeat finished steps."""
+        return self.from_step is not None or self.from_start
+
+    @property
     def start(self) -> commands.RestartPoint:
         """The options that decide where a workflow begins again."""
         return commands.RestartPoint(self.from_step, self.from_start, self.new_keys, self.dependent)

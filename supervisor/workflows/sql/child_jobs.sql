@@ -249,7 +249,7 @@ begin
                fair_weight = case when j.fair_key is null then v_parent.fair_weight else j.fair_weight end,
                headers = j.headers || v_parent.headers
                          || case when j.fair_key is null and v_parent.fair_key is not null
-                                 then jsonb_build_object({inherited_key_header}, true) else '{}' end
+                                 then jsonb_build_object({inherited_key_header}, 'true') else '{}' end
          where j.id = any (p_members) and j.headers ->> {parent_header} = p_id::text
         returning j.id, j.headers ? {inherited_key_header} as inherits)
     select array_agg(c.id) into v_fair from changed c where c.inherits;

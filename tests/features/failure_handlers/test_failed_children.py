@@ -216,7 +216,7 @@ def test_a_nested_failure_gives_its_advice_once(db):
 
     level.enqueue(conn := db.connect(), 3)
     error = drain(conn)[-1].error
-    assert (error.count("jobs of step"), error.count("Retry them")) == (3, 1)
+    assert (error.count("jobs of step"), error.count("Retry "), "Retry this job." in error) == (3, 1, True)
 
 
 OPEN_GATHER = """

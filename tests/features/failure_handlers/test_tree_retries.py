@@ -6,6 +6,7 @@ import pytest
 
 from supervisor import (
     Cancel,
+    Job,
     NewJob,
     Reject,
     Retry,
@@ -266,3 +267,18 @@ def test_a_filter_deletes_those_descendants_by_tag_or_with_their_workflow(tree, 
     tree.start("batch", "good", tags=["t"])
     assert delete_jobs(tree.conn, **conditions, dry_run=True).deleted == deleted
     assert delete_jobs(tree.conn, **conditions) == (deleted, 0)
+
+
+def test_a_job_with_a_copy_of_the_headers_of_a_child_is_no_child(tree):
+    @handler("forwarder")
+    def forwarder(job: Job) -> None:
+        assert {type(value) for value in job.headers.values()} == {str}  # as an HTTP client needs them
+        enqueue(tree.conn, "page", {"name": "copy"}, headers=job.headers)
+
+    @workflow("forwarding")
+    def forwarding(job: SyncJob, names: list[str]) -> None:
+        job.gather("forwarders", [forwarder.new_job()])
+        job.wait_for("approved")
+
+    tree.start("forwarding", fair_key="tenant")
+    assert delete_jobs(tree.conn, status="done") == (1, 1)

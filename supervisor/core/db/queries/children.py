@@ -6,12 +6,15 @@ Elsewhere: the summary of a whole tree, and its words (core/control/children.py)
 import json
 from collections.abc import Sequence
 from datetime import datetime
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from supervisor.core.adapters.operation import Operation
 from supervisor.core.db.arrays import numbers
 from supervisor.core.db.queries.lookups import look_up
-from supervisor.core.db.sending import parse_timestamp
+from supervisor.core.db.sending import array, parse_timestamp, send
+
+_TABLES: Final = ("dead_letter", "job_after", "cause", "gated", "need_job", "need", "paused_kind", "queue")
+"""What the counts read besides the tables of `get_job`."""
 
 
 class ChildGroup(NamedTuple):
@@ -43,6 +46,12 @@ class GatheredCounts(NamedTuple):
 
     total: int
     groups: list[ChildGroup]
+
+
+def unreadable_tables(schema: str) -> Operation[list[str]]:
+    """The tables that `child_groups` needs, and that the caller may not read. A denial would abort its transaction."""
+    text = "select t from unnest(%s::text::text[]) t where not has_table_privilege('{schema}.' || t, 'select')"
+    return [row[0] for row in (yield from send(schema, text, array(_TABLES)))]
 
 
 def child_groups(schema: str, ids: Sequence[int], max_named: int) -> Operation[dict[int, GatheredCounts]]:

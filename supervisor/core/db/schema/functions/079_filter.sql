@@ -203,6 +203,7 @@ $fn$;
 --          workflow waits for the job), holds_order (dead, and keeping its ordering_key), no_follow_ups (see
 --          follows_up), no_rejected, no_committed, no_replaced (see was_replaced), no_compensated (see
 --          blame_children) and with_held (of the dead jobs, only those that can be cancelled).
+--          with_blamed lets `failure` match the workflows of its child jobs too, as `kind` does. Release 0.11 expects none.
 --          with_gone also finds, as done, the jobs of which only data with the filter's tags is left (092_kept_tags.sql).
 --          p_after: read ascending from above this id; null: descending. p_upto: the highest id, or null.
 --          p_among: read only these ids; null: all. p_most: the most ids to return; null: all that match.
@@ -218,7 +219,8 @@ set search_path = pg_catalog, pg_temp {pinned_joins} set enable_sort = off as $f
 declare
     c_known_keys  constant text[] := '{status, at, queue, kind, key, tags, waits_for, need, parent, is_gathered, holds_order, descendants_of,
                                   failure, older_than, within, payload_contains, error_contains, no_follow_ups,
-                                  arguments, compensation, no_rejected, no_committed, no_replaced, no_compensated, with_held, with_gone}';
+                                  arguments, compensation, no_rejected, no_committed, no_replaced, no_compensated, with_held, with_gone,
+                                  with_blamed}';
     c_now         constant timestamptz := coalesce(to_timestamp((p_filter ->> 'at')::bigint), clock_timestamp());
     c_from        constant timestamptz := coalesce(c_now - make_interval(secs => (p_filter ->> 'within')::float8), '-infinity');
     v_relatives   bigint[] := case when p_filter ? 'parent' then {schema}.ids_by_parent((p_filter ->> 'parent')::bigint) end;
@@ -245,7 +247,7 @@ begin
     if p_filter ?| '{waits_for, need}' then  -- a job that has ended waits for nothing
         p_filter := jsonb_set(p_filter, array['status'], (p_filter -> 'status') - '{done, dead, cancelled}'::text[]);
     end if;
-    if p_filter - c_index_key - 'status' = '{}' and p_filter -> 'status' ?| '{queued, dead, done}' then
+    if p_filter - c_index_key - 'status' - 'with_blamed' = '{}' and p_filter -> 'status' ?| '{queued, dead, done}' then
         v_index_limit := least(p_window, p_most + 20::bigint);  -- most of what the index gives will match
     end if;
     loop

@@ -498,6 +498,8 @@ and (not $1 ? 'no_rejected' or x.status <> 'cancelled' or not exists (
 and (not $1 ? 'no_committed' or x.status <> 'dead' or not exists (
          select from {schema}.dead_letter d where d.id = x.id and d.reason = 'committed' offset 0))
 and (not $1 ? 'no_replaced' or not {seam.is_replaced(x)})
+and (not $1 ? 'failure' or $1 ?| '{with_blamed, kind}' or not exists (
+         select from {schema}.dead_letter d where d.id = x.id and d.errors -> -1 ? 'cause' offset 0))
 and (not $1 ? 'no_compensated' or not exists (
          select from {schema}.dead_letter d where d.id = x.id and {failure_handlers.is_compensated_for_child(d)} offset 0))
 and (not $1 ? 'with_held' or x.status <> 'dead' or not x.headers ? {cancel_header} and {schema}.waits_for_code(x.id))

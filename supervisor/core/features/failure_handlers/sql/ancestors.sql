@@ -33,6 +33,8 @@ begin
                     select h.id, {failure_handlers.parent_of(h)} from {schema}.done_jobs(v_done) h) p (id, parent)
              where p.parent < p.id;
         end if;
+        -- A job that a handler has enqueued with a copy of its headers is no child job.
+        v_found := v_found - array(select c.job_id::text from {schema}.cause c where c.job_id = any (v_generation) and c.type = 'enqueue' and not c.is_gone);
         v_parents := v_parents || v_found;
         v_generation := array(select distinct f.parent::bigint from jsonb_each_text(v_found) as f (id, parent) where not v_parents ? f.parent);
     end loop;
