@@ -124,6 +124,13 @@ def test_a_retry_resumes_the_dead_jobs_of_the_tree_that_its_preview_lists(db, tr
     assert (tree.work(), db.value("select count(*) from supervisor.dead_letter")) == (["bad 1", "bad 2"], 0)
 
 
+def test_the_preview_of_release_0_11_gets_no_effect_that_it_does_not_know(db, tree):
+    root = tree.start("batch", "bad", "rejected")
+    query = "select distinct effect from supervisor.command_effects('retry', array[%s::bigint], '{}')"
+    effects = {effect for job_id in (root, *tree.ids("page")) for (effect,) in db.rows(query, [job_id])}
+    assert effects.isdisjoint({"with_workflow", "needs_id", "workflow_stays"})
+
+
 def test_a_retry_runs_a_child_that_still_fails_only_once_and_a_canary_counts_that(db, tree):
     root = tree.start("batch", "bad")
     tree.is_fixed, canary, run = False, Canary([root], 1), PsycopgAdapter(tree.conn).run

@@ -108,7 +108,7 @@ def affected_steps(schema: str, command: str, ids: Sequence[int], **options: obj
         "consequences",
         command=command,
         ids=numbers(ids),
-        options=json.dumps(options),
+        options=json.dumps(options | {"with_trees": True}),
     )
 
 

@@ -409,10 +409,14 @@ end
 $fn$;
 
 -- command_effects: the rows of all_effects and family_effects, with the rights of its owner. Internal.
+--
+-- Params   p_options: with_trees adds the effects that say which jobs of a tree a retry covers. Release 0.11 fails on an
+--          effect that it does not know, so any new one needs such an option.
 create or replace function {schema}.command_effects(p_command text, p_ids bigint[], p_options jsonb)
 returns table (id bigint, step text, place integer, effect text)
 language sql stable security definer set search_path = pg_catalog, pg_temp as $fn$
-    select * from {schema}.all_effects(p_command, p_ids, p_options)
+    select * from {schema}.all_effects(p_command, p_ids, p_options) e
+     where p_options ? 'with_trees' or e.effect not in ('with_workflow', 'needs_id', 'workflow_stays', 'workflow_refused')
      union all
     select * from {schema}.family_effects(p_command, p_ids)
 $fn$;
