@@ -177,7 +177,7 @@ def test_any_other_role_gets_only_the_new_functions_that_its_own_ones_call(store
     migrate(stored.conninfo)
 
     held = {name.split("(")[0].removeprefix("supervisor.") for name, _, _ in held_by(stored, "pg_monitor")}
-    for_forms = {"note_submission", "submission"}
+    for_forms = {"note_submission", "submission", "lock_jobs", "job_progress"}
     assert held == {"cancel_job", "start_afresh", "lock_runs", *for_forms}, "cancel_job makes its calls as the owner"
 
 
@@ -246,17 +246,17 @@ def test_a_custom_producer_still_enqueues_many_jobs(stored):
         (
             "select on supervisor.job, supervisor.step",
             {"paused_kinds", "repeated_steps", "pending_follow_up", "command_effects", "needed_by_cleanups"}
-            | {"cause", "submission", "count_tagged_signals", "workflows_above"},
+            | {"cause", "submission", "count_tagged_signals", "workflows_above", "job_progress"},
         ),
         (
             "execute on function supervisor.matching",
             {"paused_kinds", "repeated_steps", "pending_follow_up", "command_effects", "needed_by_cleanups"}
-            | {"count_tagged_signals", "workflows_above"},
+            | {"count_tagged_signals", "workflows_above", "job_progress"},
         ),
         (
             "execute on function supervisor.delete_job",
             {"needed_by_cleanups", "note_submission", "submission", "count_tagged_signals", "remove_tagged_signals"}
-            | {"workflows_above"},
+            | {"workflows_above", "lock_jobs", "job_progress"},
         ),
         ("execute on function supervisor.pause_queue", {"note_submission", "submission"}),
         ("execute on function supervisor.celery_put", {"celery_swap", "celery_expire"}),
