@@ -15,9 +15,11 @@ from supervisor.core.adapters.operation import Operation
 from supervisor.core.control import job_commands, paging
 from supervisor.core.control.selection import Selection
 from supervisor.core.db.queries.failures import MAX_COUNTED, check_failure_id
+from supervisor.core.runtime.formatting import count_with_noun
 from supervisor.dashboard import actions, parameters
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.job_results import JobsResult
+from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.dashboard.submissions import Answer, Submission, log_command
 from supervisor.dashboard.trials import Trials
 from supervisor.errors import InvalidJob
@@ -77,13 +79,26 @@ async def run_failure_action(form: Submission, trials: Trials) -> Answer:
             replaced=await answers.read_long_operation(partial(left_out, wider=with_replaced)),
             committed=await answers.read_long_operation(partial(left_out, wider=with_committed)),
         )
+        notice = await compensated_notice(answers, selection)
         async for ids, _ in answers.batches(selection, start):
             if ids:
                 result += await actions.run_batch(form, "retry", ids, retry_fields(form.fields))
         log_command("dashboard.order", order="retry", failure=failure, done=result.done)
-        return form.with_changed_jobs(replace(result, missing=0).answer(name), offer).stored()
+        answer = replace(result, missing=0).answer(name)
+        return form.with_changed_jobs(replace(answer, text=f"{answer.text} {notice}".rstrip()), offer).stored()
 
     return Answer.from_stored(await form.run_in_parts(retry if command == "retry" else start_trial))
+
+
+async def compensated_notice(answers: SharedAnswers, selection: Selection) -> str:
+    """What to say about the compensated workflows that a retry of *selection* leaves out. Empty if there are none."""
+    if not selection.no_compensated:
+        return ""
+    wider = replace(selection, no_compensated=False)
+    if not (number := await answers.read_long_operation(partial(_count_left_out, selection=selection, wider=wider))):
+        return ""
+    workflows = count_with_noun(number, "workflow is", "workflows are")
+    return f"{workflows} left out: compensated after a child job failed. To retry one, open it or choose its kind."
 
 
 def _count_left_out(schema: str, selection: Selection, wider: Selection) -> Operation[int]:

@@ -8,17 +8,18 @@ import threading
 import pytest
 import typer
 
-from supervisor import NewEvent, SyncJob, signal, workflow
+from supervisor import NewEvent, SyncJob, get_job, handler, signal, workflow
 from supervisor.core.control.bindings import Binding, Fact
 from supervisor.core.control.job_commands import CancelJobs
 from supervisor.core.control.selection import CONDITIONS
 from supervisor.testing import drain
-from supervisor.tools.cli import outbox
+from supervisor.tools.cli import inbox, outbox
 from supervisor.tools.cli.bulk_command import build_bulk_command
 from tests.dashboard.parked_events import park, parked
 from tests.support.dashboard_forms import form, forms, operator_of, words
+from tests.support.gates import bring_notes
 from tests.support.jobs import dead, enqueue
-from tests.support.orders import CHARGE, approve, cancelled, place_orders, reverse, send, wake
+from tests.support.orders import CHARGE, approve, cancelled, copy_order, place_orders, reverse, send, wake
 from tests.support.queue import Holder
 from tests.support.registry import own_registry  # noqa: F401
 from tests.support.sizes import FULL
@@ -65,12 +66,15 @@ def test_another_workflow_does_not_take_the_place_of_the_one_that_was_named(db, 
     assert [one.label for one in forms(answer, "Cancel")] == [f"Cancel job {other} anyway"]
 
 
-@pytest.mark.parametrize("is_running", [False, True])
-def test_an_approved_workflow_is_left_alone_before_its_next_step_is_recorded(is_running, db, operator):
+@pytest.mark.parametrize("stage", ["signalled", "due", "running"])
+def test_an_approved_workflow_is_left_alone_before_its_next_step_is_recorded(stage, db, operator):
     [job_id] = place_orders(db)
     question = operator.press(operator.open(f"/jobs/{job_id}"), "Cancel")
-    wake(db, job_id)
-    if is_running:
+    if stage == "signalled":
+        signal(db.connect(), f"approved {job_id}")
+    else:
+        wake(db, job_id)
+    if stage == "running":
         assert Holder(db).claim().jobs
 
     assert "it has advanced" in words(operator.press(question, f"Cancel job {job_id}"))
@@ -100,6 +104,31 @@ def test_a_workflow_is_left_alone_if_its_child_has_advanced(db, operator):
 
     assert f"Job {ids[1]} : related job {child_id}: {CHARGE}" in words(answer), "the second use of one step counts"
     assert [job_id for job_id in ids if job_id not in cancelled(db)] == [ids[1]]
+
+
+def test_a_retry_of_a_failure_counts_the_compensated_workflows_that_it_leaves_out(db, operator):
+    @handler("label", max_attempts=1)
+    def label() -> None:
+        raise ValueError("no printer")
+
+    @workflow("parcel", compensate={"charge": reverse})
+    def parcel(job: SyncJob) -> None:
+        job.step("charge", str)
+        job.gather("labels", [label.new_job()])
+
+    conn = db.connect()
+    saga, alone = parcel.enqueue(conn).id, label.enqueue(conn).id
+    drain(conn)
+    failure = db.value("select failure from supervisor.failed_job where job_id = %s", [alone])
+    notice = "1 workflow is left out: compensated after a child job failed."
+    assert notice in words(operator.open(f"/jobs/all?order=retry&failure={failure}"))
+    assert notice not in words(operator.open(f"/jobs/all?order=retry&failure={failure}&kind=parcel"))
+    question = operator.press(operator.open("/failures"), "Retry all…")
+    assert notice in words(question)
+
+    answer = words(operator.press(question, "Retry 2 jobs"))
+
+    assert ("1 job requeued" in answer, notice in answer, get_job(conn, saga).status) == (True, True, "dead")
 
 
 def test_ordinary_jobs_are_bound_by_the_filter_and_the_highest_id(db, operator):
@@ -142,9 +171,13 @@ def test_the_parts_of_a_long_command_keep_its_binding(db, operator):
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_a_bulk_cancellation_takes_only_the_counted_unchanged_workflows_of_a_busy_queue(db, operator, report):
+def test_a_bulk_cancellation_takes_only_the_counted_unchanged_workflows_of_a_busy_queue(db, dashboard, report):
+    page = dashboard()
+    page.client.timeout = 300  # one request cancels all jobs that match the status `waiting`
+    operator = operator_of(page)
     count = 5_000 if FULL else 30
-    ids = place_orders(db, count + count // 10)
+    ids = place_orders(db)
+    ids += copy_order(db, ids[0], count + count // 10 - 1)
     random.Random(1).shuffle(ids)
     counted, entering = ids[:count], ids[count:]
     advanced, racing, quiet = counted[: count // 10], counted[count // 10 : count // 5], counted[count // 5 :]
@@ -162,6 +195,8 @@ def test_a_bulk_cancellation_takes_only_the_counted_unchanged_workflows_of_a_bus
     colleague.start()
     answer = operator.press(question, f"Cancel {count:,} jobs")
     colleague.join()
+    bring_notes(db)  # a job that was locked when its signal came is woken later
+    drain(db.connect())
 
     ended = set(cancelled(db))
     assert set(quiet) <= ended <= {*quiet, *racing}
@@ -247,3 +282,22 @@ def test_the_command_line_drops_the_events_that_it_has_named(db, terminal):
     outbox.drop(database_url=db.conninfo, schema=None, every=True)
     assert asked == [f"drop 1 parked event (ids {named})?"]
     assert named not in parked(db) != []
+
+
+@pytest.mark.parametrize("named", [0, 1])
+def test_the_command_line_replays_the_received_events_that_it_has_counted(named, db, terminal, monkeypatch, capsys):
+    def park_received(event_id):
+        db.execute(
+            """insert into supervisor.inbox_parked (consumer, topic, event_id, reason, body)
+               values ('shop', 'paid', %s, 'no kind', '{}')""",
+            [event_id],
+        )
+
+    monkeypatch.setenv("SUPERVISOR_CONSUME", "paid=k")
+    monkeypatch.setenv("SUPERVISOR_CONSUMER", "shop")
+    if named:
+        park_received("named")
+    terminal(lambda: park_received("later"))
+    inbox.replay(database_url=db.conninfo, schema=None, every=True, as_json=True)
+    assert json.loads(capsys.readouterr().out)["replayed"] == named
+    assert db.rows("select event_id from supervisor.inbox_parked") == [("later",)]

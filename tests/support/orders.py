@@ -34,6 +34,21 @@ def place_orders(db, count=1):
     return ids
 
 
+def copy_order(db, job_id, count):
+    """The ids of *count* copies of an order that waits for its approval. Running thousands would take minutes."""
+    ids = db.value("select array_agg(nextval('supervisor.job_id_seq')) from generate_series(1, %s)", [count])
+    for table, key in (("job", "id"), ("gated", "job_id"), ("step", "job_id")):
+        db.execute(
+            f"""insert into supervisor.{table} overriding system value
+                select copy.* from supervisor.{table} x, unnest(%(ids)s::bigint[]) as new (id), jsonb_populate_record(
+                       x, replace(to_jsonb(x)::text, 'approved {job_id}', 'approved ' || new.id)::jsonb
+                          || jsonb_build_object('{key}', new.id)) copy
+                 where x.{key} = {job_id}""",
+            {"ids": ids},
+        )
+    return ids
+
+
 def send(db, name, *ids):
     """A second operator sends the signal *name* to these orders, and they go on."""
     with db.connect() as conn:

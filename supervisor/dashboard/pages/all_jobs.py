@@ -27,7 +27,7 @@ from supervisor.core.control.commands import JobCommand
 from supervisor.core.control.job_commands import DeleteJobs, RetryJobs
 from supervisor.core.control.paging import BatchCursor
 from supervisor.core.control.selection import Selection
-from supervisor.dashboard import actions, job_groups, parameters
+from supervisor.dashboard import actions, failure_actions, job_groups, parameters
 from supervisor.dashboard.error_pages import RequestRefused, page_for_error
 from supervisor.dashboard.job_results import JOB_COMMANDS, JobsResult
 from supervisor.dashboard.pages import confirmation
@@ -66,6 +66,7 @@ async def confirmation_page(answers: SharedAnswers, params: Mapping[str, str]) -
             "signals": await answers.read(partial(DeleteJobs.count_signals, selection=selection)),
             "groups": await job_groups.read(answers, matches),
             "cancelled": await _cancelled_too(answers, params),
+            "compensated_notice": await failure_actions.compensated_notice(answers, selection),
             "lines": preview.lines,
             "choices": confirmation.choices(preview, params),
         },

@@ -75,7 +75,8 @@ async def page_for_failure(form: Submission, back: str) -> Page | None:
     groups = await job_groups.read(answers, matches)
     query = urlencode({**form.params, "upto": start.upto, "at": start.at})
     context = {"action": f"/failures/order?{query}", "back": back, "facts": {}, "ids": []}
-    return _page(form, command, matches, effects, groups, context)
+    notice = await failure_actions.compensated_notice(answers, selection)
+    return _page(form, command, matches, effects, groups, {**context, "compensated_notice": notice})
 
 
 def _page(
@@ -89,6 +90,7 @@ def _page(
     jobs = f"job {matches.ids[0]}" if matches.total == 1 else f"{'at least ' * matches.more}{matches.total:,} jobs"
     label = f"{command.verb.capitalize()} {jobs}{' with a canary' * (form.fields.get('order') == 'canary')}"
     hints = {
+        "compensated_notice": "",
         **context,
         "lines": effects.lines,
         "groups": groups,

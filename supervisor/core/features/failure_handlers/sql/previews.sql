@@ -424,6 +424,7 @@ $fn$;
 -- job_progress: how far these jobs have got, for a confirmation (core/control/bindings.py). Internal.
 --
 -- Returns  steps: the number of finished steps, or null if the job's kind has no compensations.
+--          waits_for: null as soon as the signal or the message is there, even if nothing has woken the job yet.
 -- Locks    none.
 -- Rights   those of its owner.
 create or replace function {schema}.job_progress(p_ids bigint[])
@@ -431,7 +432,9 @@ returns table (id bigint, kind text, status text, waits_for text, claims bigint,
 language plpgsql stable security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
 begin
     return query
-    select j.id, j.kind::text, j.status::text, j.waits_for::text, j.claims::bigint, j.cancel_at is not null,
+    select j.id, j.kind::text, j.status::text,
+           case when j.waits_for is not null and not exists (select from {schema}.waits_over(j.id) offset 0) then j.waits_for::text end,
+           j.claims::bigint, j.cancel_at is not null,
            case when exists (select from {schema}.follow_up f where f.kind = j.kind and f.job ? 'compensates' offset 0)
                 then (select count(*) filter (where s.state = 'done') from {schema}.step s where s.job_id = j.id) end
       from {schema}.jobs_of(p_ids) j;
