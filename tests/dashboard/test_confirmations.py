@@ -4,6 +4,7 @@ import json
 import random
 import sys
 import threading
+from itertools import takewhile
 
 import pytest
 import typer
@@ -188,12 +189,13 @@ def test_a_bulk_cancellation_takes_only_the_counted_unchanged_workflows_of_a_bus
     newer = place_orders(db, 2)
 
     def approve_one_by_one():
-        for job_id in racing:
+        for job_id in takewhile(lambda _: not is_answered.is_set(), racing):
             approve(db, job_id)
 
-    colleague = threading.Thread(target=approve_one_by_one)
+    colleague, is_answered = threading.Thread(target=approve_one_by_one), threading.Event()
     colleague.start()
     answer = operator.press(question, f"Cancel {count:,} jobs")
+    is_answered.set()
     colleague.join()
     bring_notes(db)  # a job that was locked when its signal came is woken later
     drain(db.connect())
