@@ -82,7 +82,7 @@ select true
 -- Index    job_pkey.
 update {schema}.job j set max_attempts = greatest(j.attempts, 1)
  where j.id = %(id)s and j.claims = %(token)s and j.lease is not null
-returning jsonb_path_query_array(j.errors, '$[*].event ? (@ != "unknown" && @ != "rescheduled")') ->> -1, j.last_error,
+returning jsonb_path_query_array(j.errors, '$[*].event ? (@ != "unknown" && @ != "rescheduled" && @ != "sent")') ->> -1, j.last_error,
           j.errors @> '[{"event": "retried"}]',
           array(select e.entry ->> 'event' from jsonb_path_query(j.errors, '$[*] ? (@.began != null)') as e (entry)
                  where e.entry ->> 'event' not in ('unknown', 'released', 'held', 'expired'))

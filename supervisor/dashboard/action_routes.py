@@ -17,7 +17,7 @@ from urllib.parse import parse_qsl, urlencode
 
 from starlette.datastructures import QueryParams
 
-from supervisor.dashboard import actions, failure_actions, queue_actions, refusals
+from supervisor.dashboard import actions, failure_actions, queue_actions, refusals, waits
 from supervisor.dashboard.database_view import DatabaseView
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.pages import (
@@ -112,7 +112,8 @@ async def _run_for_jobs(form: Submission, _: DatabaseView) -> Answer | Page:
     if fields.get("ask"):
         unchanged, facts = await form.answers.pool.run_read_only(actions.unchanged_jobs, form, ids)
         if fields.get("order") in ("signal", "send") or {"signal", "topic"} & fields.keys():
-            return sending.confirmation_page(ids[0], fields, facts)
+            postponed_to = await form.answers.pool.run_read_only(waits.postponed_to, ids[0])
+            return sending.confirmation_page(ids[0], fields, facts, postponed_to)
         if question := await confirmation.page_for_jobs(form, unchanged, facts, _address_of_jobs(form)):
             return question
     return await actions.run_job_action(form, ids)

@@ -50,7 +50,7 @@ _IS_REFUSED_SCOPE_KEY = "supervisor.is_refused"
 _HUGE_ID = re.compile("/jobs/[0-9]{20}")
 _USER_SCOPE_KEY = "supervisor.user"  # in the scope of a request
 UNCHECKED_SCOPE_KEY = "supervisor.unchecked"
-"""Django's view puts a RefusedForm there if it has not admitted the user. Then only the form is shown."""
+"""Django's view puts a RefusedForm there if it has not admitted the user. Only static files are still served."""
 
 log = get_logger("dashboard")
 
@@ -121,7 +121,8 @@ class Dashboard:
         scope[DASHBOARD_ROOT_SCOPE_KEY] = _root(request)
         refusal: Response | None
         if (unchecked := scope.get(UNCHECKED_SCOPE_KEY)) is not None:
-            refusal = await self._kept_form(request, unchecked)
+            is_static = request.method == "GET" and _relative_path(request).startswith("/static/")
+            refusal = None if is_static else await self._kept_form(request, unchecked)
         else:
             refusal = await self._refusal(request) or await self._identify(request)
         context_token = acting_user.set(_user(request).name)
@@ -172,6 +173,8 @@ class Dashboard:
             return None
         if request.headers.get("authorization"):
             self.refused(request, "a wrong Authorization header")
+        if self.guard.has_login and path == "/logout" and not wants_json(request):  # the session has ended already
+            return RedirectResponse(f"{_root(request)}/login", 303)
         if self.guard.has_login and request.method == "GET" and not wants_json(request):
             return_path = path + (f"?{request.url.query}" if request.url.query else "")
             return RedirectResponse(f"{_root(request)}/login?{urlencode({'to': return_path})}", 303)
@@ -205,7 +208,8 @@ class Dashboard:
         fields = await forms.read(request)
         if not self.guard.has_valid_bearer(request) and (reason := csrf.refusal(request, self.guard.key, dict(fields))):
             self.refused(request, reason)
-            if _relative_path(request) != "/login" and csrf.is_own_form(request, self.guard.key, dict(fields)):
+            is_login = _relative_path(request) == "/login" and not csrf.site_refusal(request)
+            if is_login or csrf.is_own_form(request, self.guard.key, dict(fields)):
                 raise refusals.TokenOutdated(fields)
             raise RequestRefused(403, f"Nothing was done: {reason}.")
         return fields

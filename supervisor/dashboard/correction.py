@@ -18,6 +18,7 @@ from supervisor.core.db.queries import operator as operator_sql
 from supervisor.core.model import long_numbers
 from supervisor.core.model.payload import parse_json
 from supervisor.core.runtime.encryption import key_id_of
+from supervisor.dashboard import labels
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.render import pretty_json
 from supervisor.dashboard.submissions import Answer, AppliedChange
@@ -64,7 +65,7 @@ def correct(conn: Conn, schema: str, ids: Sequence[int], fields: Mapping[str, st
         corrected = PsycopgAdapter(conn).run(correction.apply(schema))
     except InvalidJob as error:
         status = 409 if error.field == "job" else 400
-        raise RequestRefused(status, f"Nothing was changed. {error.field}: {error.reason}.") from None
+        raise RequestRefused(status, f"Nothing was changed. {labels.problem(error)}") from None
     except CannotDecrypt as error:
         raise RequestRefused(409, f"Nothing was changed: {error}.") from None
     return _answer(

@@ -34,8 +34,8 @@ def form_token(key: bytes, cookie: str) -> str:
     return hmac.new(key, f"form {cookie}".encode(), hashlib.sha256).hexdigest()
 
 
-def refusal(request: Request, key: bytes, form: Mapping[str, str]) -> str | None:
-    """Why a POST is refused. None if it comes from a page of this dashboard."""
+def site_refusal(request: Request) -> str | None:
+    """Why a POST is refused whatever its token is. None unless its headers name another site."""
     # Browsers that send Sec-Fetch-Site have compared the sites themselves. Origin and Host are compared only without
     # it, because a proxy may have replaced the Host header.
     site = request.headers.get("sec-fetch-site")
@@ -47,6 +47,13 @@ def refusal(request: Request, key: bytes, form: Mapping[str, str]) -> str | None
             f"the command came from {origin[:100]}, but the Host header names {host[:100]}: if both are the same site, "
             "its proxy must forward the Host header"
         )
+    return None
+
+
+def refusal(request: Request, key: bytes, form: Mapping[str, str]) -> str | None:
+    """Why a POST is refused. None if it comes from a page of this dashboard."""
+    if reason := site_refusal(request):
+        return reason
     cookie = cookies.read(request, key, COOKIE)
     if not _well_formed(cookie):
         return "the command came without the page's cookie: load the page again"

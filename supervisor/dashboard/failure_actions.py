@@ -39,6 +39,15 @@ def failure_of(fields: Mapping[str, str]) -> str:
         raise RequestRefused(400, f"The failure {error.reason}.") from None
 
 
+def selection_of(fields: Mapping[str, str]) -> Selection:
+    """The dead jobs of the failure that a form names, of its `kind` if it has one. Raises RequestRefused."""
+    values = {"failure": failure_of(fields), "kind": parameters.text(fields, "kind", exact=True)}
+    try:
+        return job_commands.RetryJobs.select(values, any_name=True)
+    except InvalidJob as error:
+        raise RequestRefused(400, f"The {error.field} {error.reason}.") from None
+
+
 def retry_fields(fields: Mapping[str, str]) -> dict[str, str]:
     """The fields of `retry_command` for all jobs of a failure."""
     return {"dependent": fields.get("dependent", ""), "skip_orphans": "1"}
@@ -55,7 +64,7 @@ async def run_failure_action(form: Submission, trials: Trials) -> Answer:
             return Answer(command, f"This process has no canary for the failure {failure} to stop.", False, status=409)
         log_command("dashboard.order", order=command, failure=failure)
         return Answer(command, f"The canary was stopped. No more jobs of the failure {failure} will be retried.")
-    selection = job_commands.RetryJobs.select({"failure": failure})
+    selection, kind = selection_of(form.fields), form.fields.get("kind") or None
     asked_at = parameters.batch_cursor(form.params)
     start: paging.BatchCursor = asked_at if asked_at is not None else await answers.read(paging.initial_cursor)
     binding = form.left_alone.binding
@@ -67,7 +76,7 @@ async def run_failure_action(form: Submission, trials: Trials) -> Answer:
             async for ids, _ in answers.batches(selection, start):
                 changed = partial(binding.changed_among, command=actions.retry_command(offer), ids=ids)
                 form.left_alone.add_batch(ids, await answers.read_long_operation(changed))
-        trials.start(failure, {"rehearse": "rehearsal"}.get(command, command), start, {*form.left_alone.reasons})
+        trials.start(failure, kind, {"rehearse": "rehearsal"}.get(command, command), start, {*form.left_alone.reasons})
         log_command("dashboard.order", order=command, failure=failure)
         return form.with_changed_jobs(Answer(command, f"{_STARTED[command]} Selected: {name}."), offer).stored()
 

@@ -19,7 +19,7 @@ from supervisor.core.features.paused_kinds.api import pause_kind, resume_kind
 from supervisor.core.features.queue_limits import queries as queues_sql
 from supervisor.core.features.queue_limits.api import pause_queue, read_rate, resume_queue, set_queue, unset_queue
 from supervisor.core.runtime.formatting import rate
-from supervisor.dashboard import actions, versions
+from supervisor.dashboard import actions, labels, versions
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.pages.schedules import describe_schedule
 from supervisor.dashboard.submissions import Answer, AppliedChange, Submission
@@ -211,4 +211,4 @@ def _refusing(status: int) -> Iterator[None]:
     try:
         yield
     except (InvalidJob, InvalidQueue, InvalidSchedule) as error:
-        raise RequestRefused(status, f"{error.field.capitalize()}: {error.reason}.") from None
+        raise RequestRefused(status, labels.problem(error)) from None

@@ -11,36 +11,20 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from supervisor.core.db.queries.operator import StatementRefused
-from supervisor.dashboard import csrf, versions
+from supervisor.dashboard import csrf, labels, versions
 from supervisor.dashboard.actions import named
 from supervisor.dashboard.error_pages import RequestRefused, page_for_error
 from supervisor.dashboard.form_records import ID_FIELD
+from supervisor.dashboard.labels import TYPED_FIELDS
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.submissions import UNSURE_FIELD, PageOutdated, Submission
 from supervisor.errors import DatabaseUnavailable
 
-TYPED_FIELDS: Final = {
-    "value": "value (JSON)",
-    "payload": "arguments (JSON)",
-    "arguments": "new values (JSON)",
-    "remove": "arguments to remove",
-    "to_queue": "queue",
-    "to_priority": "priority",
-    "by": "your name",
-    "in": "due in",
-    "unit": "unit (s, min, h or d)",
-    "at": "or at (UTC)",
-    "max_running": "run at most",
-    "rate": "start at most",
-    "kind": "kind",
-    "cron": "cron expression or interval",
-    "tz": "time zone",
-    "first": "first",
-    "last": "last (optional)",
+_FIXED_FIELDS: Final = {
+    "unlimit": "max_running",
+    "unrate": "rate",
+    **dict.fromkeys(("resume_kind", "retry", "canary", "rehearse"), "kind"),
 }
-"""The label of each field that users fill in. All other fields are sent again unseen."""
-_VERBS: Final = {"correct": "edit", "rehearse": "dry run", "open_need": "resume the jobs that need", "unset": "reset"}
-_FIXED_FIELDS: Final = {"unlimit": "max_running", "unrate": "rate", "resume_kind": "kind"}
 """The field of each command that users must not edit: the command ignores it, or its page has shown that very thing."""
 _MAX_DIFFERENCES: Final = 20
 
@@ -74,7 +58,7 @@ class RefusedForm:
     def command(self) -> str:
         """What the form does, in a few words."""
         order = self.fields.get("order", "")
-        verb = _VERBS.get(order, order.replace("_", " ")) + " and retry" * bool(self.fields.get("retry"))
+        verb = labels.of_command(order) + " and retry" * bool(self.fields.get("retry"))
         names = [value for name, value in self.items if name in ("queue", "need", "name")]
         if ids := [value for name, value in self.items if name == "id"]:
             names = [named(ids, "event" if order in ("replay", "drop") else "job")]

@@ -13,7 +13,7 @@ POST  /jobs/order                                  order=retry|cancel|force|comp
                                                    order=send, id=..., topic=... (percent-encoded), value=JSON
                                                    with ask=1, these two only show what would be sent, and the others
                                                    first show several jobs, or the steps that they reverse or repeat
-POST  /failures/order                              order=retry|rehearse|canary|stop, failure=..., ask=1 as above
+POST  /failures/order                              order=retry|rehearse|canary|stop, failure=..., kind=..., ask=1
 POST  /queues/order, /schedules/order, /needs/order          order=..., and the name of the queue, the entry or the need
 GET, POST  /schedules/edit?name=...                order=set, cron=..., tz=..., or order=unset; ask=1 only previews
 GET, POST  /schedules/backfill?name=...            order=backfill, first=..., last=...; ask=1 only previews
@@ -64,6 +64,7 @@ from supervisor.dashboard.pages import (
     schedule,
     schedules,
 )
+from supervisor.dashboard.refusals import TokenOutdated
 from supervisor.dashboard.render import Page, as_json, wants_json
 from supervisor.dashboard.submissions import Submission
 from supervisor.errors import SupervisorError
@@ -112,7 +113,7 @@ def routes(dashboard: DashboardProtocol, views: Mapping[str | None, DatabaseView
 
 
 def _database_routes(dashboard: DashboardProtocol, view: DatabaseView) -> list[BaseRoute]:
-    answers, settings = view.answers, view.settings
+    answers, health = view.answers, database_health.HealthPage(view.answers, view.settings)
     pages: list[tuple[str, str, PageEndpoint]] = [
         ("overview", "/", lambda _: overview.page(answers)),
         ("charts", "/charts", lambda request: charts.page(answers, request.query_params)),
@@ -135,7 +136,7 @@ def _database_routes(dashboard: DashboardProtocol, view: DatabaseView) -> list[B
         ("schedules", "/schedules/edit", lambda request: schedule.page(answers, request.query_params)),
         ("schedules", "/schedules/backfill", lambda request: backfill.page(answers, request.query_params)),
         ("outbox", "/outbox", lambda request: outbox.page(answers, request.query_params)),
-        ("health", "/health", lambda _: database_health.page(answers, settings)),
+        ("health", "/health", lambda _: health.page()),
     ]
     database_routes: list[BaseRoute] = [
         Route("/jobs/open", dashboard.with_error_page(partial(_open_job, dashboard)), methods=["GET"]),
@@ -224,7 +225,11 @@ def _login(dashboard: DashboardProtocol) -> Endpoint:
         target = request.query_params.get("to", "")
         is_wrong_token = False
         if request.method == "POST":
-            fields = dict(await dashboard.form(request))
+            try:
+                fields = dict(await dashboard.form(request))
+            except TokenOutdated as error:
+                target = _safe_local_path(error.refusal.fields.get("to", ""))
+                return _redirect(request, f"/login?{urlencode({'to': target, 'outdated': 1})}")
             target = fields.get("to", "")
             if guard.is_token(fields.get("token", "").strip()):
                 response = _redirect(request, _safe_local_path(target))
@@ -236,7 +241,11 @@ def _login(dashboard: DashboardProtocol) -> Endpoint:
             "login.html",
             "Sign in",
             {},
-            {"is_wrong_token": is_wrong_token, "to": _safe_local_path(target)},
+            {
+                "is_wrong_token": is_wrong_token,
+                "is_outdated": "outdated" in request.query_params,
+                "to": _safe_local_path(target),
+            },
             status=403 if is_wrong_token else 200,
         )
         return dashboard.answer(

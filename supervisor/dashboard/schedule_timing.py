@@ -21,7 +21,7 @@ from supervisor.core.features.cron.queries import Schedule
 from supervisor.core.features.cron.timetable import Timetable
 from supervisor.core.model.cron import read_timing
 from supervisor.core.runtime.durations import parse_seconds, parse_with_units
-from supervisor.dashboard import parameters
+from supervisor.dashboard import labels, parameters
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.errors import InvalidSchedule
 
@@ -58,7 +58,7 @@ def change_timing(
             else:
                 changed = _override(conn, schema, before, fields, author)
         except InvalidSchedule as error:
-            raise RequestRefused(400, f"Nothing was changed. {error.field}: {error.reason}.") from None
+            raise RequestRefused(400, f"Nothing was changed. {labels.problem(error)}") from None
         after, replanned_at = require_schedule(conn, schema, name), listing.plan_from(conn, schema, name)
     tick = _pending_tick(before, planned_from)
     # Only the command locks the row, so a supervisor may have fired the tick since the first read.

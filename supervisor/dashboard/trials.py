@@ -10,6 +10,7 @@ Elsewhere: rehearsing (tools/rehearsal/); the rounds of a canary (core/control/c
 """
 
 import asyncio
+import shlex
 from collections.abc import Container
 from dataclasses import dataclass
 from typing import Any, Final
@@ -37,11 +38,22 @@ class Trial:
     """What is under way for one failure, or how it has ended."""
 
     mode: str
-    text: str
+    failure: str
+    kind: str | None
+    text: str = "Starting"
     running: bool = True
     is_ok: bool = True
     is_stopped: bool = False
     task: asyncio.Task[None] | None = None
+
+    def ask_for_code(self) -> None:
+        """Say that this process lacks the application's handlers, and what to do."""
+        options = shlex.join(["--failure", self.failure, *(["--kind", self.kind] if self.kind else [])])
+        command = f"supervisor jobs retry {options} --rehearse {REHEARSAL_SAMPLE_SIZE}"
+        self.text = (
+            f"A dry run needs your application's code. Run `{command}` where your workers run, or "
+            f"start the dashboard there with the same SUPERVISOR_HANDLERS. Here, {self.text}"
+        )
 
 
 class Trials:
@@ -60,8 +72,8 @@ class Trials:
             for failure, trial in self._trials.items()
         }
 
-    def start(self, failure: str, mode: str, start: BatchCursor, left_out: Container[int]) -> None:
-        """Begin a rehearsal or a canary for the jobs up to *start*, without *left_out*. Raises RequestRefused."""
+    def start(self, failure: str, kind: str | None, mode: str, start: BatchCursor, left_out: Container[int]) -> None:
+        """Begin a trial for the jobs of *kind*, or all, up to *start* and without *left_out*. Raises RequestRefused."""
         earlier = self._trials.pop(failure, None)
         if earlier is not None and earlier.running:
             self._trials[failure] = earlier
@@ -69,13 +81,9 @@ class Trials:
             raise RequestRefused(409, f"A {name} is already in progress for this failure.")
         for old in [name for name, trial in self._trials.items() if not trial.running][: -_MAX_FINISHED_TRIALS or None]:
             del self._trials[old]
-        trial = self._trials[failure] = Trial(mode, "Starting")
-        work = (
-            self._rehearse(failure, start, trial)
-            if mode == "rehearsal"
-            else self._retry(failure, start, trial, left_out)
-        )
-        trial.task = asyncio.get_running_loop().create_task(self._run_trial(failure, trial, work))
+        trial = self._trials[failure] = Trial(mode, failure, kind)
+        work = self._rehearse(trial, start) if mode == "rehearsal" else self._retry(trial, start, left_out)
+        trial.task = asyncio.get_running_loop().create_task(self._run_trial(trial, work))
 
     def stop(self, failure: str) -> bool:
         """End a canary: the jobs that it has not retried stay dead. False if it had not run, or has ended by itself."""
@@ -89,7 +97,7 @@ class Trials:
         for failure in self._trials:
             self.stop(failure)
 
-    async def _run_trial(self, failure: str, trial: Trial, work: Any) -> None:
+    async def _run_trial(self, trial: Trial, work: Any) -> None:
         try:
             await work
         except asyncio.CancelledError:
@@ -97,11 +105,7 @@ class Trials:
         except SupervisorError as error:
             trial.text, trial.is_ok = str(error).partition("\n")[0], False
             if isinstance(error, rehearsal.RehearsalFailed):
-                trial.text = (
-                    f"{trial.text.removesuffix('.')}. A dry run needs your application's code. Run `supervisor jobs "
-                    f"retry --failure {failure} --rehearse` where your workers run, or start the dashboard there with "
-                    "the same SUPERVISOR_HANDLERS."
-                )
+                trial.ask_for_code()
         except Exception as error:
             log.error("dashboard.fault", path="/failures", exc_info=error)
             trial.text, trial.is_ok = "Unexpected error: see the dashboard's log", False
@@ -109,14 +113,14 @@ class Trials:
             trial.running = False
             self._answers.invalidate()
 
-    async def _ids(self, failure: str, start: BatchCursor) -> list[int]:
-        selection = RetryJobs.select({"failure": failure})
+    async def _ids(self, trial: Trial, start: BatchCursor) -> list[int]:
+        selection = RetryJobs.select({"failure": trial.failure, "kind": trial.kind}, any_name=True)
         dead_ids = [job_id async for ids, _ in self._answers.batches(selection, start) for job_id in ids]
         orphans = await self._answers.read_long_operation(lambda schema: RetryJobs().orphans_among(schema, dead_ids))
         return [job_id for job_id in dead_ids if job_id not in orphans]
 
-    async def _rehearse(self, failure: str, start: BatchCursor, trial: Trial) -> None:
-        ids = await self._ids(failure, start)
+    async def _rehearse(self, trial: Trial, start: BatchCursor) -> None:
+        ids = await self._ids(trial, start)
         schema = self._answers.pool.schema
         jobs = await self._answers.pool.run_read_only(dead_kinds, rehearsal.sample(ids, REHEARSAL_SAMPLE_SIZE))
         trial.text = f"Dry run of {len(jobs)} {'job' if len(jobs) == 1 else 'jobs'} in progress"
@@ -131,9 +135,11 @@ class Trials:
         groups = rehearsal.grouped(results)
         trial.is_ok = all(result.end in rehearsal.GOOD for result in groups)
         trial.text = "; ".join(result.text for result in groups) or "None of these jobs is still dead"
+        if any(result.end == "no_handler" for result in groups):
+            trial.ask_for_code()
 
-    async def _retry(self, failure: str, start: BatchCursor, trial: Trial, left_out: Container[int]) -> None:
-        canary = Canary([job_id for job_id in await self._ids(failure, start) if job_id not in left_out], _CANARY_SHARE)
+    async def _retry(self, trial: Trial, start: BatchCursor, left_out: Container[int]) -> None:
+        canary = Canary([job_id for job_id in await self._ids(trial, start) if job_id not in left_out], _CANARY_SHARE)
         while True:
             await self._answers.run_and_commit(canary.advance)
             trial.text, trial.is_ok = canary.text, canary.state != "stopped"

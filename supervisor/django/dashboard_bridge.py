@@ -91,8 +91,8 @@ def respond(
         history.save(request.user)
 
 
-def keep_form(request: HttpRequest, root: str, path: str, alias: str, *, is_outage: bool) -> HttpResponse:
-    """The page that shows a form again, because its user is signed out or cannot be checked. It reads nothing."""
+def respond_unchecked(request: HttpRequest, root: str, path: str, alias: str, *, is_outage: bool) -> HttpResponse:
+    """A static file, or the page that shows a form again to a user who is signed out or cannot be checked."""
     if is_outage:
         text = "Your login cannot be checked. Nothing was changed. You can send the form again."
         refusal = RefusedForm(503, "The database does not answer", text, [], "/")

@@ -9,6 +9,7 @@ from supervisor.dashboard.navigation import NAV
 from supervisor.dashboard.pages.schedules import MAX_SHOWN
 from supervisor.schedules import add_schedule, pause_schedule, set_schedule
 from tests.support.browser import PHONE
+from tests.support.cli import Cli
 from tests.support.jobs import enqueue
 from tests.support.schedule_editing import add_many, fill, find_change_and_reset, overrides
 from tests.support.schedules import declare, entry
@@ -49,8 +50,27 @@ def test_the_pages_have_each_schedule_once(db, dashboard):
         assert [name for data in pages.values() for name in names(data)] == [f"bill:{n:05}" for n in numbers]
         assert [data["previous"] for data in pages.values()] == [None, *pages][:-1]
     assert page.json("/schedules")["next"] == f"bill:{MAX_SHOWN:05}"
-    assert "starts with this text" in page.get("/schedules?prefix=ill").text
+    assert "No schedule matches" in page.get("/schedules?prefix=ill").text
     assert page.get("/schedules?prefix=%00").status_code == 400
+
+
+def test_a_search_finds_any_part_of_a_name_in_any_case(db, dashboard, tmp_path):
+    add_many(db, 1, 2_000)
+    add_schedule(db.connect(), "Été (a.b)", "bill", cron="0 6 1 * *")
+    page, cli = dashboard(), Cli(tmp_path, SUPERVISOR_DATABASE_URL=db.conninfo)
+    for text, found in {"317": ["bill:00317", "bill:01317"], "éTÉ (A.": ["Été (a.b)"], "l.0": []}.items():
+        assert names(page.json(f"/schedules?{urlencode({'q': text})}")) == found
+        assert names(cli("schedules", "list", "--search", text, "--json").document) == found
+
+    pages, after = {}, ""
+    while after is not None:
+        pages[after] = page.json(f"/schedules?{urlencode({'q': '7', 'after': after})}")
+        after = pages[after]["next"]
+    assert [name for data in pages.values() for name in names(data)] == [
+        f"bill:{n:05}" for n in range(1, 2_001) if "7" in str(n)
+    ]
+    assert [data["previous"] for data in pages.values()] == [None, *pages][:-1]
+    assert 'href="/schedules?q=7&amp;after=' in page.get("/schedules?q=7").text
 
 
 def test_no_page_reads_more_rows_or_scans_more_often_with_more_schedules(db, dashboard, report):
@@ -103,8 +123,8 @@ def test_an_odd_name_stays_text(db, dashboard, browser, name):
     page = dashboard()
     browser.size(*PHONE)
     assert names(page.json(f"/schedules?{urlencode({'prefix': name})}")) == [name]
-    browser.open(f"{page.address}/schedules?{urlencode({'prefix': name})}")
-    assert browser.one("input[name=prefix]").get_attribute("value") == name
+    browser.open(f"{page.address}/schedules?{urlencode({'q': name})}")
+    assert browser.one("input[name=q]").get_attribute("value") == name
     browser.one("#schedules a.button").click()
     fill(browser, "cron", "every 90m\n")
     browser.one("#save").click()

@@ -488,4 +488,4 @@ def test_a_dry_run_without_the_handlers_says_what_to_do(db, dashboard):
     [failure] = page.json("/failures")["failures"]
     page.order("/failures/order", order="rehearse", failure=failure["id"])
     trials = page.wait_json("/failures", lambda data: not data["trials"][failure["id"]]["running"], 30)["trials"]
-    assert f"`supervisor jobs retry --failure {failure['id']} --rehearse` where" in trials[failure["id"]]["text"]
+    assert f"`supervisor jobs retry --failure {failure['id']} --rehearse 20` where" in trials[failure["id"]]["text"]

@@ -102,7 +102,7 @@ def test_a_saga_with_branches_is_one_picture(db, service, dashboard, browser):
         ("step", "done"),
         ("compensation bad", "failed"),
         *[("step parallel", "compensated"), ("compensation parallel", "done")] * 2,
-        ("step", "superseded"),
+        ("step", "done"),
     ]
     charge, _, flight, _, hotel, _, approval = (bar for *_, bar in rows)
     assert charge["left"] < flight["left"] < hotel["right"]

@@ -1,6 +1,8 @@
 """Handlers whose jobs wait."""
 
-from supervisor import Backoff, Job, handler
+from typing import Any
+
+from supervisor import Backoff, Job, enqueue, handler
 
 
 @handler("w.pack")
@@ -27,3 +29,12 @@ def _refuse() -> None:
 @handler("w.pausing")
 async def pausing(job: Job) -> None:
     await job.step("ask", _refuse, attempts=2, backoff=Backoff(3600, 3600))
+
+
+@handler("w.long_names")
+async def long_names(job: Job, name: str) -> None:
+    async def add_job(conn: Any) -> None:
+        await enqueue(conn, "billing.subscriptions.ReconcileSubscriptions", queue=name[:100], in_=3600)
+
+    await job.step_transaction("remind the customer", add_job)
+    await job.receive(name)

@@ -4,14 +4,19 @@
 
 import html
 import json
+import re
+from datetime import UTC, datetime
 from typing import Any
 
 import pytest
+from django.contrib.admin.models import LogEntry
 from django.db import connection
 from django.test import override_settings
 
-from supervisor import enqueue
+from supervisor import cancel_jobs, enqueue
 from supervisor.core.model.result_ids import job_id_of
+from supervisor.queues import set_queue
+from supervisor.schedules import add_schedule
 from tests.django.admin_site import (
     EVIL,
     browser,  # noqa: F401
@@ -21,6 +26,7 @@ from tests.features.failure_handlers.sagas import sagas  # noqa: F401
 from tests.support.database import Database
 from tests.support.project.tasks import add
 from tests.support.queue import Holder
+from tests.support.schedule_editing import add_many
 from tests.support.subscriptions import Subscription
 from tests.support.waits import waiting
 
@@ -272,3 +278,46 @@ def test_the_search_finds_the_job_of_a_result(browser: Any) -> None:
     listing = browser("view_job").get("/admin/supervisor/job/", {"q": result.id})
 
     assert [job.pk for job in listing.context["cl"].result_list] == [job_id_of(result.id)]
+
+
+def test_a_schedule_is_found_by_a_part_of_its_name_and_its_times_have_a_zone(browser: Any, db: Database) -> None:
+    add_many(db, 1, 500)
+    db.execute("update supervisor.schedule set next_at = '2030-01-01 06:00+00'")
+    with override_settings(TIME_ZONE="Asia/Tokyo"):
+        page = browser("view_schedule").get("/admin/supervisor/schedule/?q=L:00317")
+    assert [entry.name for entry in page.context["cl"].result_list] == ["bill:00317"]
+    assert "Jan. 1, 2030, 3 p.m. JST" in page.text
+
+
+def test_queues_and_schedules_have_a_history(browser: Any, db: Database) -> None:
+    name = "a/b_2F é?"
+    enqueue(connection, "mail", queue=name)
+    add_schedule(connection, name, "mail", cron="0 6 * * *")
+    admin, stranger = browser("change_queue", "change_schedule"), browser()
+    told(admin, "queue/", _pause=name)
+    told(admin, "queue/", _resume=name)
+    told(admin, "schedule/", action="pause", _selected_action=[name])
+
+    for model, changes in (("queue", ["Paused.", "Resumed."]), ("schedule", ["Paused."])):
+        [link] = re.findall(r'href="([^"]*)">History', admin.get(f"/admin/supervisor/{model}/").text)
+        history = admin.get(html.unescape(link))
+        assert [entry.get_change_message() for entry in history.context["action_list"]] == changes
+        assert stranger.get(html.unescape(link)).status_code == 403
+    recent = LogEntry.objects.latest("pk").get_admin_url()
+    assert "Paused." in admin.get(recent, follow=True).text
+
+
+def test_a_limit_per_worker_and_a_search_for_a_payload_that_was_not_kept(browser: Any, db: Database) -> None:
+    set_queue(connection, "mail", max_per_worker=2)
+    reader = browser("view_queue", "view_job")
+    assert "<td>2 per worker</td>" in reader.get("/admin/supervisor/queue/").text
+    assert "Done jobs keep their payload only" in reader.get("/admin/supervisor/job/", {"arguments": '{"a": 1}'}).text
+
+
+def test_a_job_that_was_cancelled_early_is_not_due(browser: Any, db: Database) -> None:
+    job = enqueue(connection, "mail", run_at=datetime(2090, 6, 1, tzinfo=UTC)).id
+    admin = browser("change_job")
+    pages = ("/admin/supervisor/job/", f"/admin/supervisor/job/{job}/change/")
+    assert all("2090" in admin.get(page).text for page in pages)
+    cancel_jobs(connection, job)
+    assert not any(", 2090" in admin.get(page).text for page in pages)

@@ -147,7 +147,7 @@ def form_of(client, *others):
 
 def every_route(db):
     routes = dashboard_app(database_url=db.conninfo, guarded_elsewhere=True)._app.routes
-    return [("GET", "/jobs/static/style.css")] + [
+    return [("GET", "/jobs/static/no-such-file.css")] + [
         (method, "/jobs" + route.path.replace("{id:int}", "1"))
         for route in routes
         if isinstance(route, Route)
@@ -255,6 +255,25 @@ return [...name.childNodes].filter((part) => {
   return range.getClientRects().length > 1;
 }).map((part) => part.textContent);
 """
+
+
+@pytest.mark.parametrize("web", ["runserver"], indirect=True)
+def test_the_page_for_a_form_has_its_styles_after_the_session_has_ended(web, db, browser):
+    enqueue(db, KIND)
+    web.user("ann", "change_queue")
+    browser.open(f"{web.url}/jobs/queues")
+    browser.one("#id_username").send_keys("ann")
+    browser.one("#id_password").send_keys("secret\n")
+    pause = browser.one("button[value=pause]", 30)
+    browser.one("#live").click()
+    browser.driver.delete_cookie("sessionid")
+    browser.driver.execute_cdp_cmd("Network.clearBrowserCache", {})
+    pause.click()
+
+    browser.wait_text("Your session has ended", "#refusal")
+    browser.screenshot("django-signed-out")
+    assert browser.script("return getComputedStyle(document.querySelector('.top')).display") == "flex"
+    assert web.anonymous.get("/jobs/static/%2e%2e/app.py").is_redirect
 
 
 @each_web_server

@@ -27,7 +27,7 @@ def find_change_and_reset(browser, db, root, author):
     browser.open(f"{root}/schedules")
     browser.one("a[rel=next]").click()
     browser.wait_text("bill:00201", "#schedules")
-    fill(browser, "prefix", "bill:0987\n")
+    fill(browser, "q", "L:0987\n")
     browser.wait_text("bill:09876", "#schedules")
     assert len(browser.all("#schedules tbody tr")) == 10
     browser.one("a[href*='name=bill%3A09876']").click()

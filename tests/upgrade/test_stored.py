@@ -260,7 +260,7 @@ def test_a_custom_producer_still_enqueues_many_jobs(stored):
         ),
         ("execute on function supervisor.pause_queue", {"note_submission", "submission"}),
         ("execute on function supervisor.celery_put", {"celery_swap", "celery_expire"}),
-        ("execute on function supervisor.signal", {"add_signal", "signal"}),
+        ("execute on function supervisor.signal", {"add_signal", "signal", "note_sent"}),
         ("select on supervisor.signal", set()),
         ("execute on function supervisor.await_results", {"result_note"}),
         ("execute on function supervisor.job_to_correct", {"note_unset_fields"}),

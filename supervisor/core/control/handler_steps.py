@@ -43,6 +43,7 @@ class HandlerStep:
         follow_up, undone_at: The failure handler job that compensated or superseded the step, and the time of the
             compensation.
         has_child_in_doubt: Whether this gather has an interrupted child job that has not been reversed.
+        outcome: How a superseded step had ended: done, failed, cancelled or in doubt.
     """
 
     name: str
@@ -60,6 +61,7 @@ class HandlerStep:
     follow_up: int | None = None
     undone_at: datetime | None = None
     has_child_in_doubt: bool = False
+    outcome: str | None = None
 
     @property
     def title(self) -> str:
@@ -70,7 +72,7 @@ class HandlerStep:
     def shown_state(self) -> str:
         """The state in the words of the manual. JSON has `state`."""
         if self.state != "undone":
-            return self.state
+            return self.outcome or self.state
         return "child in doubt" if self.has_child_in_doubt else "compensated"
 
     @property
@@ -115,6 +117,9 @@ def steps_of(row: Mapping[str, Any]) -> list[HandlerStep]:
 def _handler_step(row: Mapping[str, Any], step: Mapping[str, Any]) -> HandlerStep:
     began, ended = step["began_at"], step["ended_at"]
     error, text = step_error(step) or "", step["value"] or ""
+    outcome = _outcome(step) if step["state"] == "superseded" else None
+    if outcome == "cancelled" and ended is None and (left_at := step.get("left_at")):
+        ended = min(left_at, row.get("finished_at") or left_at)
     if step.get("needs_answer"):
         problem = (
             "its recorded result is no longer valid" if step["state"] == "done" else "its result could not be stored"
@@ -125,7 +130,7 @@ def _handler_step(row: Mapping[str, Any], step: Mapping[str, Any]) -> HandlerSte
     elif step["state"] in ("waiting", "woken") and row["status"] == "cancelled":
         state, text, ended = "cancelled", "", ended or row.get("finished_at")
     elif step["state"] in ("waiting", "woken"):
-        state, text = "waits", _wait_text(step)
+        state, text = "waits", _postponed_wait_text(step) if step.get("postponed_to") else _wait_text(step)
     elif (call_wait := call_wait_text(step)) and row["status"] in ("queued", "cancelled"):
         state, text = ("waits", call_wait) if row["status"] == "queued" else ("cancelled", "")
     elif step["state"] == "begun" and step["until"] and row["status"] == "queued":
@@ -150,7 +155,7 @@ def _handler_step(row: Mapping[str, Any], step: Mapping[str, Any]) -> HandlerSte
             text = "(encrypted)"
         if state != "done" and step["value"] is None:
             text = error
-        if step["failed"]:
+        if step["failed"] or outcome == "failed":
             text = _failure_text(step)
     if step["failed"]:
         jobs, job_count = [job_id for job_id, *_ in step["failed"]["jobs"]], step["failed"]["count"]
@@ -170,8 +175,16 @@ def _handler_step(row: Mapping[str, Any], step: Mapping[str, Any]) -> HandlerSte
         jobs=tuple(jobs),
         more_jobs=job_count - len(jobs),
         has_child_in_doubt=(label, step.get("undone_at")) in row.get("gathers_in_doubt", ()),
+        outcome=outcome,
         **{name: step.get(name) for name in ("item", "follow_up", "undone_at")},
     )
+
+
+def _outcome(step: Mapping[str, Any]) -> str:
+    """What had become of a step when the job ended."""
+    if step["own_state"] == "begun":
+        return "failed" if step_error(step) else "in doubt"
+    return "cancelled" if step["own_state"] in ("waiting", "woken") else str(step["own_state"])
 
 
 def step_error(step: Mapping[str, Any]) -> str | None:
@@ -198,6 +211,14 @@ def _wait_text(step: Mapping[str, Any]) -> str:
     if step["jobs"]:
         return f"{step['jobs_all']} jobs" if step["jobs_all"] > 1 else f"job {step['jobs'][0]}"
     return deadline or "an event that was not recorded"
+
+
+def _postponed_wait_text(step: Mapping[str, Any]) -> str:
+    """What a step waits for if an operator has postponed its job."""
+    time = format_utc(step["postponed_to"])
+    if step["state"] == "woken":
+        return f"{time}, to which the job was postponed. Its own wait is over"
+    return f"{_wait_text(step)}. The job was postponed, and does not resume before {time}"
 
 
 def _failure_text(step: Mapping[str, Any]) -> str:

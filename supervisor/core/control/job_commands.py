@@ -185,7 +185,10 @@ class RescheduleJobs(JobCommand):
     name = verb = "reschedule"
     past_tense = "Rescheduled"
     result_phrase = "rescheduled"
-    effect = "The jobs become due now, or at the time that you give. Sleeping workflows wake up at that time."
+    effect = (
+        "The jobs become due now, or at the time that you give. Sleeping workflows wake up at that time. A waiting "
+        "workflow does not resume before that time, even if its signal or message arrives or its child jobs finish."
+    )
     statuses = ("queued",)
     ineligible_phrase = "not queued"
     affects_steps = True

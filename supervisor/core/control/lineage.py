@@ -8,7 +8,7 @@ Elsewhere: how causes are recorded (core/features/causes/); the summary of child
 
 from collections import Counter
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final
 
@@ -114,6 +114,8 @@ def read_lineage(conn: SyncConn, schema: str, job_id: int, tree: ChildTree = _NO
     totals = ", ".join(f"{count(jobs, is_partial)} {status}" for status, jobs in counts.items())
     others = [job for job in descendants if job.cause.type != "gather"][:_MIN_OTHERS_LISTED]
     listed = sorted([*others, *(job for job in descendants if job not in others)][:MAX_RELATIVES], key=_rank)
+    listed = [replace(job, cause=_with_ending(conn, schema, job.id, job.cause)) for job in listed]
+    own = own and _with_ending(conn, schema, job_id, own)
     return JobLineage(own, tuple(listed), is_partial or len(descendants) > len(listed), counts, totals, tree.text)
 
 
@@ -155,9 +157,22 @@ def _described(cause: CauseRow) -> JobCause:
         text = f"the schedule {cause.name!r}, {occasion} {format_utc(cause.tick)}"
         return JobCause(cause.type, None, None, None, cause.name, cause.tick.isoformat(), text)
     if cause.type in ("when_dead", "on_failure"):
-        text = f"failure {cause.number} of job {cause.parent}"
+        text = f"the failure{' or cancellation' * (cause.type == 'when_dead')} of job {cause.parent}"
     elif cause.name is None:
         text = f"job {cause.parent}"
     else:
         text = f"step {cause.name!r} of job {cause.parent}" + (f", at position {cause.number}" if cause.number else "")
     return JobCause(cause.type, cause.parent, cause.name, cause.number, None, None, text)
+
+
+def _with_ending(conn: SyncConn, schema: str, job_id: int, cause: JobCause) -> JobCause:
+    """*cause*, saying how the job ended that the failure handler *job_id* follows. That is known until a retry."""
+    if cause.type != "when_dead" or cause.job is None:
+        return cause
+    ended = operator_sql.show_job(conn, schema, cause.job, max_bytes=0)
+    if ended is None or ended["follow_up"] != job_id or ended["status"] not in ("dead", "cancelled"):
+        return cause
+    ending = (
+        "failure" if ended["status"] == "dead" else "rejection" if ended["reason"] == "rejected" else "cancellation"
+    )
+    return replace(cause, text=f"the {ending} of job {cause.job}")

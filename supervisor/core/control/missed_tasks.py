@@ -24,6 +24,13 @@ _NOT_SEARCHED: Final = (
 )
 
 
+def payload_hint(selection: Selection) -> str | None:
+    """Why *selection* may not find a done job, if it searches their payloads."""
+    if "done" in selection.statuses and selection.conditions.keys() & {"payload_contains", "arguments"}:
+        return "Done jobs keep their payload only with @workflow or SUPERVISOR_KEEP_PAYLOAD."
+    return None
+
+
 def notice(
     schema: str,
     selection: Selection,

@@ -1,4 +1,4 @@
-"""Sends signals and messages on behalf of an operator, with extra safety checks.
+"""Sends signals and messages on behalf of an operator, with extra safety checks. The event history names the sender.
 
 A signal cannot be withdrawn, and only the first with a given name counts, so one that the job no longer waits for is
 rejected. So is a value that would be stored in plaintext among encrypted jobs, or with a key that the workers lack.
@@ -6,13 +6,14 @@ rejected. So is a value that would be stored in plaintext among encrypted jobs, 
 Elsewhere: signals and messages of applications (core/client/signals.py, core/client/messages.py).
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
 from itertools import groupby
 from typing import Any, Final
 
 from supervisor.core.client.messages import send
 from supervisor.core.client.signals import signal
+from supervisor.core.db.queries import messages as messages_sql
 from supervisor.core.db.queries import operator as operator_sql
 from supervisor.core.db.queries import status as status_sql
 from supervisor.core.model.connections import SyncConn
@@ -52,7 +53,23 @@ def send_awaited(conn: SyncConn, schema: str, job_id: int, name: str, value: obj
     if row is None or name not in awaited_signals(row, steps, operator_sql.now(conn, schema)):
         raise InvalidJob("signal", f"job {job_id} is not currently waiting for this signal")
     _check_key(conn, schema, row, value, "signal")
-    return signal(conn, name, value, schema=schema)
+    return send_signal(conn, schema, name, value, job_id)
+
+
+def send_signal(
+    conn: SyncConn,
+    schema: str,
+    name: str,
+    value: object = None,
+    job_id: int | None = None,
+    *,
+    tags: Collection[str] = (),
+) -> bool:
+    """Send a signal, and return whether it is the first of its name. *job_id* is the job that it is meant for."""
+    with conn.transaction():
+        if is_first := signal(conn, name, value, tags=tags, schema=schema):
+            messages_sql.note_sent(conn, schema, "signal", name, job_id)
+    return is_first
 
 
 def send_message(conn: SyncConn, schema: str, job_id: int, topic: str, value: object = None) -> None:
@@ -65,7 +82,9 @@ def send_message(conn: SyncConn, schema: str, job_id: int, topic: str, value: ob
     """
     if (row := operator_sql.show_job(conn, schema, job_id)) is not None:
         _check_key(conn, schema, row, value, WRONG_KEY_FIELD)
-    send(conn, job_id, topic, value, schema=schema)
+    with conn.transaction():
+        send(conn, job_id, topic, value, schema=schema)
+        messages_sql.note_sent(conn, schema, "topic", topic, job_id)
 
 
 def _check_key(conn: SyncConn, schema: str, row: Mapping[str, Any], value: object, command: str) -> None:

@@ -82,9 +82,9 @@ class Step:
     Attributes:
         at: The time of the event by the database's clock, or None if it was not recorded.
         what: The type of the event: enqueued, due, started, failed, dead, crashed, suspect, interrupted, unknown,
-            snoozed, released, retried, cancelled, rescheduled, corrected, lease, done, undone, step (a workflow step
-            finished), waiting (a step is waiting), message (a message was sent but not received) or follow_up (the
-            failure handler was enqueued).
+            snoozed, released, retried, cancelled, rescheduled, corrected, sent (an operator sent a signal or a
+            message), lease, done, undone, step (a workflow step finished), waiting (a step is waiting), message (a
+            message was sent but not received) or follow_up (the failure handler was enqueued).
         text: A one-sentence description.
         after_s: The seconds since the previous event, or None for the first event.
         attempt: The attempt number.
@@ -141,6 +141,11 @@ class Story:
 def display_status(status: str, waiting: bool) -> str:
     """The status to display. In SQL and JSON, a waiting job has the status queued."""
     return "waiting" if waiting else status
+
+
+def due_time(run_at: datetime, finished_at: datetime | None) -> datetime | None:
+    """The due time to display. None if the job has none, or has ended before it."""
+    return None if run_at.year >= _NEVER_YEAR or (finished_at is not None and run_at > finished_at) else run_at
 
 
 def when_dead_label(row: Mapping[str, Any]) -> str:
@@ -222,7 +227,9 @@ def _past_events(entries: list[Mapping[str, Any]]) -> Iterator[Step]:
 def _step_events(step: HandlerStep, until: datetime) -> Iterator[Step]:
     """The event for a workflow step, and one for its compensation if there was one."""
     value = step.line if step.state == "done" and step.kind in ("signal", "message") else None
-    yield replace(_step_event(step), period=time_spent.step_period(step, until), more_jobs=step.more_jobs, value=value)
+    yield replace(
+        _step_event(step, until), period=time_spent.step_period(step, until), more_jobs=step.more_jobs, value=value
+    )
     if step.undone_at is not None:
         caveat = ", except for interrupted child jobs, which are in doubt" * step.has_child_in_doubt
         yield Step(step.undone_at, "undone", f"step {step.title} was compensated by job {step.follow_up}{caveat}")
@@ -257,7 +264,8 @@ def _enqueue_events(row: Mapping[str, Any], entries: list[Mapping[str, Any]]) ->
         return  # due at once, or ended before it was due
     again = " again" if row["claims"] > (row["status"] in ("running", "done")) else ""
     alone = ", to run in isolation" if row["suspect"] else ""
-    if row.get("waits_for") not in ("signal", "message", "jobs", "need", "resume"):
+    is_postponed = any(step.get("postponed_to") for step in row.get("steps") or ())
+    if is_postponed or row.get("waits_for") not in ("signal", "message", "jobs", "need", "resume"):
         yield Step(due, "due", f"due{again}{alone}")
     elif due.year < _NEVER_YEAR:
         yield Step(due, "due", "due again, unless its wait ends earlier")
@@ -291,6 +299,11 @@ def _entry_event(entry: Mapping[str, Any]) -> Step:
         text = event if sentence is None else sentence.format(**fields)
     except KeyError:  # an entry that we did not write
         text = event
+    if event == "sent":
+        what = (
+            f"the signal {entry['signal']!r}" if "signal" in entry else f"a message on the topic {entry.get('topic')!r}"
+        )
+        text = f"an operator ({fields['by']}) sent {what}"
     if event == "corrected":
         text = _correction_text(entry, fields["by"])
     return Step(
@@ -315,8 +328,8 @@ def _correction_text(entry: Mapping[str, Any], author: str) -> str:
     return f"edited by an operator ({author}): {'; '.join(changes)}"
 
 
-def _step_event(step: HandlerStep) -> Step:
-    """The event for a step that its handler has begun (docs/workflows.md)."""
+def _step_event(step: HandlerStep, until: datetime) -> Step:
+    """The event for a step that its handler has begun (docs/workflows.md). *until* is the job's end, or now."""
     took = "" if step.took_s is None else f" after {format_duration(step.took_s)}"
     tries = f", {step.failures} {'attempt' if step.failures == 1 else 'attempts'} failed" if step.failures else ""
     if step.waits:
@@ -324,8 +337,12 @@ def _step_event(step: HandlerStep) -> Step:
     error = None
     if step.state == "cancelled" and step.ended_at is None:  # the database does not keep when
         text = f" began, and was later cancelled by the handler{tries}"
+    elif step.outcome == "cancelled" or (step.state == "cancelled" and step.ended_at == until):
+        text = f": cancelled{took}{tries}"
     elif step.state == "cancelled":
         text = f": cancelled by the handler{took}{tries}"
+    elif step.outcome is not None:
+        text = f": {step.outcome}{took}{tries}" + "; not compensated" * (step.kind in ("step", "transaction"))
     elif step.follow_up is not None:
         fate = "partly compensated" if step.has_child_in_doubt else step.shown_state
         text = f": {step.line or ('ended' if step.ended_at else 'began')}{took}{tries}; later {fate}"

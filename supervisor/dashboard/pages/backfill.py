@@ -19,7 +19,7 @@ from supervisor.core.db.connections.dashboard_pool import Conn
 from supervisor.core.db.schema.constants import MAX_BACKFILL_TICKS
 from supervisor.core.features.cron.backfill import Backfill, BackfillRun, backfill_schedule, enqueue_previewed
 from supervisor.core.features.cron.backfill_notes import notes_on, outcome_of, summary_of
-from supervisor.dashboard import parameters, versions
+from supervisor.dashboard import labels, parameters, versions
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.form_records import ID_FIELD
 from supervisor.dashboard.pages.schedule import name_of
@@ -85,7 +85,7 @@ async def preview_or_enqueue(form: Submission) -> Answer | Page:
             return await form.commit("schedule", enqueue)
         previewed = await page(form.answers, form.params, fields, await form.answers.pool.run_read_only(preview))
     except InvalidSchedule as error:
-        raise RequestRefused(400, f"Nothing was enqueued. {error.field}: {error.reason}.") from None
+        raise RequestRefused(400, f"Nothing was enqueued. {labels.problem(error)}") from None
     form.require_shown(versions.of_timing(previewed.data["schedule"]))  # the button carries this version
     return previewed
 

@@ -13,8 +13,8 @@ from urllib.parse import urlencode
 
 from supervisor.core.control import bindings, consequences, paging
 from supervisor.core.control.commands import JobCommand
-from supervisor.core.control.job_commands import DEPENDENT_WORK_CHOICES, RetryJobs
-from supervisor.dashboard import actions, failure_actions, job_groups, versions
+from supervisor.core.control.job_commands import DEPENDENT_WORK_CHOICES
+from supervisor.dashboard import actions, failure_actions, job_groups, versions, waits
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.dashboard.submissions import OWN_FIELDS, UNSURE_FIELD, Submission
@@ -53,7 +53,9 @@ async def page_for_jobs(form: Submission, ids: list[int], facts: versions.Facts,
     effects, form.left_alone.binding = await preview(form.answers, command, matches)
     groups = await job_groups.read(form.answers, matches)
     is_early = command.name == "retry" and groups.not_due
-    if not (len(ids) > 1 or form.left_alone.reasons or effects.lines or is_early or command.final):
+    is_postponed = len(ids) == 1 and order == "reschedule" and bool(actions.when(fields))
+    is_held_up = is_postponed and await form.answers.pool.run_read_only(waits.can_be_held_up, ids[0])
+    if not (len(ids) > 1 or form.left_alone.reasons or effects.lines or is_early or is_held_up or command.final):
         return None
     context = {"action": "/jobs/order", "back": back, "facts": facts, "ids": ids}
     return _page(form, command, matches, effects, groups, context)
@@ -64,7 +66,7 @@ async def page_for_failure(form: Submission, back: str) -> Page | None:
     answers, fields = form.answers, form.fields
     if fields.get("order") not in ("retry", "canary"):
         return None
-    selection = RetryJobs.select({"failure": failure_actions.failure_of(fields)})
+    selection = failure_actions.selection_of(fields)
     start = await answers.read(partial(paging.initial_cursor, timed=True))
     limit = job_groups.MAX_PREVIEWED_JOBS
     matches = await answers.read_long_operation(

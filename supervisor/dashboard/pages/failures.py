@@ -1,6 +1,6 @@
 """The page Failures: why dead and retried jobs failed, each failure once, with a button for all its jobs.
 
-Parameters of the address: q (text in the error, its place or the kind), range (ranges.py).
+Parameters of the address: q (text in the error, its place or the kind), kind (only its jobs count), range (ranges.py).
 """
 
 from collections.abc import Mapping, Sequence
@@ -26,15 +26,27 @@ MAX_SHOWN: Final = 50
 async def page(answers: SharedAnswers, trials: Trials, params: Mapping[str, str]) -> Page:
     """The page with the latest failures that match the parameters."""
     text, span = parameters.text(params, "q"), parameters.choice(params, "range", RANGES)
-    data = await answers.read_cached(f"failures {text!r} {span}", 2.0, lambda: _load_data(answers, text, span))
+    kind = parameters.text(params, "kind")
+    data = await answers.read_cached(
+        f"failures {text!r} {span} {kind!r}", 2.0, lambda: _load_data(answers, text, span, kind)
+    )
     texts = trials.texts()
     busy = any(trial["running"] for trial in texts.values())
-    return Page("failures.html", "Failures", {**data, "trials": texts}, refresh_s=1.0 if busy else 5.0)
+    hints = {"sought_kinds": {failure["id"]: _sought_kind(failure["kinds"], text) for failure in data["failures"]}}
+    return Page("failures.html", "Failures", {**data, "trials": texts}, hints, refresh_s=1.0 if busy else 5.0)
 
 
-async def _load_data(answers: SharedAnswers, text: str | None, span: str | None) -> dict[str, Any]:
+def _sought_kind(kinds: Sequence[str], text: str | None) -> str | None:
+    """The one of a failure's *kinds* that a search for *text* means, if there is one."""
+    matches = [kind for kind in kinds if text and text.casefold() in kind.casefold()]
+    return matches[0] if len(matches) == 1 else text if text in matches else None
+
+
+async def _load_data(answers: SharedAnswers, text: str | None, span: str | None, kind: str | None) -> dict[str, Any]:
     within_s = RANGES[span].seconds if span else None
-    failures = await answers.pool.run_read_only(failures_sql.failures, limit=MAX_SHOWN, text=text, within_s=within_s)
+    failures = await answers.pool.run_read_only(
+        failures_sql.failures, limit=MAX_SHOWN, text=text, within_s=within_s, kind=kind
+    )
     kinds = await answers.pool.run_read_only(failures_sql.kinds_of, failures)
     latest_job_ids = [failure.job_id for failure in failures if failure.dead]
     jobs = (
@@ -50,8 +62,8 @@ async def _load_data(answers: SharedAnswers, text: str | None, span: str | None)
                 raise
     return {
         "no_plain_retry": no_plain_retry,
-        "filter": {"q": text, "range": span},
-        "failures": [failure.document(kinds[failure.id]) for failure in failures],
+        "filter": {"q": text, "range": span, "kind": kind},
+        "failures": [failure.document([kind] if kind else kinds[failure.id]) for failure in failures],
         "left_out": failures[0].failures - len(failures) if failures else 0,
         "counted": failures_sql.MAX_COUNTED,
     }

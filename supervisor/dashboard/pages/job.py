@@ -15,6 +15,7 @@ from supervisor.core.control.describe import JobDescription, describe
 from supervisor.core.control.family_notices import NoticeLine, lines_of
 from supervisor.core.control.handler_steps import HandlerStep, steps_of
 from supervisor.core.control.signals import awaited_signals
+from supervisor.core.control.story import due_time
 from supervisor.core.control.time_spent import Period, format_precise_duration, totals_by_activity
 from supervisor.core.db.connections.dashboard_pool import Conn
 from supervisor.core.db.queries import dashboard as dashboard_sql
@@ -189,6 +190,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
     )
     # A job that is due already would only lose its place in the queue.
     is_due_later = not row["waiting"] and row["run_at"] > datetime.now(UTC)
+    is_postponed = any(step["postponed_to"] for step in step_rows)
     can_retry = row["status"] in ("dead", "cancelled") and row["reason"] != "committed"
     unanswered_steps = [step for step in steps if step.asks and can_retry]
     needs_answer = any(step.state == "no value" or row["reason"] == "in_doubt" for step in unanswered_steps)
@@ -238,6 +240,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "stack": stack,
             "max_runs": logs_sql.MAX_LOGGED_RUNS,
             "events": run_events,
+            "due_at": due_time(row["run_at"], row["finished_at"]),
             "chart": chart,
             "notice_lines": [*lines_of(job.notices), *compensation_lines],
             "is_family_cut": any(member.counts is None for member in descendants),
@@ -291,7 +294,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             or (row["compensation_held"] and CANCEL_HEADER not in headers),
             "can_force": row["status"] == "running",
             "can_reschedule": row["status"] == "queued",
-            "can_run_now": row["status"] == "queued" and (sleeps or is_due_later),
+            "can_run_now": row["status"] == "queued" and (sleeps or is_due_later or is_postponed),
             "sleeps": sleeps,
             "other_commands": {
                 order: command_class

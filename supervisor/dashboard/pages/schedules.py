@@ -1,9 +1,10 @@
 """The page Schedules: the cron entries with their current settings, their next runs and the last one.
 
-Parameters of the address: prefix (of the names), after (the last name of the page before).
+Parameters of the address: q (text in the names, in any case), prefix (of the names), after (the last name of the page
+before).
 
-Always true: the next runs are computed by the same code, and from the same row, as the supervisors use. A page reads
-only its own rows.
+Always true: the next runs are computed by the same code, and from the same row, as the supervisors use. Except in a
+search, a page reads only its own rows.
 """
 
 from collections.abc import Mapping
@@ -23,25 +24,25 @@ NEXT_RUNS_SHOWN: Final = 3
 
 def list_position(params: Mapping[str, str]) -> dict[str, str | None]:
     """The parameters that choose a page of the list. Spaces count, because a name may have them."""
-    return {name: parameters.text(params, name, exact=True) for name in ("prefix", "after")}
+    return {name: parameters.text(params, name, exact=True) for name in ("q", "prefix", "after")}
 
 
 async def page(answers: SharedAnswers, params: Mapping[str, str], *, is_exact: bool = False) -> Page:
     """One page of the entries by name, with its retired ones last.
 
-    If no name begins with the prefix, the spaces around the prefix are dropped, unless it *is_exact*.
+    If a search finds nothing, the spaces around its text are dropped, unless it *is_exact*.
     """
     position = list_position(params)
     data = await answers.read_cached(f"schedules {position!r}", 1.0, lambda: _load_data(answers, position))
-    if not (is_exact or data["schedules"]) and (prefix := position["prefix"]) and prefix != prefix.strip():
-        return await page(answers, {**params, "prefix": prefix.strip()})
+    stripped = {name: text.strip() for name in ("q", "prefix") if (text := position[name]) and text != text.strip()}
+    if stripped and not (is_exact or data["schedules"]):
+        return await page(answers, {**params, **stripped})
     return Page("schedules.html", "Schedules", data, refresh_s=5.0)
 
 
 async def _load_data(answers: SharedAnswers, position: Mapping[str, str | None]) -> dict[str, Any]:
-    found = await answers.pool.run_read_only(
-        listing.read_page, prefix=position["prefix"] or "", after=position["after"] or "", size=MAX_SHOWN
-    )
+    text, prefix, after = (position[name] or "" for name in ("q", "prefix", "after"))
+    found = await answers.pool.run_read_only(listing.read_page, prefix=prefix, text=text, after=after, size=MAX_SHOWN)
     is_off = status_sql.schedules_are_off(await answers.pool.run_read_only(status_sql.parents))
     schedules = sorted(found.schedules, key=lambda schedule: schedule.retired_at is not None)
     return {

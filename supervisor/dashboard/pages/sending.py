@@ -1,6 +1,7 @@
 """The page that asks before a signal or a message is sent, because neither can be taken back. It sends nothing."""
 
 from collections.abc import Mapping
+from datetime import datetime
 from urllib.parse import unquote
 
 from supervisor.core.client.signals import DEFAULT_KEEP_S
@@ -11,7 +12,7 @@ from supervisor.dashboard.render import Page
 from supervisor.dashboard.versions import Facts
 
 
-def confirmation_page(job_id: int, fields: Mapping[str, str], facts: Facts) -> Page:
+def confirmation_page(job_id: int, fields: Mapping[str, str], facts: Facts, postponed_to: datetime | None) -> Page:
     """The page for a form of a job's page. Raises RequestRefused if the value is not JSON."""
     command = fields.get("order", "")
     if command not in ("signal", "send"):
@@ -20,5 +21,5 @@ def confirmation_page(job_id: int, fields: Mapping[str, str], facts: Facts) -> P
     text = fields.get("value", "").strip()
     data = {"id": job_id, "order": command, "name": unquote(fields.get(field, "")), "value": json_value(text or "null")}
     hints = {"field": field, "noun": noun, "text": text, "kept_s": DEFAULT_KEEP_S, "document": None}
-    hints |= {"facts": facts, "submission": fields.get(ID_FIELD)}
+    hints |= {"facts": facts, "postponed_to": postponed_to, "submission": fields.get(ID_FIELD)}
     return Page("sending.html", f"Send this {noun}?", data, hints)

@@ -3,12 +3,13 @@
 //
 //   <body data-refresh="2">   seconds between two refreshes
 //   <... id="x" data-live>    an element that is updated from the new page
+//   <... data-pending>        in the new page: it has no content yet, so the element keeps what it shows
 //
 // It pauses while the window is hidden, and while the user types, selects text, or has filled in a field or checked a box
 // in a live element. It also waits while the pointer moves over a table, so that no row slips away under a click.
 import { update } from "./update.js";
 
-const refreshSeconds = Number(document.body.dataset.refresh);
+let refreshSeconds = Number(document.body.dataset.refresh);
 const notice = document.getElementById("stale");
 const indicator = document.getElementById("live");
 const RESPONSE_TIMEOUT_MS = 15_000;
@@ -25,9 +26,9 @@ function isPaused() {
   const checkedBox = document.querySelector("[data-live] input[type=checkbox]:checked");
   const fields = document.querySelectorAll("[data-live] input:not([type=checkbox], [type=hidden]), [data-live] textarea");
   const filled = [...fields].some((field) => field.value !== field.defaultValue);
-  const options = document.querySelectorAll("[data-live] select[name=from_step] option:checked");
-  const stepPicked = [...options].some((option) => !option.defaultSelected);
-  return frozen || stepPicked || document.hidden || typing || reading || checkedBox || filled;
+  const options = document.querySelectorAll("[data-live] select:is([name=from_step], [name=kind]) option:checked");
+  const picked = [...options].some((option) => !option.defaultSelected);
+  return frozen || picked || document.hidden || typing || reading || checkedBox || filled;
 }
 
 async function refresh() {
@@ -52,8 +53,9 @@ async function refresh() {
   document.dispatchEvent(new CustomEvent("fetched", { detail: page }));
   for (const part of document.querySelectorAll("[data-live]")) {
     const newPart = page.getElementById(part.id);
-    if (newPart) update(part, newPart);
+    if (newPart && !("pending" in newPart.dataset)) update(part, newPart);
   }
+  refreshSeconds = Number(page.body.dataset.refresh) || refreshSeconds;
   document.dispatchEvent(new Event("refreshed"));
 }
 

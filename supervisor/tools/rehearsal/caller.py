@@ -24,6 +24,7 @@ from supervisor.core.db.queries import hash_seed as hash_seed_sql
 from supervisor.core.db.queries import operator as operator_sql
 from supervisor.core.runtime import hash_seed
 from supervisor.core.runtime.exit_codes import FAILED
+from supervisor.core.runtime.formatting import first_line
 from supervisor.core.runtime.package import interpreter
 from supervisor.core.runtime.platform.windows import refuse_on_windows
 from supervisor.errors import SupervisorError
@@ -43,6 +44,7 @@ ENDS: Final = {
     "files": "tried to change a file, which a dry run blocks",
     "killed": "crashed the process",
     "stuck": "timed out",
+    "no_handler": "could not be run, because no handler was imported for the kind",
     "refused": "could not be run",
     "gone": "skipped, no longer dead",
 }
@@ -105,7 +107,9 @@ class Rehearsed:
         )
         if blocked:
             return ", ".join(blocked)
-        return (self.error or "").partition("\n")[0][:200]
+        if self.end == "no_handler":
+            return self.kind
+        return first_line(self.error) or ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,8 +144,8 @@ def grouped(found: Iterable[Rehearsed]) -> list[Alike]:
     counts: Counter[tuple[str, str]] = Counter()
     examples: dict[tuple[str, str], Rehearsed] = {}
     for rehearsal in found:
-        # A run that lacks a dependency leaves the job's earlier failure in place.
-        failure = None if rehearsal.end == "lacks" else rehearsal.failure
+        # A run that lacks a dependency or a handler leaves the job's earlier failure in place.
+        failure = None if rehearsal.end in ("lacks", "no_handler") else rehearsal.failure
         key = (
             rehearsal.end,
             (failure or rehearsal.why) if rehearsal.end not in (*GOOD, "files", "partly", "unknown") else "",

@@ -300,6 +300,47 @@ begin
 end
 $fn$;
 
+-- note_sent: record in the event history who has sent a signal or a message by a command. Internal.
+--
+-- Call it in the transaction that sends, while the jobs still wait.
+-- Params   p_field: signal or topic. p_id: the job that the command names, or null. A signal is also recorded for up to
+--          1,000 other jobs that wait for it.
+-- Order    The entry goes before the last two, from which other functions tell how the job's last runs have ended.
+-- Locks    the jobs. Like end_waits, it skips those that are locked, except p_id.
+-- Index    step_signal, job_pkey, dead_letter_pkey.
+-- Rights   as signal.
+create or replace function {schema}.note_sent(p_field text, p_name text, p_id bigint) returns void
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+declare
+    v_entry constant jsonb := jsonb_build_object('at', clock_timestamp(), 'event', 'sent', 'by', session_user,
+                                                 case p_field when 'signal' then 'signal' else 'topic' end, left(p_name, 512));
+    v_id    bigint;
+begin
+    update {schema}.job j set errors = {schema}.with_sent_event(j.errors, v_entry) where j.id = p_id;
+    if not found then
+        update {schema}.dead_letter d set errors = {schema}.with_sent_event(d.errors, v_entry) where d.id = p_id;
+    end if;
+    for v_id in
+        select distinct w.job_id
+          from (select s.job_id from {schema}.step s
+                 where p_field = 'signal' and s.signal = p_name and s.state = 'waiting'
+                 order by s.signal, s.job_id limit 1000) w
+         where w.job_id is distinct from p_id
+    loop
+        perform from {schema}.job j where j.id = v_id for no key update skip locked;
+        if found then
+            update {schema}.job j set errors = {schema}.with_sent_event(j.errors, v_entry) where j.id = v_id;
+        end if;
+    end loop;
+end
+$fn$;
+
+-- with_sent_event: an event history with an entry of note_sent. Internal.
+create or replace function {schema}.with_sent_event(p_errors jsonb, p_entry jsonb) returns jsonb
+language sql stable as $fn$
+    select jsonb_insert(e.entries - -1, '{-2}', e.entries -> -1) from {schema}.append_event(p_errors, p_entry) as e (entries)
+$fn$;
+
 -- remove_signal: delete a signal and its value, so that the name can be sent again.
 --
 --     select supervisor.remove_signal('approval:17');

@@ -225,6 +225,7 @@ CASES = [
     case("signal", "count_tagged_signals", "remove_tagged_signals", name="go"),
     case("try_send", *_GATES, id="$receiving"),
     case("try_send_or_start", job='{"kind": "k", "unique_key": "u"}'),
+    case("note_sent", id="$receiving", field="signal", name="go"),
     case("try_send", "listed_messages", "discard_message", id="$receiving", message=1),
     case("child_jobs", "child_groups", id="$gathering", ids="{$gathering}", grows=UNTIL_ANALYZED),
     case("select cancel_job('{$member}')", "workflow_fate",
@@ -361,8 +362,8 @@ CASES = [
     case("skip_beat_runs", skips='[{"name": "beat:a:b", "old": "1", "new": "2"}]'),
     case("schedule_plan_from"),
     # Like open_schedules, it passes the index entries that planning has left behind, until a vacuum removes them.
-    *each("schedule_page previous_schedule_page", prefix="", after="daily"),
-    case("schedule_page", prefix="daily", after=""),
+    *each("schedule_page previous_schedule_page", prefix="", pattern="", after="daily"),
+    case("schedule_page", prefix="daily", pattern="", after=""),
 
     # Supervisors.
     case("parent_beat", id=1, state="running"),

@@ -100,6 +100,11 @@ def discard(conn: Connection[Any], schema: str, job_id: int, message: int) -> tu
     return outcome, step
 
 
+def note_sent(conn: Connection[Any], schema: str, field: str, name: str, job_id: int | None) -> None:
+    """Record in the event history that this connection's user has sent a "signal", or a message on a "topic"."""
+    rows_sync(conn, schema, "note_sent", field=field, name=name, id=job_id)
+
+
 def unreceived(conn: Connection[Any], schema: str, limit: int) -> list[UnreceivedCount]:
     """List the unreceived messages of finished jobs, the latest job first."""
     return [UnreceivedCount(*row) for row in rows_sync(conn, schema, "unreceived_messages", most=limit)]

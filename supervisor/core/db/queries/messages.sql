@@ -56,3 +56,7 @@ select m.id, m.topic, case when {schema}.is_received(m) then 'received' else 'wa
        (select x.id from {schema}.message x where x.job_id = %(id)s::bigint and not x.taken and (x.step is null or not {schema}.is_received(x))
          order by x.id limit %(most)s::integer)))
  order by m.id
+
+
+-- note_sent: record who has sent a signal or a message. See workflows/sql/signals_and_waking.sql.
+select {schema}.note_sent(%(field)s::text, %(name)s::text, %(id)s::bigint)

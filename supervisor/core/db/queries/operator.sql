@@ -55,6 +55,8 @@ select id, kind, status, run_at, started_at, finished_at, reason, {row_is_waitin
 --          cancelled: the handler has cancelled the step. needs_answer: its function has run, but the value cannot be
 --          stored or read. The stored form of an error is left out: last_error has its text.
 --          A past step is undone, or superseded: it has followed from an undone one. item: null if it is encrypted.
+--          own_state: its state before that. left_at: when it became a past step, if the job is not done.
+--          postponed_to: the future time before which no signal, message or child job resumes the job.
 --          job_id: whose step it is.
 -- Locks    none.
 -- Index    step_pkey, history_id.
@@ -67,15 +69,15 @@ select shown.*, wanted.id as job_id
     with all_steps as (
         select s.place, s.name, s.number, s.kind, s.state, s.value, s.failures, s.last_error, s.began_at, s.ended_at,
                s.until, s.signal, s.jobs, s.seen, s.again, null::bigint as follow_up, null::timestamptz as undone_at,
-               case when s.item is not null then s.identity ->> 'item' end as item
+               case when s.item is not null then s.identity ->> 'item' end as item, null::timestamptz as left_at, s.not_before
           from {schema}.step s where s.job_id = wanted.id and s.kind <> 'branch'
          union all
         select s.place, s.name, s.number, s.kind, s.state, s.value, s.failures, s.last_error, s.began_at, s.ended_at,
-               null, null, s.jobs, s.seen, null, s.follow_up, s.undone_at, s.identity ->> 'item'
+               null, null, s.jobs, s.seen, null, s.follow_up, s.undone_at, s.identity ->> 'item', s.left_at, null
           from {schema}.past_step s where s.job_id = wanted.id and s.follow_up is not null
          union all
         select e.ordinality, e.name, e.number, e.kind, e.state, e.value, e.failures, e.last_error, e.began_at, e.ended_at,
-               null, null, e.jobs, e.seen, null, e.follow_up, e.undone_at, e.item
+               null, null, e.jobs, e.seen, null, e.follow_up, e.undone_at, e.item, null, null
           from rows from (json_to_recordset(wanted.steps) as (
                name text, number integer, kind text, state text, value json, failures integer, last_error text,
                began_at timestamptz, ended_at timestamptz, jobs bigint[], seen integer, follow_up bigint, undone_at timestamptz,
@@ -85,8 +87,7 @@ select shown.*, wanted.id as job_id
          order by (k.ended_at is null and k.seen is distinct from {abandoned} or k.again = 'answer') is true desc, k.place desc
          limit %(most)s::integer)
     select c.name, c.number, c.kind,
-           case when c.undone_at is not null then 'undone' when c.follow_up is not null then 'superseded'
-                when c.seen = {abandoned} and c.again is distinct from 'answer' then 'cancelled' else c.state end as state,
+           case when c.undone_at is not null then 'undone' when c.follow_up is not null then 'superseded' else o.state end as state,
            c.again is not distinct from 'answer' as needs_answer,
            left(v.text, coalesce(%(chars)s::integer, length(v.text))) as value,
            c.value is not null and not c.has_error and (v.text is null or length(v.text) > %(chars)s::integer) is true as cut, c.failures,
@@ -96,8 +97,11 @@ select shown.*, wanted.id as job_id
                select json_build_object('count', json_array_length(c.value -> 'failed'), 'total', c.value -> 'total', 'jobs',
                                         json_agg(json_build_array(f.child -> 0, f.child -> 1, f.child -> 2)))
                  from (select e.child from json_array_elements(c.value -> 'failed') as e (child) limit 10) f) end as failed,
-           c.steps_all, c.item, c.follow_up, c.undone_at
+           c.steps_all, c.item, c.follow_up, c.undone_at, o.state as own_state, c.left_at,
+           case when c.not_before > now() and c.state in ('waiting', 'woken') and c.kind <> 'sleep' then c.not_before end as postponed_to
       from shown_steps c
+     cross join lateral (
+           select case when c.seen = {abandoned} and c.again is distinct from 'answer' then 'cancelled' else c.state end) o (state)
      cross join lateral (
            select case when not c.has_error and (%(chars)s::integer is null or pg_column_size(c.value) <= 8192) then c.value::text end as text
            offset 0) v

@@ -51,6 +51,7 @@ class QueueDepth:
     counted_s_ago: float | None = None
     due_estimate: int | None = None
     due_margin: int = 0
+    max_per_worker: int | None = None
 
 
 @dataclass(slots=True)
@@ -181,7 +182,7 @@ def depths(
     for settings in queues_sql.settings(conn, schema):
         depth = by_queue.setdefault(settings.name, QueueDepth(settings.name))
         depth.paused = settings.paused
-        depth.max_running = settings.max_running
+        depth.max_running, depth.max_per_worker = settings.max_running, settings.max_per_worker
         depth.rate_limit, depth.rate_period_s = settings.rate_limit, settings.rate_period_s
     return [by_queue[queue] for queue in sorted(by_queue)]
 

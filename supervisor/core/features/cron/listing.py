@@ -1,10 +1,11 @@
 """Reads schedules a page at a time, or one by its name.
 
-Always true: the cost of a call does not depend on the number of schedules.
+Always true: only the cost of a search depends on the number of schedules.
 
 Elsewhere: the list of all schedules (queries.py).
 """
 
+import re
 from datetime import datetime
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -23,19 +24,30 @@ class SchedulePage(NamedTuple):
     next: str | None
 
 
-def read_page(conn: SyncConn, schema: str, *, prefix: str, after: str, size: int) -> SchedulePage:
-    """Up to *size* schedules whose names start with *prefix* and come after *after*. Both may be empty."""
-    found = read_schedules(rows_sync(conn, schema, "schedule_page", prefix=prefix, after=after, most=size + 1))
+def search_pattern(text: str) -> str:
+    """A regular expression that finds *text* in any case, in Python and under every locale of PostgreSQL."""
+
+    def any_case(char: str) -> str:
+        forms = {form for form in (char, char.lower(), char.upper(), char.upper().lower()) if len(form) == 1}
+        return f"[{''.join(sorted(forms))}]" if len(forms) > 1 else re.escape(char)
+
+    return "".join(map(any_case, text))
+
+
+def read_page(conn: SyncConn, schema: str, *, prefix: str, text: str, after: str, size: int) -> SchedulePage:
+    """Up to *size* schedules whose names start with *prefix*, contain *text* and come after *after*, unless empty."""
+    wanted = {"prefix": prefix, "pattern": search_pattern(text), "after": after}
+    found = read_schedules(rows_sync(conn, schema, "schedule_page", **wanted, most=size + 1))
     previous = None
     if after:
-        rows = rows_sync(conn, schema, "previous_schedule_page", prefix=prefix, after=after, most=size)
+        rows = rows_sync(conn, schema, "previous_schedule_page", **wanted, most=size)
         previous = rows[0][0] if rows else ""
     return SchedulePage(found[:size], previous, found[size - 1].name if len(found) > size else None)
 
 
 def read_one(conn: SyncConn, schema: str, name: str) -> Schedule | None:
     """The schedule *name*, or None."""
-    found = read_schedules(rows_sync(conn, schema, "schedule_page", prefix=name, after="", most=1))
+    found = read_schedules(rows_sync(conn, schema, "schedule_page", prefix=name, pattern="", after="", most=1))
     return found[0] if found and found[0].name == name else None
 
 

@@ -1,6 +1,7 @@
--- schedule_page: list one page of schedules by name. It reads no more rows than it may return.
+-- schedule_page: list one page of schedules by name. Without a pattern, it reads no more rows than it may return.
 --
--- Params   prefix: only names that begin with this. after: only later names. Both may be empty. most: the page's size.
+-- Params   prefix: only names that begin with this. pattern: only names that match this regular expression. after: only later
+--          names. All three may be empty. most: the page's size.
 -- Returns  as the statement `schedules`.
 -- Index    schedule_pkey. The names with a prefix are adjacent in it. The prefix is tested after the limit, because the
 --          scan would otherwise go on to the end of the table.
@@ -11,6 +12,7 @@ select s.name, s.kind, coalesce(s.set_cron, s.cron), coalesce(s.set_tz, s.tz), c
        to_json(s.added_at) #>> '{}', coalesce(s.set_jitter, s.jitter)
   from (select x.* from {schema}.schedule x
          where x.name >= %(prefix)s::text and x.name > %(after)s::text
+           and case when %(pattern)s::text = '' then true else x.name ~ %(pattern)s::text end
          order by x.name limit %(most)s::integer) s
  where starts_with(s.name, %(prefix)s::text)
  order by s.name
@@ -24,6 +26,7 @@ select s.name, s.kind, coalesce(s.set_cron, s.cron), coalesce(s.set_tz, s.tz), c
 select s.name
   from {schema}.schedule s
  where s.name >= %(prefix)s::text and s.name <= %(after)s::text
+   and case when %(pattern)s::text = '' then true else s.name ~ %(pattern)s::text end
  order by s.name desc
 offset %(most)s::integer limit 1
 

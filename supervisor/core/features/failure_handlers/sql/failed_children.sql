@@ -75,7 +75,8 @@ begin
                            'failure', {schema}.failure_of_child(d), 'is_wanted', m.is_wanted,
                            'stopped_s', case when m.is_wanted then extract(epoch from greatest(d.finished_at, case when {failure_handlers.has_gathered(d.id)} then (
                                select max(x.finished_at) from {schema}.dead_letter x where x.id = any ({schema}.descendants_of(array[d.id]))) end)) end,
-                           'is_rejected', d.reason = 'rejected' and jsonb_array_length(d.errors) = 1 and not d.headers ? {started_header}
+                           'is_rejected', d.reason = 'rejected' and not d.headers ? {started_header}
+                                          and jsonb_array_length(jsonb_path_query_array(d.errors, '$[*] ? (@.event != "sent")')) = 1
                                           and not exists (select from {schema}.step s
                                                            where s.job_id = d.id and s.state <> 'done'
                                                              and (s.failures > 0 or s.kind = 'jobs' or {durable.was_interrupted(s)}) offset 0),
