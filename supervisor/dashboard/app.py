@@ -29,6 +29,7 @@ from supervisor.core.runtime.version import VERSION
 from supervisor.core.settings import Settings
 from supervisor.dashboard import csrf, flash, forms, refusals
 from supervisor.dashboard.access import AccessGuard
+from supervisor.dashboard.action_routes import ACTIONS
 from supervisor.dashboard.cookies import DASHBOARD_ROOT_SCOPE_KEY
 from supervisor.dashboard.database_view import DatabaseView
 from supervisor.dashboard.error_pages import RequestRefused, page_for_error
@@ -43,6 +44,7 @@ from supervisor.dashboard.render import (
     wants_json,
 )
 from supervisor.dashboard.routes import Endpoint, routes
+from supervisor.dashboard.submissions import Submission
 from supervisor.dashboard.users import DashboardUser, UserSource, known_user, with_name
 from supervisor.errors import SupervisorError
 
@@ -192,7 +194,18 @@ class Dashboard:
                 items = await forms.read(request)
         can_resend = bool(items) and csrf.is_own_form(request, self.guard.key, dict(items))
         refusal = replace(refusal, items=items if can_resend else [], can_resend=can_resend)
-        return self.answer(request, refusals.blank_page(refusal), here="")
+        if can_resend:
+            refusal = replace(refusal, back=self._origin(request, items))
+        return self.answer(request, refusals.blank_page(refusal), here="", origin=refusal.back)
+
+    def _origin(self, request: Request, items: list[tuple[str, str]]) -> str:
+        """The address of the page from which a form was sent, if it has not reached its route."""
+        for name, view in self._views.items():
+            root = "" if name is None else database_path(name)
+            if action := ACTIONS.get(_relative_path(request).removeprefix(root)):
+                with suppress(RequestRefused):  # a form that cannot be read leads to the first page
+                    return root + action.origin(Submission(view.answers, request, items))
+        return "/"
 
     def refused(self, request: Request, what: str) -> None:
         """Log that a request was refused because of *what*."""
