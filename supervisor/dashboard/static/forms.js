@@ -1,7 +1,7 @@
 // Keeps forms right across the browser's history and tabs. The dashboard and Django's admin both load it.
 //
 //   <... data-posted="/jobs?kind=k">   this page answers a POST, so the history gets this address in its place
-//   <form data-once="/jobs?kind=k">    the same for a question, at the moment it is answered
+//   <form data-origin="/jobs?kind=k">  the same for a question, at the moment it is answered
 //
 // So Back and Reload never send a form again. They lead to the page on which the operator began.
 // A redirect could not do that, because the server would have to keep what was typed, even during an outage.
@@ -33,7 +33,7 @@ document.addEventListener("fetched", (event) => forbidRestoring(event.detail));
 
 document.addEventListener("submit", (event) => {
   if (event.target.method !== "post" || event.submitter?.formMethod === "dialog") return;
-  if (event.target.dataset.once) history.replaceState(null, "", event.target.dataset.once);
+  if (event.target.dataset.origin) history.replaceState(null, "", event.target.dataset.origin);
   if (!isLeaving) renewIdAfter(DOUBLE_CLICK_MS);
 });
 
