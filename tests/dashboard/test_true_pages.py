@@ -2,6 +2,7 @@
 
 import asyncio
 import html
+import json
 import re
 import threading
 from urllib.parse import urlencode
@@ -9,6 +10,7 @@ from urllib.parse import urlencode
 import pytest
 
 from supervisor import SyncJob, cancel_jobs, enqueue, workflow
+from supervisor.core.control.signals import send_message
 from supervisor.core.model.handler import _registry
 from supervisor.core.settings import Settings
 from supervisor.dashboard.database_view import DatabaseView
@@ -128,6 +130,17 @@ def test_the_command_records_only_the_signal_that_counts_and_keeps_the_last_even
     assert [cli("signal", "approval").code for _ in range(2)] == [0, 1]
     events = [[entry["event"] for entry in job(db, job_id)["errors"]] for job_id in orders]
     assert events == [["sent", "failed", "crashed"], ["sent"]]
+
+
+def test_many_messages_do_not_push_other_events_out_of_the_history(db, orders):
+    earlier = ["retried", "failed", "crashed"]
+    entries = json.dumps([{"event": event} for event in earlier])
+    db.execute("update supervisor.job set errors = %s where id = %s", [entries, orders[0]])
+    conn = db.connect()
+    for number in range(12):
+        send_message(conn, db.schema, orders[0], f"note {number}")
+    events = [entry.get("topic", entry["event"]) for entry in job(db, orders[0])["errors"]]
+    assert events == ["retried", "note 9", "note 10", "note 11", "failed", "crashed"]
 
 
 def test_a_cancelled_and_compensated_workflow_shows_what_happened(db, dashboard, cli, orders):

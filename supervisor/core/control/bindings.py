@@ -7,6 +7,7 @@ A job with compensations is bound by its id and its progress. Any job is bound b
 repeats, also in related workflows, and by its kind. Otherwise only the filter and its highest id limit a command.
 
 Always true: a bound command has no consequence that its question did not list. Fewer consequences are no change.
+The exception is a step that a running workflow or child job begins before its cancellation has reached it.
 
 Elsewhere: the consequences and their words (consequences.py); the batches (commands.py).
 """

@@ -336,9 +336,15 @@ end
 $fn$;
 
 -- with_sent_event: an event history with an entry of note_sent. Internal.
+--
+-- Only the last three such entries stay, so that a script's messages do not push out the job's failures and retries.
 create or replace function {schema}.with_sent_event(p_errors jsonb, p_entry jsonb) returns jsonb
 language sql stable as $fn$
-    select jsonb_insert(e.entries - -1, '{-2}', e.entries -> -1) from {schema}.append_event(p_errors, p_entry) as e (entries)
+    select jsonb_insert(e.entries - -1, '{-2}', e.entries -> -1)
+      from {schema}.append_event(coalesce(p_errors - (
+               select x.nth::integer - 1 from jsonb_path_query(p_errors, '$[*]') with ordinality as x (entry, nth)
+                where x.entry ->> 'event' = 'sent'
+                order by (x.entry ->> 'at')::timestamptz desc offset 2 limit 1), p_errors), p_entry) as e (entries)
 $fn$;
 
 -- remove_signal: delete a signal and its value, so that the name can be sent again.
