@@ -78,13 +78,14 @@ _NOTES: Final = {
     "they all enqueued again, and the unfinished ones cancelled and compensated",
     "kept": "step {step!r} keeps its result, and runs again only if it has no item and its arguments have changed",
     "with_workflow": "dead, and retried when its workflow waits for it again",
+    "cancelled_with_workflow": "cancelled, and retried when its workflow waits for it again",
     "needs_id": "not retried with its workflow. To retry it too, give its id",
     "workflow_stays": "a child job is retried without this workflow. To resume the workflow, run "
     "`supervisor jobs retry {first}`",
     "replaced": "not retried, because its workflow enqueues new child jobs instead",
 }
 """These come after the steps that are reversed or repeated."""
-_LISTING: Final = ("with_workflow", "needs_id", "workflow_stays", "workflow_refused")
+_LISTING: Final = ("with_workflow", "cancelled_with_workflow", "needs_id", "workflow_stays", "workflow_refused")
 """These name each job."""
 _CHILD_PREFIX: Final = "child_"
 _SAME_OUTCOMES: Final = {

@@ -131,6 +131,21 @@ def test_the_preview_of_release_0_11_gets_no_effect_that_it_does_not_know(db, tr
     assert effects.isdisjoint({"with_workflow", "needs_id", "workflow_stays"})
 
 
+def test_the_preview_of_a_cancelled_tree_lists_the_jobs_that_resume(db, tree, cli):
+    root = enqueue(tree.conn, "batch", {"names": ["first", "second"]}).id
+    with suppress(AssertionError):  # the pages are still due
+        drain(tree.conn, limit=2)
+    cancel_jobs(tree.conn, root)
+    pages, folders = tree.ids("page"), tree.ids("folder")
+    assert [status(db, job_id) for job_id in (*folders, *pages)] == ["cancelled"] * 3
+    listed = cli("jobs", "retry", str(root), "--dry-run", "--json").document["consequences"]
+    assert [(line["effect"], *line["ids"]) for line in listed] == [
+        ("cancelled_with_workflow", *ids) for ids in (folders, pages)
+    ]
+    assert "page (jobs {}, {}): cancelled, and retried".format(*pages) in cli("jobs", "retry", str(root)).err
+    assert tree.work() == ["first", "second"]
+
+
 def test_a_retry_runs_a_child_that_still_fails_only_once_and_a_canary_counts_that(db, tree):
     root = tree.start("batch", "bad")
     tree.is_fixed, canary, run = False, Canary([root], 1), PsycopgAdapter(tree.conn).run

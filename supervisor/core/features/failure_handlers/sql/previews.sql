@@ -268,7 +268,9 @@ begin
         end if;
         v_retried := v_retried || r.id;
         return query
-        select d.id, null::text, 0, 'with_workflow' from {schema}.dead_letter d where r.effect_prefix <> '' and d.id = r.id and d.status = 'dead'
+        select d.id, null::text, 0, case when d.status = 'dead' then 'with_workflow' else 'cancelled_with_workflow' end
+          from {schema}.dead_letter d
+         where r.effect_prefix <> '' and d.id = r.id and not exists (select from {schema}.job j where j.unique_key = d.unique_key offset 0)
          union all
         select r.id, s.name, s.place,
                r.effect_prefix || case when s.pending then 'compensated_and_repeated' when s.kind = 'jobs' then 'new_children'
@@ -295,6 +297,10 @@ begin
 
     -- A cancelled child job that is still running is compensated when it stops, and then requeued.
     return query
+    select j.id, null::text, 0, 'cancelled_with_workflow' from {schema}.job j
+     where j.id = any (v_members) and j.cancel_at is not null
+       and exists (select from {schema}.job_after l where l.parent = j.id and l.child + 0 = {failure_handlers.parent_of(j)} and l.withdrawn offset 0)
+     union all
     select e.id, e.step, e.place,
            case when e.effect = 'handler' then 'handler_pending' when e.step is null then e.effect else 'child_compensated_and_repeated' end
       from {schema}.cancel_effects(array(select j.id from {schema}.job j where j.id = any (v_members) and j.cancel_at is not null)) e;
