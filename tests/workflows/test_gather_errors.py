@@ -78,6 +78,30 @@ def test_raising_a_returned_error_fails_the_workflow_until_both_are_retried(db, 
     assert get_job(conn, root).status == "done"
 
 
+@pytest.mark.parametrize("reports", [False, True])
+def test_a_preview_says_that_a_gather_stays_failed_if_the_workflow_has_acted_on_it(db, page, cli, reports):
+    conn = db.connect()
+
+    def report() -> None: ...
+
+    @workflow("book")
+    def book(job: SyncJob) -> None:
+        [outcome] = job.gather("pages", [page.new_job(2)], return_exceptions=True)
+        if reports:
+            job.step("report", report)
+        raise outcome
+
+    root = book.enqueue(conn).id
+    drain(conn)
+    [failure] = failures.failures(conn, "supervisor", limit=9)
+    for jobs in (["--failure", failure.id], [str(root)], [str(root + 1)]):
+        said = " ".join(cli("jobs", "retry", *jobs, "--dry-run").err.split())
+        assert ("step 'pages' stays failed" in said) == reports
+        assert (f"jobs retry {root} --dry-run --from 'pages'" in said) == reports
+        assert ("does not wait for it again" in said) == (reports and jobs != [str(root)])
+    assert "stays failed" not in cli("jobs", "retry", str(root), "--from", "pages", "--dry-run").err
+
+
 def test_a_dead_child_and_its_ancestors_are_one_failure(db, page, broken, cli):
     conn = db.connect()
 

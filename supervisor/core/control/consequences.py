@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from supervisor.core.control import paging
 from supervisor.core.runtime.formatting import first_few
+from supervisor.core.runtime.suggestions import retry_preview_command
 
 if TYPE_CHECKING:
     from supervisor.core.adapters.operation import Operation, Row, Rows
@@ -74,6 +75,9 @@ _NOTES: Final = {
     "compensated step",
     "lacks_child": "step {step!r} fails again, because one of its child jobs is dead, cancelled or deleted, and is not "
     "retried with it",
+    "stays_failed": "step {step!r} stays failed, even if its child jobs succeed, because the workflow has acted on its "
+    "error. If it is safe to run all of them again, preview that with `{retry_from}`",
+    "not_awaited": "its workflow has recorded its failure, and does not wait for it again or use its result",
     "children_kept": "step {step!r} keeps its child jobs. Only if the workflow now passes other arguments to them are "
     "they all enqueued again, and the unfinished ones cancelled and compensated",
     "kept": "step {step!r} keeps its result, and runs again only if it has no item and its arguments have changed",
@@ -85,7 +89,14 @@ _NOTES: Final = {
     "replaced": "not retried, because its workflow enqueues new child jobs instead",
 }
 """These come after the steps that are reversed or repeated."""
-_LISTING: Final = ("with_workflow", "cancelled_with_workflow", "needs_id", "workflow_stays", "workflow_refused")
+_LISTING: Final = (
+    "with_workflow",
+    "cancelled_with_workflow",
+    "needs_id",
+    "not_awaited",
+    "workflow_stays",
+    "workflow_refused",
+)
 """These name each job."""
 _CHILD_PREFIX: Final = "child_"
 _SAME_OUTCOMES: Final = {
@@ -97,7 +108,8 @@ _SAME_OUTCOMES: Final = {
 
 def describe(effect: str, step: str | None, job_id: int | str) -> str:
     """An *effect* on the *step* of a job, for people."""
-    return (_URGENT | _WARNINGS | _EFFECTS | _NOTES)[effect.removeprefix(_CHILD_PREFIX)].format(step=step, first=job_id)
+    text = (_URGENT | _WARNINGS | _EFFECTS | _NOTES)[effect.removeprefix(_CHILD_PREFIX)]
+    return text.format(step=step, first=job_id, retry_from=step and retry_preview_command(job_id, step))
 
 
 def is_binding(effect: str) -> bool:

@@ -81,3 +81,11 @@ exists (select from {schema}.job_after l
 -- is_compensated_for_child(job): whether this row of dead_letter is a workflow that has failed because of a child job,
 -- and whether it or a workflow in between then got a failure handler that is not held (blame_children).
 ($job.errors -> -1 ? 'cause' and ($job.errors -> -1 -> 'compensated_child' = 'true' or not $job.headers -> {when_dead_header} ? 'held')) is true
+
+
+-- is_fatal_recorded_gather(step, job): whether the dead workflow has raised the error of this gather after it has acted
+-- on it. A plain retry replays that error, and does not wait for the child jobs again. job: a row of dead_letter.
+($step.kind = 'jobs' and $step.state = 'failed' and $step.again is null and $step.origin <> {forgotten_origin}
+ and $job.last_error ^@ any (array['JobsFailed: ', 'ChildJobFailed: '])
+ and $step.jobs && array(select named.id[1]::bigint
+                           from regexp_matches(split_part($job.last_error, chr(10), 1), '[:;] job ([0-9]{1,18}) [(]', 'g') as named (id)))

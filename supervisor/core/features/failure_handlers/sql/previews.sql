@@ -231,6 +231,7 @@ declare
     v_ended      bigint[] := '{}';
     v_child_ids  bigint[];
     v_diverged   bigint[];
+    v_from       jsonb := '{}';     -- the from_place of those workflows that have one, by id
     v_cancelled  bigint[] := array(select d.id from {schema}.dead_letter d where d.id = any (p_ids) and d.headers ? {cancel_header});
 begin
     if v_cancelled <> '{}' then  -- their child jobs end with them, also those that are retried now
@@ -290,6 +291,7 @@ begin
             v_members := v_members || v_child_ids;
         end if;
         if r.from_place is not null then
+            v_from := v_from || jsonb_build_object(r.id, r.from_place);
             v_ended := v_ended || {schema}.cancelled_with(array[r.id], v_child_ids);
         end if;
     end loop;
@@ -324,6 +326,20 @@ begin
      where w.id <> all (v_requeued || v_still_dead)
      union all
     select * from {schema}.reversed_steps({schema}.failing_with(v_child_ids || v_cancelled, v_retried, v_ended), false);
+
+    return query
+    select e.* from (select unnest(v_retried)
+                      union select {failure_handlers.parent_of(d)} from {schema}.dead_letter d where d.id = any (v_requeued)) i (id)
+     cross join lateral (select d.id, d.last_error, d.headers from {schema}.dead_letter d where d.id = i.id offset 0) w
+     cross join lateral (
+           select x.name, x.number, x.place, x.jobs from {schema}.step x
+            where x.job_id = w.id and {failure_handlers.is_fatal_recorded_gather(x, w)} and (x.place >= (v_from ->> w.id::text)::integer) is not true
+              and (x.name, x.number) not in (
+                  select c.name collate "C", c.number from {schema}.pending_compensations({schema}.pending_follow_up(w.headers)) c) offset 0) s
+     cross join lateral (
+           select w.id, {schema}.step_label(s.name, s.number), s.place, 'stays_failed'
+            union all
+           select m.id, null, 0, 'not_awaited' from (select unnest(s.jobs) intersect select unnest(v_requeued)) m (id)) e;
 
     return query select * from {schema}.follow_up_effects(v_requeued);
     return query
