@@ -277,7 +277,8 @@ def test_the_dashboard_lists_the_children_and_retries_them(tree, dashboard):
 def test_a_filter_deletes_no_descendant_of_an_unfinished_workflow(db, tree):
     tree.start("batch", "good")
     db.execute("update supervisor.history set headers = null")
-    assert delete_jobs(tree.conn, status="done", dry_run=True).deleted == 0
+    assert delete_jobs(tree.conn, status="done", dry_run=True) == (0, 2)
+    assert delete_jobs(tree.conn, kind="page", dry_run=True) == (0, 1)
     assert delete_jobs(tree.conn, status="done") == (0, 2)
     signal(tree.conn, "approved")
     tree.work()
