@@ -330,6 +330,16 @@ def test_tracing_can_be_turned_off(db: Database, service: Traced) -> None:
     assert one.stop() == exit_codes.OK
 
 
+def test_the_failure_handlers_of_a_tree_name_its_root(db: Database, traced: Traced, file: Path) -> None:
+    one = traced()
+    [root] = enqueue(db, "o.saga", {"depth": 2})
+    wait_done(db, 6)
+    assert one.stop() == exit_codes.OK
+    assert {span["attributes"].get("supervisor.job.root_id") for span in spans(file)} == {str(root)}
+    for event in ("in.alert", "in.compensation"):
+        assert [line.get("root_job_id") for line in one.events(event)] == [root] * 3
+
+
 def test_each_span_and_line_of_a_tree_names_its_root(db: Database, traced: Traced, file: Path) -> None:
     one = traced()
     [root] = enqueue(db, "o.tree", {"depth": 3})

@@ -18,7 +18,7 @@ from opentelemetry.sdk.resources import Resource
 from opentelemetry.sdk.trace import ReadableSpan, SpanProcessor, TracerProvider
 from opentelemetry.sdk.trace.export import BatchSpanProcessor, SpanExporter, SpanExportResult
 
-from supervisor import Cancel, Job, SyncJob, handler, workflow
+from supervisor import Cancel, Ended, Job, SyncJob, handler, workflow
 
 tracer = trace.get_tracer("shop")
 log = structlog.get_logger("shop")
@@ -209,3 +209,20 @@ def tree(job: SyncJob, depth: int) -> None:
     job.step("work", work)
     if depth:
         job.gather("below", [tree.new_job(depth - 1)])
+
+
+@handler("o.alert")
+def alert(ended: Ended) -> None:
+    log.info("in.alert")
+
+
+def _unbook() -> None:
+    log.info("in.compensation")
+
+
+@workflow("o.saga", compensate={"book": _unbook}, on_failure=alert)
+def saga(job: SyncJob, depth: int) -> None:
+    job.step("book", _ship)
+    if not depth:
+        raise Cancel("sold out")
+    job.gather("below", [saga.new_job(depth - 1)])

@@ -68,8 +68,8 @@ def has_marker(headers: str, marker: str) -> bool:
 
 
 def root_job_id(headers: Mapping[str, Any]) -> int | None:
-    """The id of the job at the top of a child job's tree. None if *headers* are not those of a child job."""
-    text = str(headers.get(ROOT_HEADER, headers[PARENT_HEADER])) if PARENT_HEADER in headers else ""
+    """The id of the job at the top of the tree of a child job or a failure handler. None for any other *headers*."""
+    text = str(headers.get(ROOT_HEADER, headers.get(PARENT_HEADER, "")))
     return int(text) if text.isdecimal() and len(text) <= _MAX_ID_DIGITS else None
 
 

@@ -98,7 +98,7 @@ MAX_CHILD_RESULTS_BYTES: Final = 16 * 1024 * 1024
 PARENT_HEADER: Final = "supervisor-parent-job"
 """On a gathered job: the id of the job that gathers it. A gathered job's result is always stored."""
 ROOT_HEADER: Final = "supervisor-root-job"
-"""On the child job of a child job: the id of the job at the top of its tree."""
+"""On the child job of a child job, and on the failure handlers in a tree: the id of the job at the top of its tree."""
 INHERITED_KEY_HEADER: Final = "supervisor-inherited-fair-key"
 """Marks a child job whose `fair_key` is that of its workflow."""
 REPLACED_HEADER: Final = "supervisor-replaced"

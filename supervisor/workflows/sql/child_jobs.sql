@@ -236,8 +236,7 @@ declare
     v_fair   bigint[];
 begin
     select j.tags, j.fair_key, j.fair_weight,
-           jsonb_strip_nulls(jsonb_build_object({root_header}, case when j.headers ? {parent_header}
-               then coalesce(j.headers -> {root_header}, j.headers -> {parent_header}) end)) as headers
+           jsonb_strip_nulls(jsonb_build_object({root_header}, coalesce(j.headers -> {root_header}, j.headers -> {parent_header}))) as headers
       into v_parent from {schema}.job j where j.id = p_id;
     if v_parent.tags is null and v_parent.fair_key is null and v_parent.headers = '{}' then
         return;

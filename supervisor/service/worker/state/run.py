@@ -45,7 +45,13 @@ from supervisor.core.model.return_values import (
     without_nul,
 )
 from supervisor.core.model.run_policy import Ending, RunVerdict, StopReason, decide
-from supervisor.core.model.steps import CHILD_RESULT_RETENTION_S, EXACT_RESULT_SEPARATOR, PARENT_HEADER, Waiting
+from supervisor.core.model.steps import (
+    CHILD_RESULT_RETENTION_S,
+    EXACT_RESULT_SEPARATOR,
+    PARENT_HEADER,
+    ROOT_HEADER,
+    Waiting,
+)
 from supervisor.core.model.task_rules import TaskRules
 from supervisor.core.model.transitions import JobEvent
 from supervisor.core.runtime.encryption import seal
@@ -269,14 +275,15 @@ class Run:
         """The fields of every log line about this run, and of every line that its handler writes."""
         job = self.job
         fields = {"job_id": job.id, "kind": job.kind, "queue": job.queue, "attempt": job.attempt}
-        if PARENT_HEADER in job.headers and (root_id := self.root_job_id) is not None:
+        if (PARENT_HEADER in job.headers or ROOT_HEADER in job.headers) and (root_id := self.root_job_id) is not None:
             fields["root_job_id"] = root_id
         return fields
 
     @property
     def root_job_id(self) -> int | None:
-        """The id of the job at the top of its tree. None unless it is a child job."""
-        return root_job_id(json.loads(self.job.headers)) if PARENT_HEADER in self.job.headers else None
+        """The id of the job at the top of its tree. None unless it is a child job, or a failure handler in a tree."""
+        headers = self.job.headers
+        return root_job_id(json.loads(headers)) if PARENT_HEADER in headers or ROOT_HEADER in headers else None
 
     @property
     def task_rules(self) -> TaskRules | None:

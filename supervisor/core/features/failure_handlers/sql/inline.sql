@@ -89,3 +89,8 @@ exists (select from {schema}.job_after l
  and $job.last_error ^@ any (array['JobsFailed: ', 'ChildJobFailed: '])
  and $step.jobs && array(select named.id[1]::bigint
                            from regexp_matches(split_part($job.last_error, chr(10), 1), '[:;] job ([0-9]{1,18}) [(]', 'g') as named (id)))
+
+
+-- root_for_handler(job): the header that names the root of this failed job's tree, or no header if it is in no tree.
+jsonb_strip_nulls(jsonb_build_object({root_header}, coalesce(
+    $job.headers ->> {root_header}, $job.headers ->> {parent_header}, case when {failure_handlers.has_gathered($job.id)} then $job.id::text end)))

@@ -27,7 +27,7 @@ begin
         update {schema}.job j
            set payload = jsonb_build_object(v_handlers -> (n.ord::integer - 1) ->> 'parameter', {schema}.as_ended(d)),
                tags = tsvector_to_array(array_to_tsvector(j.tags || d.tags)),
-               headers = jsonb_build_object({on_failure_of_header}, d.id) || {schema}.passed_on(d.headers)
+               headers = jsonb_build_object({on_failure_of_header}, d.id) || {schema}.passed_on(d.headers) || {failure_handlers.root_for_handler(d)}
           from unnest(v_dead_ids, v_added_ids) with ordinality as n (dead, added, ord)
           join {schema}.dead_letter d on d.id = n.dead
          where j.id = n.added

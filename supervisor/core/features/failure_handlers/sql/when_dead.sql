@@ -114,7 +114,7 @@ begin
            set payload = jsonb_build_object(v_jobs -> (n.ord::integer - 1) ->> 'parameter', s.ended),
                tags = case when d.tags is null then j.tags
                            else tsvector_to_array(array_to_tsvector(j.tags || d.tags)) end,
-               headers = jsonb_build_object({when_dead_of_header}, d.id) || {schema}.passed_on(d.headers)
+               headers = jsonb_build_object({when_dead_of_header}, d.id) || {schema}.passed_on(d.headers) || {failure_handlers.root_for_handler(d)}
           from unnest(v_failed_ids, v_when_dead_ids) with ordinality as n (ended, added, ord)
           join {schema}.dead_letter d on d.id = n.ended
          cross join lateral {schema}.as_ended(d) as s (ended)
