@@ -144,6 +144,14 @@ def test_a_joined_job_is_no_child_but_is_named(db, batch):
     )
 
 
+def test_job_info_names_a_joined_job_if_the_workflow_waits_only_for_that(db, batch):
+    conn = db.connect()
+    joined = enqueue(conn, "document", queue="other", unique_key="key").id
+    conn, root = started(db, batch, ["key"])
+    assert str(get_job(conn, root).children) == f"Unfinished, and joined through a unique key: job {joined}"
+    assert str(get_job(conn, joined).children) == "no child jobs"
+
+
 def test_a_tree_that_is_too_large_says_so(db, batch, monkeypatch):
     conn, root = started(db, batch, [["review"], ["review"]])
     monkeypatch.setattr(children, "_MAX_NESTED_WORKFLOWS", 1)

@@ -58,6 +58,18 @@ def test_errors_take_the_places_of_their_jobs_also_in_a_replay_with_another_orde
     assert (seen[-1], get_job(conn, root).status) == (expected[::-1], "done")
 
 
+def test_a_returned_error_has_the_results_of_the_other_jobs(db, page):
+    conn, seen = db.connect(), []
+
+    @workflow("book")
+    def book(job: SyncJob) -> None:
+        seen.extend(job.gather("pages", [page.new_job(2), page.new_job(1)], return_exceptions=True))
+
+    book.enqueue(conn)
+    drain(conn)
+    assert seen[0].results == {1: b"1"}
+
+
 def test_raising_a_returned_error_fails_the_workflow_until_both_are_retried(db, page, broken):
     conn = db.connect()
 

@@ -9,7 +9,7 @@ Elsewhere: the statement (core/db/queries/children.sql); all jobs that a job has
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
@@ -78,6 +78,7 @@ class ChildCounts:
         waits: What the unfinished child jobs wait for, the most common reason first.
         nested: The same for all deeper levels together, below the child jobs that are not done. None if there are none.
         is_partial: Whether the tree is so large that `nested` covers only a part of it.
+        joined: The ids of some unfinished jobs that the workflow or its child jobs have joined through unique keys.
     """
 
     total: int = 0
@@ -88,12 +89,15 @@ class ChildCounts:
     waits: tuple[ChildWait, ...] = ()
     nested: ChildCounts | None = None
     is_partial: bool = False
+    joined: tuple[int, ...] = ()
 
     def __str__(self) -> str:
-        text = _counts_text(self)
+        sentences = [_counts_text(self)] if self.total else []
         if self.nested is not None:
-            text += f". Below {'some of ' * self.is_partial}them, {_counts_text(self.nested)}"
-        return text
+            sentences.append(f"Below {'some of ' * self.is_partial}them, {_counts_text(self.nested)}")
+        if self.joined:
+            sentences.append(f"Unfinished, and joined through a unique key: job {first_few(self.joined, 5)}")
+        return ". ".join(sentences) or "no child jobs"
 
 
 class NamedChild(NamedTuple):
@@ -111,21 +115,16 @@ class ChildTree(NamedTuple):
     Attributes:
         states: The number of its own child jobs in each of STATES that occurs.
         named: The first MAX_NAMED jobs at any depth that are not done, in the order of STATES.
-        joined: Some unfinished jobs that it or its child jobs have joined through their unique keys.
     """
 
     counts: ChildCounts = ChildCounts()
     states: Mapping[str, int] = frozendict()
     named: tuple[NamedChild, ...] = ()
-    joined: tuple[int, ...] = ()
 
     @property
     def text(self) -> str | None:
         """The summary in words. None if the job has gathered nothing."""
-        sentences = [str(self.counts)] if self.counts.total else []
-        if self.joined:
-            sentences.append(f"Unfinished, and joined through a unique key: job {first_few(self.joined, 5)}")
-        return ". ".join(sentences) or None
+        return str(self.counts) if self.counts.total or self.counts.joined else None
 
 
 def read_trees(schema: str, ids: Sequence[int]) -> Operation[dict[int, ChildTree]]:
@@ -159,11 +158,11 @@ def _tree(root: int, found: Mapping[int, GatheredCounts]) -> ChildTree:
     groups = [(depth, group) for depth, counts in levels for group in counts.groups]
     named = (child for depth, group in groups if group.is_own for child in _named(group, depth))
     joined = {job_id for _, group in groups if not (group.is_own or _is_finished(group)) for job_id in group.ids}
+    own = _counts([found[root]], _counts(deeper) if deeper else None, is_partial=is_partial)
     return ChildTree(
-        _counts([found[root]], _counts(deeper) if deeper else None, is_partial=is_partial),
+        replace(own, joined=tuple(sorted(joined))),
         _states([found[root]]),
         tuple(sorted(named, key=lambda child: (STATES.index(child.state), child.id))[:MAX_NAMED]),
-        tuple(sorted(joined)),
     )
 
 

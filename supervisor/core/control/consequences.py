@@ -147,7 +147,7 @@ class Consequence(NamedTuple):
         subject = f"job {self.first}" if self.jobs == 1 else f"{self.jobs:,} jobs, such as job {self.first}"
         if len(self.ids) > 1:
             subject = f"jobs {first_few(self.ids)}"
-        if self.effect.startswith(_CHILD_PREFIX):
+        if self.effect.startswith(_CHILD_PREFIX) and self.effect != "child_undecided":
             subject += ", retried with its workflow"
         text = describe(self.effect, self.step, self.first if self.jobs == 1 else "ID")
         return f"{self.kind} ({subject}): {text}"

@@ -180,6 +180,7 @@ def results_with_errors(failure: JobsFailed) -> list[Any] | None:
         return None
     errors = [ChildJobFailed(failure.step, [child], failure.total) for child in reversed(failure.failed)]
     for error in errors:
+        error.results = failure.results
         error.__cause__ = failure  # if the workflow raises it, a retry waits for the gather again
     return [failure.results[place] if place in failure.results else errors.pop() for place in range(failure.total)]
 

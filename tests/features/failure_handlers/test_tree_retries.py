@@ -205,6 +205,21 @@ def test_a_child_with_dependent_work_takes_only_an_explicit_choice_from_its_work
     assert (tree.work(), status(db, root)) == ([], "done" if choice else "dead")
 
 
+@pytest.mark.parametrize("choice", ["keep", "repeat"])
+def test_the_preview_says_how_to_choose_for_a_child(db, tree, cli, choice):
+    @workflow("outer")
+    def outer(job: SyncJob, names: list[str]) -> None:
+        job.gather("sagas", [NewJob("saga", {"names": names})])
+
+    root = tree.start("outer", "bad")
+    [saga] = tree.ids("saga")
+    said = cli("jobs", "retry", str(root), "--dry-run").err
+    assert f"saga (job {saga}): nothing runs until you choose" in said
+    assert "give its id too, with --dependent keep" in said
+    cli("jobs", "retry", str(root), str(saga), "--dependent", choice)
+    assert (sorted(tree.work()), status(db, root)) == (["bad", "open"], "done")
+
+
 def test_a_retry_reaches_a_dead_job_below_a_child_that_still_waits(db, tree):
     @workflow("impatient")
     def impatient(job: SyncJob, names: list[str]) -> None:
