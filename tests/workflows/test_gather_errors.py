@@ -112,6 +112,8 @@ def test_a_preview_says_that_a_gather_stays_failed_if_the_workflow_has_acted_on_
         assert (f"jobs retry {root} --dry-run --from 'pages'" in said) == reports
         assert ("does not wait for it again" in said) == (reports and jobs != [str(root)])
     assert "stays failed" not in cli("jobs", "retry", str(root), "--from", "pages", "--dry-run").err
+    retry_jobs(conn, failure=failure.id)
+    assert get_job(conn, root).status == ("dead" if reports else "queued")
 
 
 def test_a_dead_child_and_its_ancestors_are_one_failure(db, page, broken, cli):

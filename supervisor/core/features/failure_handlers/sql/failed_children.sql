@@ -130,7 +130,8 @@ $fn$;
 -- called by bury_jobs.
 --
 -- That is the first dead child job that its error names. The last entry of its event history gets `cause`: the id of the
--- job, at any depth, whose own error it was. `compensated_child` says whether a workflow in between was compensated.
+-- job, at any depth, whose own error it was. `compensated_child` says whether a workflow in between was compensated,
+-- or has acted on the error.
 -- The workflow is dated just before its child, so that the latest job of a failure is one that has raised the error.
 -- Rights   those of its owner: a worker may not update dead_letter.
 create or replace function {schema}.blame_children(p_ids bigint[]) returns void

@@ -79,8 +79,9 @@ exists (select from {schema}.job_after l
 
 
 -- is_compensated_for_child(job): whether this row of dead_letter is a workflow that has failed because of a child job,
--- and whether it or a workflow in between then got a failure handler that is not held (blame_children).
-($job.errors -> -1 ? 'cause' and ($job.errors -> -1 -> 'compensated_child' = 'true' or not $job.headers -> {when_dead_header} ? 'held')) is true
+-- and whether it or a workflow in between then got a failure handler that is not held, or acted on the error (blame_children).
+($job.errors -> -1 ? 'cause' and ($job.errors -> -1 -> 'compensated_child' = 'true' or not $job.headers -> {when_dead_header} ? 'held'
+ or exists (select from {schema}.step own where own.job_id = $job.id and {failure_handlers.is_fatal_recorded_gather(own, $job)} offset 0))) is true
 
 
 -- is_fatal_recorded_gather(step, job): whether the dead workflow has raised the error of this gather after it has acted
