@@ -112,6 +112,9 @@ def test_a_preview_says_that_a_gather_stays_failed_if_the_workflow_has_acted_on_
         assert (f"jobs retry {root} --dry-run --from 'pages'" in said) == reports
         assert ("does not wait for it again" in said) == (reports and jobs != [str(root)])
     assert "stays failed" not in cli("jobs", "retry", str(root), "--from", "pages", "--dry-run").err
+    assert not db.rows(
+        "select from supervisor.command_effects('retry', array[%s::bigint], '{}')", [root + 1]
+    )  # release 0.11
     retry_jobs(conn, failure=failure.id)
     assert get_job(conn, root).status == ("dead" if reports else "queued")
 

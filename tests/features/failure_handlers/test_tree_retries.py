@@ -142,6 +142,9 @@ def test_the_preview_of_a_cancelled_tree_lists_the_jobs_that_resume(db, tree, cl
     assert [(line["effect"], *line["ids"]) for line in listed] == [
         ("cancelled_with_workflow", *ids) for ids in (folders, pages)
     ]
+    assert not db.rows(
+        "select from supervisor.command_effects('retry', array[%s::bigint], '{}')", [root]
+    )  # release 0.11
     assert "page (jobs {}, {}): cancelled, and retried".format(*pages) in cli("jobs", "retry", str(root)).err
     assert tree.work() == ["first", "second"]
 

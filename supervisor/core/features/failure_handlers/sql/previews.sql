@@ -438,7 +438,8 @@ create or replace function {schema}.command_effects(p_command text, p_ids bigint
 returns table (id bigint, step text, place integer, effect text)
 language sql stable security definer set search_path = pg_catalog, pg_temp as $fn$
     select * from {schema}.all_effects(p_command, p_ids, p_options) e
-     where p_options ? 'with_trees' or e.effect not in ('with_workflow', 'needs_id', 'workflow_stays', 'workflow_refused')
+     where p_options ? 'with_trees' or e.effect not in (
+           'with_workflow', 'cancelled_with_workflow', 'needs_id', 'workflow_stays', 'workflow_refused', 'stays_failed', 'not_awaited')
      union all
     select * from {schema}.family_effects(p_command, p_ids)
 $fn$;
