@@ -68,7 +68,8 @@ async def run_failure_action(form: Submission, trials: Trials) -> Answer:
     asked_at = parameters.batch_cursor(form.params)
     start: paging.BatchCursor = asked_at if asked_at is not None else await answers.read(paging.initial_cursor)
     binding = form.left_alone.binding
-    name = f"the failure {failure}" + (f" of {', '.join(sorted(binding.kinds))}" if binding and binding.kinds else "")
+    kinds = kind or ", ".join(sorted(binding.kinds) if binding else ())
+    name = f"the failure {failure}" + (f" of {kinds}" if kinds else "")
     offer = {"order": "retry", **retry_fields(form.fields)}
 
     async def start_trial() -> dict[str, Any]:

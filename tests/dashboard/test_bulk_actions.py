@@ -63,7 +63,8 @@ def test_jobs_that_become_due_after_the_question_are_left_alone(db: Database, da
     enqueue(db, "k")
     [later] = enqueue(db, "k", delay=3600)
     page = dashboard()
-    assert "Jobs that become due from now on are not affected" in page.get("/jobs/all?order=delete&status=due").text
+    question = page.get("/jobs/all?order=delete&status=due").text
+    assert "This cannot be undone. Jobs that become due from now on are not affected" in question
     asked = page.json("/jobs/all?order=delete&status=due")
     db.execute("update supervisor.job set run_at = now() + interval '1.1 s' where id = %s", [later])
     db.wait_for("select count(*) from supervisor.job where run_at <= now()", 2)

@@ -57,8 +57,10 @@ def test_the_pages_have_each_schedule_once(db, dashboard):
 def test_a_search_finds_any_part_of_a_name_in_any_case(db, dashboard, tmp_path):
     add_many(db, 1, 2_000)
     add_schedule(db.connect(), "Été (a.b)", "bill", cron="0 6 1 * *")
+    add_schedule(db.connect(), "İzmir Straße", "bill", cron="0 6 1 * *")
     page, cli = dashboard(), Cli(tmp_path, SUPERVISOR_DATABASE_URL=db.conninfo)
-    for text, found in {"317": ["bill:00317", "bill:01317"], "éTÉ (A.": ["Été (a.b)"], "l.0": []}.items():
+    searches = {"317": ["bill:00317", "bill:01317"], "éTÉ (A.": ["Été (a.b)"], "l.0": []}
+    for text, found in {**searches, "izmir STRASSE": ["İzmir Straße"]}.items():
         assert names(page.json(f"/schedules?{urlencode({'q': text})}")) == found
         assert names(cli("schedules", "list", "--search", text, "--json").document) == found
 

@@ -7,13 +7,19 @@ Elsewhere: the list of all schedules (queries.py).
 
 import re
 from datetime import datetime
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from supervisor.core.db.fetch import rows_sync
 from supervisor.core.features.cron.queries import Schedule, read_schedules
 
 if TYPE_CHECKING:
     from supervisor.core.model.connections import SyncConn
+
+# Letters whose cases do not map one to one. \u0130 and \u0131 are the Turkish dotted and dotless i.
+_IRREGULAR_CASES: Final = {
+    **dict.fromkeys(("ss", "ß"), "(?:[sS]{2}|[ßẞ])"),
+    **dict.fromkeys(("i", "\u0130".lower(), "\u0131"), "[iI\u0130\u0131]"),
+}
 
 
 class SchedulePage(NamedTuple):
@@ -31,7 +37,7 @@ def search_pattern(text: str) -> str:
         forms = {form for form in (char, char.lower(), char.upper(), char.upper().lower()) if len(form) == 1}
         return f"[{''.join(sorted(forms))}]" if len(forms) > 1 else re.escape(char)
 
-    return "".join(map(any_case, text))
+    return "".join(_IRREGULAR_CASES.get(part.lower()) or any_case(part) for part in re.findall(r"(?s)[sS]{2}|.", text))
 
 
 def read_page(conn: SyncConn, schema: str, *, prefix: str, text: str, after: str, size: int) -> SchedulePage:
