@@ -90,6 +90,13 @@ def test_a_return_type_may_have_lazy_imports_in_its_metadata():
     assert form_of(namespace["step"]).decode('"ada"') == "Ada"
 
 
+def test_a_lambda_in_a_return_type_may_use_lazy_imports():
+    namespace = {"Annotated": Annotated, "AfterValidator": AfterValidator}
+    source = "def step() -> Annotated[str, AfterValidator(lambda text: capwords(text))]: ..."
+    exec("lazy from string import capwords\n" + source, namespace)
+    assert form_of(namespace["step"]).decode('"ada"') == "Ada"
+
+
 def test_a_lazy_import_that_fails_for_a_return_type_is_reported():
     namespace = {}
     exec("lazy from absent import Receipt\ndef step() -> Receipt: ...", namespace)

@@ -67,6 +67,8 @@ AREAS: Final = (
         tests=("tests/dashboard/", "tests/django/test_dashboard", "tests/django/test_every_action.py"),
         entrances={
             "pg_supervisor/dashboard.py": "dashboard",
+            "supervisor/django/admin.py": "admin",
+            "supervisor/django/admin_forms.py": "admin",
             "supervisor/django/urls.py": r"supervisor\.django\.urls",
             _SIDE_PROCESS: "dashboard.port",
             "supervisor/tools/cli/common.py": "dashboard.port",

@@ -9,7 +9,7 @@ import re
 from annotationlib import Format, call_annotate_function, get_annotations
 from collections.abc import Callable
 from contextlib import suppress
-from types import CodeType, FunctionType, LazyImportType, SimpleNamespace
+from types import FunctionType, LazyImportType, SimpleNamespace
 from typing import (
     Any,
     Literal,
@@ -37,16 +37,16 @@ def raw_annotations_of(fn: Callable[..., object]) -> dict[str, Any]:
 def raw_return_annotation(fn: Callable[..., object], default: Any = Any) -> Any:
     """Return that annotation of *fn*, or *default*. A lazy import that only its parameters need is not resolved."""
     annotate = getattr(fn, "__annotate__", None)
-    if type(annotate) is FunctionType and CodeType not in map(type, annotate.__code__.co_consts):
-        code, namespace = annotate.__code__, annotate.__globals__
-        used = {name: namespace[name] for name in code.co_names if name in namespace}
-        loaded = {name: value for name, value in used.items() if type(value) is not LazyImportType}
-        if len(loaded) < len(used):
-            without_imports = FunctionType(code, loaded, None, annotate.__defaults__, annotate.__closure__)
+    if type(annotate) is FunctionType:
+        namespace = annotate.__globals__.copy()
+        loaded = {name: value for name, value in namespace.items() if type(value) is not LazyImportType}
+        if len(loaded) < len(namespace):
+            without_imports = FunctionType(annotate.__code__, loaded, None, annotate.__defaults__, annotate.__closure__)
             source = call_annotate_function(without_imports, Format.STRING).get("return", "")
-            for name in (used.keys() - loaded.keys()) & {*re.findall(r"\w+", source)}:
-                loaded[name] = used[name].resolve()  # within metadata, a forward reference would never be evaluated
-            return call_annotate_function(without_imports, Format.FORWARDREF).get("return", default)
+            if "<lambda>" not in source:  # it would keep these incomplete globals
+                for name in (namespace.keys() - loaded.keys()) & {*re.findall(r"\w+", source)}:
+                    loaded[name] = namespace[name].resolve()  # in metadata, a forward reference is never evaluated
+                return call_annotate_function(without_imports, Format.FORWARDREF).get("return", default)
     return raw_annotations_of(fn).get("return", default)
 
 

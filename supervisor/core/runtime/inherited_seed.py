@@ -13,8 +13,9 @@ import os
 from typing import Final
 
 from supervisor.core.runtime import hash_seed
+from supervisor.core.runtime.platform import this_process
 
-_entry: Final = ctypes.create_string_buffer(64)  # `putenv` makes it a part of the environment
+_entry: Final = ctypes.create_string_buffer(64)
 
 
 def reserve() -> None:
@@ -23,8 +24,7 @@ def reserve() -> None:
     if variables.pop(hash_seed.VARIABLE, None) is not None:
         os.environ.update(variables)
         fill(None)
-        if ctypes.CDLL(None).putenv(_entry) != 0:
-            raise MemoryError(f"{hash_seed.VARIABLE} cannot be set")
+        this_process.add_to_environment(_entry)
 
 
 def fill(seed: str | None) -> None:
