@@ -43,6 +43,15 @@ async def catches_and_returns(job: AsyncJob) -> None:
         await write(job)
 
 
+@handler("cleanup.uncancelled")
+async def finishes_anyway(job: AsyncJob) -> None:
+    try:
+        await work(job)
+    except asyncio.CancelledError:
+        await write(job)
+        asyncio.current_task().uncancel()
+
+
 @handler("cleanup.before")
 async def commits_before(job: AsyncJob) -> None:
     await write(job)

@@ -5,11 +5,11 @@ import pytest
 from supervisor import cancel_jobs, enqueue, retry_jobs
 from tests.support.waiting import wait_until
 
-ENDS = {"finally": "dead", "replaced": "dead", "caught": "done", "before": "dead"}
+ENDS = {"finally": "dead", "replaced": "dead", "caught": "dead", "uncancelled": "done", "before": "dead"}
 
 
 @pytest.mark.parametrize("interruption", ["timeout", "cancel", "deploy"])
-def test_an_interrupted_run_is_done_only_if_it_returns(db, service, interruption):
+def test_an_interrupted_run_is_done_only_if_it_says_that_it_has_finished(db, service, interruption):
     conn, ends = db.connect(), ENDS | ({"thread": "dead"} if interruption == "cancel" else {})
     if interruption == "cancel":
         del ends["before"]  # its job is shown as done, so it cannot be cancelled

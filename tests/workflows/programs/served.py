@@ -62,7 +62,8 @@ class Batch:
         trial = str(self._ledgers / str(number))
         self._unsent += [(time.monotonic() + random.uniform(0, 1.5), trial, name) for name in world.LATE_SIGNALS]
         with conn.transaction():
-            signal(conn, f"{trial} early", "early")
+            # In SQL, because the schema may be the previous release's.
+            conn.execute("select supervisor.signal(%s, %s)", [f"{trial} early", '"early"'])
             job = add(conn, job_of(source, trial, _SHORT_S, _FIND_AFTER_S))
             self._added[job] = number, source, trial
 
