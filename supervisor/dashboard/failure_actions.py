@@ -68,7 +68,7 @@ async def run_failure_action(form: Submission, trials: Trials) -> Answer:
     asked_at = parameters.batch_cursor(form.params)
     start: paging.BatchCursor = asked_at if asked_at is not None else await answers.read(paging.initial_cursor)
     binding = form.left_alone.binding
-    kinds = kind or ", ".join(sorted(binding.kinds) if binding else ())
+    kinds = kind or ", ".join(sorted(binding.kinds or ()) if binding else ())
     name = f"the failure {failure}" + (f" of {kinds}" if kinds else "")
     offer = {"order": "retry", **retry_fields(form.fields)}
 
