@@ -25,6 +25,7 @@ other functions and tables in the schema are internal. You can read those tables
 FUNCTIONS: Final = {
     "Add jobs and events": ("enqueue", "enqueue_many", "enqueue_batch", "publish"),
     "Signals, messages and results": ("signal", "remove_signal", "send", "send_or_start", "await_results"),
+    "Find a job": ("job_with_key",),
     "Commands for jobs": (
         *("cancel_jobs", "retry_jobs", "compensate_job", "correct_job", "answer_step", "release_order", "delete_job"),
     ),
@@ -68,7 +69,11 @@ RELATIONS: Final = {
             "`sleep`, `signal`, `message` or `jobs` (child jobs).",
         ),
         ("ordering_key, concurrency_key, rate_key", "text", "Its keys, while it is queued or running."),
-        ("progress", "real", "The fraction that its current run last passed to `job.progress`."),
+        (
+            "progress",
+            "real",
+            "The fraction that its current run, or its workflow, last passed to `job.progress`.",
+        ),
         ("progress_note", "text", "The note that was passed with that fraction."),
         ("progress_at", _TIME, "When the progress was stored."),
         ("result_until", _TIME, "When its result expires or expired. It equals `finished_at` if it was not stored."),
@@ -76,6 +81,11 @@ RELATIONS: Final = {
         ("fair_weight", "smallint", "That key's relative share of the queue."),
         ("tags", "text[]", "Its tags."),
         ("finish_within", "interval", "Its deadline, counted from when it was due."),
+        (
+            "workflow_state",
+            "jsonb",
+            "The value last passed to `job.set_state`. It is stored like `payload`.",
+        ),
     ),
     ("table", "schedule", "Every schedule. You can read this table, but change it only with the functions above."): (
         ("name, kind", "text", "The schedule's name, and the kind of its jobs."),

@@ -138,6 +138,7 @@ def _predict_outcome(inline_run: InlineRun, cancel: bool, steps: InMemoryStore) 
         error=outcome.error,
         due_in_s=None if delay_range is None else sum(delay_range) / 2,
         due_between_s=delay_range,
+        state=inline_run.state,
         exception=inline_run.exception,
     )
 

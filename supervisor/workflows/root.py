@@ -33,13 +33,14 @@ _NO_THREAD: Final = 0  # no thread has this id
 class Root:
     """The entry point through which the host calls the handler for one run."""
 
-    __slots__ = ("_earlier", "_host", "_run", "_steps", "_tree", "mistakes")
+    __slots__ = ("_earlier", "_host", "_progress", "_run", "_steps", "_tree", "mistakes")
 
     def __init__(self, run: HostedRun, host: Host) -> None:
         self._run = run
         self._host = host
         self._steps: WorkerSteps | None = None
         self._earlier: tuple[list[StoredStep], float] | None = None  # the job's rows, and when they were read
+        self._progress: tuple[float, str | None] | None = None  # reported before the first step
         self._tree = Tree(run.job.id)
         self.mistakes: Mistakes | None = None
         """Only a `@workflow` has them."""
@@ -73,7 +74,22 @@ class Root:
                     conductor.open(self._earlier[0])
                     conductor.journal.read_at = self._earlier[1]
                 steps = self._steps = WorkerSteps(conductor, self._host)
+                if self._progress is not None:
+                    steps.progress(*self._progress)
         return steps
+
+    def takes_progress(self, share: float, note: str | None) -> bool:
+        """Note the run's progress. Return whether the engine stores it, as it does from the first step onwards."""
+        self._progress = share, note
+        if (steps := self._steps) is not None:
+            steps.progress(share, note)
+        return steps is not None
+
+    @property
+    def state(self) -> str | None:
+        """The job's state as JSON text, if this run has set or replayed one."""
+        reports = None if self._steps is None else self._steps.conductor.notes.reports
+        return None if reports is None else reports.state
 
     def _refuse_effect(self, what: str, reason: str) -> None:
         if not self.steps.conductor.is_older:  # its earlier runs have done this already, and refusing would not undo it

@@ -251,7 +251,9 @@ def terminal(db, monkeypatch):
 
 
 def cancel_waiting(**options):
-    build_bulk_command(CancelJobs)(**dict.fromkeys(CONDITIONS) | {"ids": None, "status": ["waiting"]} | options)
+    build_bulk_command(CancelJobs)(
+        **dict.fromkeys(CONDITIONS) | {"ids": None, "unique_key": None, "status": ["waiting"]} | options
+    )
 
 
 @pytest.mark.parametrize("anyway", [False, True])

@@ -51,12 +51,21 @@ def test_a_result_is_shown_until_its_time_is_over(
     assert "has expired" in page.get(f"/jobs/{brief}").text
 
 
+def test_a_workflow_s_state_is_shown(db: Database, dashboard: Start) -> None:
+    [ours], page = enqueue(db, "k"), dashboard()
+    assert "<h2>State</h2>" not in page.get(f"/jobs/{ours}").text
+    db.execute("""update supervisor.job set workflow_state = '{"phase": "<b>"}'""")
+    assert "&#34;phase&#34;: &#34;&lt;b&gt;&#34;" in page.get(f"/jobs/{ours}").text
+    assert page.json(f"/jobs/{ours}")["job"]["state"] == {"phase": "<b>"}
+
+
 def test_encrypted_values_are_labelled_and_not_shown(db: Database, dashboard: Start) -> None:
     sealed = '{"key_id": "0123abcd", "encrypted": "gAAAAAsecret"}'
     job_id = db.value("select id from supervisor.enqueue('k', %s)", [sealed])
     db.execute("insert into supervisor.result values (%s, %s, now(), now() + interval '1 hour')", [job_id, sealed])
+    db.execute("update supervisor.job set workflow_state = payload")
     page = dashboard().get(f"/jobs/{job_id}").text
-    assert page.count('Encrypted with key <span class="name">0123abcd</span>') == 2
+    assert page.count('Encrypted with key <span class="name">0123abcd</span>') == 3
     assert f"supervisor jobs show {job_id} --decrypt" in page
     assert "gAAAAAsecret" not in page
 

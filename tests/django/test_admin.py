@@ -137,6 +137,14 @@ def test_a_page_leaves_out_the_message_of_a_celery_task_with_hidden_arguments(
     assert ("***" in page, "c2VjcmV0" in page) == (True, False)
 
 
+def test_a_page_shows_the_state_of_a_workflow(browser: Any, db: Database) -> None:
+    job_id = db.value("select id from supervisor.enqueue('k')")
+    reader, address = browser("view_job"), f"/admin/supervisor/job/{job_id}/change/"
+    assert "field-state_" not in reader.get(address).text
+    db.execute("""update supervisor.job set workflow_state = '"in review"'""")
+    assert "in review" in reader.get(address).text
+
+
 def test_no_job_that_sql_accepts_breaks_a_page(browser: Any, db: Database) -> None:
     shown = {
         '{"deep": ' + "[" * 3000 + "]" * 3000 + "}": "[[[[",

@@ -63,6 +63,8 @@ def test_after_reencrypt_no_store_needs_the_old_key(db: Database, cli: Cli, serv
         "values (%s, 'a', 1, 1, 'step', 'done', %s::json)",
         [cancelled.id, encryption.seal("1")],
     )
+    for table in ("job", "dead_letter", "history"):
+        db.execute(f"update supervisor.{table} set workflow_state = %s::jsonb", [encryption.seal('"sent"')])
     db.execute("update supervisor.step set identity = value")
     db.execute("update supervisor.result set exact = value::json")
     link = "insert into supervisor.job_after (parent, child, failed, member) values (%s, %s, 'gather', %s::jsonb)"

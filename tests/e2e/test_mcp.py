@@ -73,7 +73,7 @@ async def test_a_reader_finds_the_cause_of_an_incident(
         offered = {tool.name: tool for tool in (await client.list_tools()).tools}
         assert all(tool.annotations.read_only_hint for tool in offered.values())
         assert not offered.keys() & {"jobs_retry", "jobs_cancel", "queues_pause", "enqueue", "database"}
-        assert offered["jobs_show"].input_schema["required"] == ["job_id"]
+        assert offered["jobs_show"].input_schema["properties"].keys() == {"job_id", "unique_key"}
 
         found = await ask(client, "status")
         assert [one["name"] for one in found["supervisors"]] == ["shop"]

@@ -30,6 +30,7 @@ async def order(job: Job, mark: str, end: str) -> str:
 
     log.info("ordering for %s", mark)
     job.progress(0.5, mark)
+    job.set_state(mark)
     await job.step(mark, write, item=mark)
     await job.wait_for(mark)
     await job.receive(mark)

@@ -182,10 +182,11 @@ class Codec:
         return value if note is None else restore(value, text, note)
 
 
-def encode_untyped(value: Any, *, field: str, max_bytes: int) -> tuple[str, str | None]:
-    """Return a signal or a message, and the note of its unset fields, as they are stored. Raises InvalidJob."""
+def encode_untyped(value: Any, *, field: str, max_bytes: int, encrypts: bool = True) -> tuple[str, str | None]:
+    """Return a signal, a message or a state, and the note of its unset fields, as JSON texts. Raises InvalidJob."""
+    as_stored = seal if encrypts else str
     try:
-        return seal(encode_value(value, field=field, max_bytes=max_bytes)), None
+        return as_stored(encode_value(value, field=field, max_bytes=max_bytes)), None
     except InvalidJob as refusal:
         if secret := find_part(value, lambda part: shape_of(part.__class__).is_secret, {}):
             raise InvalidJob(field + secret[0], MASKED) from None
@@ -195,7 +196,7 @@ def encode_untyped(value: Any, *, field: str, max_bytes: int) -> tuple[str, str 
             problem = why_unwritable(value, error)
             raise refusal if problem is None else InvalidJob(field + problem[0], problem[1]) from None
     text = encode_value(plain, field=field, max_bytes=max_bytes)
-    return seal(text), (note := untyped_note(value, text)) and seal(note)
+    return as_stored(text), (note := untyped_note(value, text)) and as_stored(note)
 
 
 def why_unusable(error: Exception) -> str:

@@ -196,6 +196,10 @@ class RunServices(Protocol):
         """Record the progress, which is written to the database later. Never blocks."""
         ...
 
+    def set_state(self, value: object) -> None:
+        """Record *value* as the job's state, which is written to the database later. Never blocks."""
+        ...
+
     def set_result(self, value: object) -> None:
         """Keep *value* as the run's result."""
         ...

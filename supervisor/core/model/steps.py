@@ -18,6 +18,7 @@ WAIT_STEP_KINDS: Final = ("sleep", "signal", "jobs", "message")
 STEP_KINDS: Final = ("step", "transaction", *WAIT_STEP_KINDS)
 MAX_STEP_NAME_BYTES: Final = 512
 MAX_STEP_BYTES: Final = 1024 * 1024
+MAX_STATE_BYTES: Final = 64 * 1024
 MAX_SERIES_STEP_BYTES: Final = 16 * 1024 * 1024
 """The higher limit for a library's steps: it cannot store values elsewhere, and agents' tools return images."""
 MAX_STEPS: Final = 100_000

@@ -280,6 +280,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "last_error": errors[-1] if errors and row["status"] != "done" else None,
             "payload_shown": row["payload"] is not None,
             "payload_key": key_id_of(row["payload"]),
+            "state_key": key_id_of(row["state"]),
             "result_key": key_id_of(row["result"]),
             "payload_kept": row["payload_bytes"] is not None,
             "max_value_chars": _MAX_VALUE_CHARS,

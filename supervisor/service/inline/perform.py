@@ -7,6 +7,7 @@ scoreboard and no lease, and a handler that ignores its timeout is not killed. A
 
 import asyncio
 import inspect
+import json
 import math
 import time
 import warnings
@@ -99,6 +100,11 @@ class InlineRun:
         self._drain_session = drain_session
         self._shared = shared
         shared.hooks.start_values.update(start_value_overrides)
+
+    @property
+    def state(self) -> Any:
+        """The last state that the handler has set, as JSON data."""
+        return json.loads((self.run.root and self.run.root.state) or "null")
 
     def perform(self) -> None:
         """Run the handler now. An `async def` handler runs in an event loop of its own."""

@@ -1,6 +1,7 @@
 """The result of running one job in a test."""
 
 from dataclasses import dataclass, field
+from typing import Any
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -23,6 +24,7 @@ class Ran:
         due_in_s: The seconds until the job runs again, or `None` if it is not queued. Retry delays include jitter, so
             `run` reports the midpoint of the possible delays, and `drain` reports the actual delay.
         due_between_s: The shortest and longest possible delay in seconds, or `None` if the job is not queued.
+        state: The last value that this run passed to `job.set_state`, as JSON data, or `None`.
         exception: The exception that the handler raised. Re-raise it to see the full traceback.
     """
 
@@ -35,4 +37,5 @@ class Ran:
     error: str | None = None
     due_in_s: float | None = None
     due_between_s: tuple[float, float] | None = None
+    state: Any = None
     exception: BaseException | None = field(default=None, repr=False, compare=False)

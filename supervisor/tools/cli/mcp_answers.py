@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from supervisor.core.runtime.tracebacks import shorten_traceback
 
-_APPLICATION_DATA: Final = ("payload", "headers", "result", "value", "fields")
+_APPLICATION_DATA: Final = ("payload", "headers", "result", "state", "value", "fields")
 _TRUNCATION_LIMITS: Final = ((4000, 100), (1000, 50), (300, 20), (100, 10), (40, 5))
 """The longest text and the longest list, from the mildest cut to the hardest."""
 

@@ -130,13 +130,13 @@ def _tool(command: str, function: Callable[..., Any]) -> CommandTool:
             continue
         annotation, info, *metadata = get_args(parameter.annotation)
         assert isinstance(info, ParameterInfo)
-        required = parameter.default is inspect.Parameter.empty
+        default = None if name == "job_id" and "unique_key" in parameters else parameter.default
         fields[name] = (
             _condition_type(metadata[0])
             if metadata and isinstance(metadata[0], Condition)
             else _argument_type(annotation),
             Field(
-                ... if required else parameter.default,
+                ... if default is inspect.Parameter.empty else default,
                 alias=name.removesuffix("_"),
                 description=info.help,
                 ge=info.min,

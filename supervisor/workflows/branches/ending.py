@@ -15,6 +15,7 @@ Elsewhere: halting a run (conductor.py, cancellation.py); a marked error that wa
 
 import asyncio
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from supervisor.core.model.outcome import Cancel, Outcome, decisive_error
@@ -26,6 +27,7 @@ from supervisor.core.runtime.log import get_logger
 from supervisor.errors import InvalidStep
 from supervisor.workflows.branches import repeated_jobs
 from supervisor.workflows.branches.conductor import Closed, Conductor
+from supervisor.workflows.branches.progress import AT_ONCE
 from supervisor.workflows.branches.tree import has_step_after_error, upwards
 from supervisor.workflows.calls.restart import RestartCall
 from supervisor.workflows.journal.call import CANCELLED, READ_IN_STEP, Call, Timer, Unsure
@@ -45,7 +47,7 @@ def needs_no_cleanup(steps: WorkerSteps) -> bool:
     conductor = steps.conductor
     if not conductor.is_idle or conductor.journal.wanted is not None or conductor.outliving_futures:
         return False
-    if steps.unread_error() is not None:
+    if steps.unread_error() is not None or (conductor.notes.reports and conductor.notes.reports.has_unstored_state):
         return False
     return steps.requested_restart is None and steps.unawaited.error(at_the_end=True) is None
 
@@ -67,6 +69,10 @@ async def end(steps: WorkerSteps, error: BaseException | None) -> BaseException 
     if _gave_up_early(conductor) and (skipped := conductor.journal.skipped()):
         cause, conductor.halted = conductor.halted, None
         conductor.halt(Unsure(skipped[0], f"{_GAVE_UP_EARLY} {type(cause).__name__}. {READ_IN_STEP}"))
+    if (reports := conductor.notes.reports) is not None:
+        was_stopped = run.stop_reason is not None or run.suspend_outcome is AT_ONCE
+        with suppress(asyncio.CancelledError):  # they have been stored, and `stop_reason` decides about the run
+            await reports.flush_at_end(was_cut_short=was_stopped or conductor.rejection is not None)
     if tree.enqueued:
         await repeated_jobs.check(conductor)
     final_error = conductor.halted

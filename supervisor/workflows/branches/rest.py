@@ -65,12 +65,12 @@ class Rest:
             while branch.call is None and not branch.ended and time.monotonic() < deadline:  # noqa: ASYNC110
                 await asyncio.sleep(0.001)
 
-    def all_rest(self) -> bool:
+    def all_rest(self, *, warns: bool = True) -> bool:
         """Return whether all branches are idle."""
         for branch in (self._tree.root, *list(self._tree.others)):
             future = None if branch.call is None else branch.call.future
             if not branch.ended and (branch.call is None or (future is not None and future.cancelled())):
-                if self.quiet_s > _BUSY_WARNING_S:
+                if warns and self.quiet_s > _BUSY_WARNING_S:
                     self._warn(branch.lineage.name or "the handler")
                 return False
         return True

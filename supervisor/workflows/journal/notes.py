@@ -16,6 +16,7 @@ from supervisor.workflows.queries.steps import StepNote
 
 if TYPE_CHECKING:
     from supervisor.workflows.host import HostedRun, Store
+    from supervisor.workflows.journal.reports import Reports
 
 _STREAMS_LOCK: Final = threading.Lock()
 
@@ -25,6 +26,8 @@ class Notes:
 
     streams: Streams | None = None
     """The run's stream output. It is stored before the steps, so a recorded step's output is always complete."""
+    reports: Reports | None = None
+    """The run's state and progress. They are stored in the same statement as the steps."""
 
     def __init__(self, run: HostedRun, store: Store) -> None:
         self._run = run
@@ -79,9 +82,10 @@ class Notes:
         self._urgent = False
         if not calls or self._run.finished:
             return _noop()
-        if self.streams is None:
-            return self._store.store(self._run, [*map(self.of, calls)])
-        return self._store_after_streams(self.streams, calls)
+        if self.streams is not None:
+            return self._store_after_streams(self.streams, calls)
+        notes = [*map(self.of, calls)]
+        return self._store.store(self._run, notes) if self.reports is None else self.reports.store_with(notes)
 
     async def _store_after_streams(self, streams: Streams, calls: dict[Call, None]) -> None:
         """Flush the streams, then store a snapshot of *calls*: a call that finishes meanwhile may have more output."""
@@ -93,7 +97,7 @@ class Notes:
                 break
             except asyncio.CancelledError as error:  # as in `Store.store`: the steps have happened, and must be stored
                 cancelled = error
-        await self._store.store(self._run, notes)
+        await (self._store.store(self._run, notes) if self.reports is None else self.reports.store_with(notes))
         streams.keep_output(call for call, note in zip(calls, notes, strict=True) if note.step.state == "done")
         if cancelled is not None:
             raise cancelled

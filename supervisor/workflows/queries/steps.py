@@ -48,6 +48,7 @@ class Identity(TypedDict, total=False):
         retried: Its timeout had expired, and was restarted.
         jobs: For a gather, a digest of each of its jobs.
         result, result_note: The job result that its function set, and the note of its unset fields, as JSON text.
+        state, progress: The last report of its function: the `step_clock`, the time, the text and the note.
         hidden: The digest and branch of its origin, whose argument-derived parts are masked by asterisks in the row.
         worded: Its arguments can only contain the current texts of errors (journal/wordings.py).
     """
@@ -69,6 +70,8 @@ class Identity(TypedDict, total=False):
     jobs: list[str]
     result: str
     result_note: str
+    state: tuple[int, float, str, str | None]
+    progress: tuple[int, float, str, str | None]
     hidden: list[str]
     worded: bool
     unset: Any
@@ -112,6 +115,8 @@ def step_of(*fields: Any, identity: Identity | None = None) -> StoredStep:
 
 class StepNote(NamedTuple):
     """An update to one step that a run has to store. `id` and `token` identify the run.
+
+    A note of the kind `state` or `progress` updates the job's row instead (journal/reports.py).
 
     Attributes:
         error, ran_s: The error and duration of the attempt that just finished. `ran_s` is None if there was none.
@@ -195,7 +200,11 @@ def _raw_store_parameters(session: int, notes: Sequence[StepNote]) -> dict[str, 
         "places": raw_numbers(places),
         "kinds": f"{{{','.join(kinds)}}}",
         "states": f"{{{','.join(states)}}}",
-        "vals": raw_quoted(values if keyring() is None else [value and seal(value) for value in values]),
+        "vals": raw_quoted(
+            values
+            if keyring() is None
+            else [step.value if step.kind == "progress" else step.value and seal(step.value) for step in steps]
+        ),
         "failures": raw_numbers(failures),
         "errors": _sparse_array(errors),
         "ran_s": raw_numbers(ran_s),

@@ -19,6 +19,8 @@
 --          woken for a wait that the handler abandoned), vals (JSON texts), failures, errors; origins, seens, agains
 --          (see migration 0030); identities, items (see migration 0044). ran_s: the step's run time; null if it
 --          finished earlier and only its bookkeeping changes. pauses_s: the backoff before the step's next attempt.
+-- Reports  An entry of the kind `state` or `progress` is no step, and updates the job's row. Its value is the state,
+--          or the fraction, whose note is in errors.
 -- Returns  the array positions that were stored. If one is missing, the run has lost its lease and must stop. The call
 --          is idempotent, so it can be repeated after a lost response.
 -- Locks    the rows of the jobs, in the order of ids.
@@ -48,6 +50,7 @@ begin
            v_now + make_interval(secs => p_pauses_s[i]), p_origins[i], p_seens[i], p_agains[i], p_ran_s[i],
            p_identities[i]::json, p_items[i]
       from unnest(v_held) as i
+     where p_kinds[i] not in ('state', 'progress')
         on conflict (job_id, name, number) do update
        set place = excluded.place, kind = excluded.kind, state = excluded.state, failures = excluded.failures,
            last_error = coalesce(excluded.last_error, s.last_error), identity = coalesce(excluded.identity, s.identity),
@@ -61,6 +64,12 @@ begin
            until = case when excluded.state = 'woken' then s.until else excluded.until end,
            signal = case when excluded.state = 'woken' then s.signal end;
     foreach v_place in array v_held loop  -- cheaper than a query
+        if p_kinds[v_place] = 'state' then
+            update {schema}.job j set workflow_state = p_vals[v_place]::jsonb where j.id = p_ids[v_place];
+        elsif p_kinds[v_place] = 'progress' then
+            update {schema}.job j set progress = p_vals[v_place]::real, progress_note = p_errors[v_place], progress_at = v_now
+             where j.id = p_ids[v_place];
+        end if;
         return next v_place;
     end loop;
 end
@@ -272,7 +281,10 @@ begin
     perform {schema}.forget_received(p_id);
     perform {schema}.detach_streams(p_id, false);
     perform {schema}.delete_steps(array[p_id]);
-    update {schema}.job j set payload = p_payload::jsonb, headers = (j.headers - {unset_header}) || p_headers::jsonb where j.id = p_id;
+    update {schema}.job j
+       set payload = p_payload::jsonb, headers = (j.headers - {unset_header}) || p_headers::jsonb,
+           progress = null, progress_note = null, progress_at = null
+     where j.id = p_id;
     return true;
 end
 $fn$;

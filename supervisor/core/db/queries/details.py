@@ -18,18 +18,18 @@ if TYPE_CHECKING:
     from supervisor.core.adapters.operation import Operation
 
 _TIME_SUFFIXES: Final = ("_at", "until", "start_by", "finish_by")
-_JSON_COLUMNS: Final = ("payload", "headers", "result")
+_JSON_COLUMNS: Final = ("payload", "headers", "result", "state")
 
 
 def fetch_job_details(schema: str, ids: Sequence[int]) -> Operation[list[dict[str, Any]]]:
-    """The jobs of *ids* that exist, in this order, with their `steps`. Payload, headers and result are JSON texts."""
+    """The jobs of *ids* that exist, in this order, with their `steps`. The _JSON_COLUMNS are JSON texts."""
     may_call = yield from may_look_up(schema)
     jobs, job_parameters = positional_statement("show_job", schema, may_look_up=may_call)
     steps, step_parameters = positional_statement("job_steps", schema, may_look_up=may_call)
     text = (
         f"select j.id, (to_jsonb(j) - array{list(_JSON_COLUMNS)})::text, j.payload::text, j.headers::text,"
-        f" j.result::text, null from ({jobs}) j"
-        f" union all select s.job_id, null, null, null, null, to_json(s)::text from ({steps}) s"
+        f" j.result::text, j.state::text, null from ({jobs}) j"
+        f" union all select s.job_id, null, null, null, null, null, to_json(s)::text from ({steps}) s"
     )
     arguments = {"ids": numbers(ids), "most": None, "chars": None}
     rows = yield from send(schema, text, *(arguments[name] for name in job_parameters + step_parameters))

@@ -8,7 +8,7 @@ Elsewhere: the lookups (schema/functions/016_lookup.sql); who may call them (sch
 from typing import Any, Final
 
 from supervisor.core.adapters.operation import Operation, Rows
-from supervisor.core.db.sending import positional_statement, send
+from supervisor.core.db.sending import ask, positional_statement, send
 
 _MAY_CALL: Final = "select has_function_privilege('{schema}.done_at(bigint[])', 'execute')"
 
@@ -23,3 +23,9 @@ def look_up(schema: str, name: str, /, **arguments: Any) -> Operation[Rows]:
     """Like `ask`, for a statement whose only function calls are lookups."""
     text, names = positional_statement(name, schema, may_look_up=(yield from may_look_up(schema)))
     return (yield from send(schema, text, *[arguments[parameter] for parameter in names]))
+
+
+def job_with_key(schema: str, key: str) -> Operation[int | None]:
+    """The id of the job that a unique key stands for, if there is one. This lookup has no fallback."""
+    [(job_id,)] = yield from ask(schema, "job_with_key", unique_key=key)
+    return None if job_id is None else int(job_id)

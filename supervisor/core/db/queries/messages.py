@@ -10,6 +10,7 @@ from psycopg import Connection
 
 from supervisor.core.adapters.operation import Operation
 from supervisor.core.db.fetch import rows_sync
+from supervisor.core.db.queries.lookups import job_with_key
 from supervisor.core.db.sending import ask
 from supervisor.core.model.steps import MAX_MESSAGES
 from supervisor.core.runtime import encryption
@@ -48,8 +49,11 @@ class UnreceivedCount(NamedTuple):
     messages: int
 
 
-def send(schema: str, job_id: int, topic: str, value: str, unset: str | None = None) -> Operation[None]:
-    """Send *value* and its note (JSON text) to a job. Raises MessageRefused."""
+def send(schema: str, job: int | str, topic: str, value: str, unset: str | None = None) -> Operation[None]:
+    """Send *value* and its note (JSON text) to the job with this id or unique key. Raises MessageRefused."""
+    job_id = (yield from job_with_key(schema, job)) if isinstance(job, str) else job
+    if job_id is None:
+        raise MessageRefused(None, "unknown", MAX_MESSAGES)
     [(refusal,)] = yield from ask(schema, "try_send", id=job_id, topic=topic, value=value, unset=unset)
     if refusal is not None:
         raise MessageRefused(job_id, refusal, MAX_MESSAGES)

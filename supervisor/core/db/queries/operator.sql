@@ -21,7 +21,8 @@ select id, status, queue, kind, priority, attempts, max_attempts, crashes, max_c
        case when headers -> {when_dead_header} ->> 'id' ~ '^[0-9]{1,18}$'
             then (headers -> {when_dead_header} ->> 'id')::bigint end as follow_up,
        pg_column_size(payload) as payload_bytes, pg_column_size(headers) as headers_bytes,
-       waits_for, ordering_key, concurrency_key, rate_key {added_columns}, progress, progress_note, progress_at,
+       waits_for, ordering_key, concurrency_key, rate_key {listed_columns}, progress, progress_note, progress_at,
+       workflow_state as state,
        case when %(most)s::integer is null or pg_column_size(r.value) <= %(most)s::integer then r.value end as result,
        pg_column_size(r.value) as result_bytes, coalesce(r.expires_at, result_until) as result_until,
        (select j.finish_by from {schema}.job j where j.id = jobs.id) as finish_by,

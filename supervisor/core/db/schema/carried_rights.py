@@ -40,7 +40,7 @@ _CLIENT_CALLS: Final = {
     "celery_put": ("celery_swap", "celery_expire"),
     "claim_one": ("is_taken",),
     "signal": ("add_signal", "note_sent"),
-    "try_send": ("note_sent",),
+    "try_send": ("note_sent", "job_with_key"),
     "await_results": ("result_note",),
     "job_to_correct": ("note_unset_fields",),
     "retry_job": ("repeated_steps", "orphans", "workflow_fate", "workflows_above", "workflows_to_resume"),
@@ -51,7 +51,7 @@ _CLIENT_CALLS: Final = {
     "command_effects": ("needed_by_cleanups", "workflows_above", "count_tagged_signals", "job_progress"),  # previews
     "family_notices": ("saga_notices",),
     "step": ("repeated_steps", "command_effects"),
-    "job": ("paused_kinds",),
+    "job": ("paused_kinds", "job_with_key"),
     "matching": ("paused_kinds", "repeated_steps"),
     "run_schedule": ("backfill_ticks",),  # the same job, for another time
 }

@@ -127,6 +127,9 @@ ENCRYPTED: Final = {
     "jobs": EncryptedColumn("job", "payload", "jsonb"),
     "dead jobs": EncryptedColumn("dead_letter", "payload", "jsonb"),
     "finished jobs": EncryptedColumn("history", "payload", "jsonb"),
+    "states of jobs": EncryptedColumn("job", "workflow_state", "jsonb"),
+    "states of dead jobs": EncryptedColumn("dead_letter", "workflow_state", "jsonb"),
+    "states of finished jobs": EncryptedColumn("history", "workflow_state", "jsonb"),
     "steps": EncryptedColumn("step", "value", "json"),
     "keys of steps": EncryptedColumn("step", "identity", "json"),
     "past steps": EncryptedColumn("past_step", "value", "json"),
@@ -170,6 +173,9 @@ PLACEHOLDERS: Final = {
     "encrypted_values": " union all ".join(
         f"select '{name}', {store.column}::text from {{schema}}.{store.table}" for name, store in ENCRYPTED.items()
     ),
+    # Whether the progress of the job j is shown: it is that of the current run, or the job continues from its steps.
+    "has_progress": "(j.progress_at is not null and (j.progress_at >= j.started_at or j.gated"
+    " and exists (select from {schema}.step s where s.job_id = j.id offset 0)))",
     "id_range": str(id_ranges.SIZE),
     "parked_at": f"'{PARKED_AT}'::timestamptz",
     # Whether the queued job x is shown as waiting: it is parked, or it is due later because of one of its steps.

@@ -11,6 +11,7 @@ The SQL has the lists as placeholders. `{g.buried_columns}` is the same list wit
     {history_columns}  the columns that history keeps; {job_as_history} computes them from the row `j` of job
     {retried_columns}  the columns that a retry copies back from dead_letter
     {added_columns}    the columns of ADDED, each with a comma before it; they are the last columns of the view
+    {listed_columns}   the same, without those that may be large
     {new_columns}      the columns that a producer sets; new_job() in functions/031_enqueue_many.sql reads them
 
 Elsewhere: lists of options (option_lists.py); the functions that move rows (functions/050_work.sql,
@@ -25,8 +26,10 @@ _ORIGINAL_COLUMNS: Final = (
     "id", "run_at", "started_at", "created_at", "claims", "attempts", "max_attempts", "crashes", "max_crashes",
     "priority", "queue", "kind", "unique_key", "timeout", "payload", "headers", "last_error", "errors",
 )  # fmt: skip
-ADDED: tuple[str, ...] = ("fair_key", "fair_weight", "tags", "finish_within")
+ADDED: tuple[str, ...] = ("fair_key", "fair_weight", "tags", "finish_within", "workflow_state")
 """Columns that were added after release 0.1.0. Append new ones at the end."""
+_VALUES: Final = ("workflow_state",)
+"""Columns of ADDED that may be large or encrypted. Lists do not read them, and pages show them like the payload."""
 STORAGE_EXPRESSIONS: Final[Mapping[str, str]] = {
     # This sorts the texts and keeps each once. A subquery would be prepared for jobs without tags too.
     "tags": "nullif(tsvector_to_array(array_to_tsvector(%s)), '{}')",
@@ -45,6 +48,7 @@ _NOT_FOR_BURIAL: Final = {"run_at", "started_at", "priority", "attempts", "crash
 _AS_HISTORY: Final = {
     "priority": "{schema}.own_priority(j.priority)",
     "payload": "case when p_keep > 1 then j.payload end",
+    "workflow_state": "case when p_keep > 1 then j.workflow_state end",
     # A gathered job always keeps the link to its parent, and what a compensation needs to derive its keys.
     "headers": "case when p_keep > 1 then j.headers when j.headers ? {parent_header}"
     " then jsonb_strip_nulls(jsonb_build_object({parent_header}, j.headers -> {parent_header},"
@@ -54,9 +58,14 @@ _AS_HISTORY: Final = {
 """Columns that history does not copy as they are. `p_keep` is a parameter of each function that ends jobs."""
 
 
+def listed_columns() -> list[str]:
+    """The columns of ADDED that are shown as short texts."""
+    return [name for name in ADDED if name not in _VALUES]
+
+
 def added_column_texts(row: Mapping[str, Any]) -> dict[str, list[str]]:
-    """The texts to show for each column of ADDED that has a value in *row*. An array has one for each element."""
-    values = {name: row[name] for name in ADDED if row.get(name) not in (None, [])}
+    """The texts to show for each listed column that has a value in *row*. An array has one for each element."""
+    values = {name: row[name] for name in listed_columns() if row.get(name) not in (None, [])}
     return {name: [*map(str, value)] if isinstance(value, list) else [str(value)] for name, value in values.items()}
 
 
@@ -76,6 +85,8 @@ def placeholder(name: str, row: str | None) -> str | None:
             return ", ".join(prefix + column for column in _PRODUCER_COLUMNS)
         case "added_columns":
             return "".join(f", {prefix}{column}" for column in ADDED)
+        case "listed_columns":
+            return "".join(f", {prefix}{column}" for column in listed_columns())
         case "job_as_history":
             return ", ".join(f"{_AS_HISTORY.get(column, f'j.{column}')} as {column}" for column in history)
     return None

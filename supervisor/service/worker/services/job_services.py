@@ -84,7 +84,14 @@ class WorkerRunServices:
         """Report progress; it is stored within about a second."""
         if self._run.progress_extension is not None:
             self._shared.time_limits.renew(self._run)
-        self._shared.report(self._run, share, note)
+        if not self.root.takes_progress(share, note):
+            self._shared.report(self._run, share, note)
+
+    def set_state(self, value: object) -> None:
+        """Make *value* the job's state."""
+        if self._run.batch_runs is not None:
+            raise RuntimeError("a batch handler cannot use job.set_state: use job.progress, or return a result")
+        self.steps.set_state(value)
 
     def set_result(self, value: object) -> None:
         """Set *value* as the result of the job."""

@@ -6,7 +6,8 @@ Always true: reporting progress never waits. The database stores a value only wh
 statement is under way at a time. If it fails because the database is unreachable, its values are sent again, unless a
 newer value has come or the run has ended.
 
-Elsewhere: which values are allowed (core/model/job.py); the statement (functions/056_progress.sql).
+Elsewhere: which values are allowed (core/model/job.py); the statement (functions/056_progress.sql); the progress of a
+job that has called a step (workflows/journal/reports.py).
 """
 
 import asyncio
@@ -61,7 +62,8 @@ class Progress:
         while self._latest and len(batch) < _MAX_BATCH_SIZE:
             key, latest = self._latest.popitem()
             run, share, note = latest
-            if run.outcome is None and not run.lost and self._stored.get(key) != (share, note):
+            has_steps = run.root is not None and run.root.is_durable
+            if run.outcome is None and not (run.lost or has_steps) and self._stored.get(key) != (share, note):
                 batch.append(latest)
         self._stored = {run.key: (share, note) for run, share, note in batch}
         if not batch:

@@ -308,13 +308,13 @@ class FinishingTransaction(HandlerTransaction, MarkableTransaction):
 
     async def __aenter__(self) -> Any:
         if (steps := self._steps) is not None:
-            await steps.wait_for_other_branches()
+            await steps.prepare_to_finish()
         self._run.finishing_conn = await super().__aenter__()
         return self._conn
 
     def __enter__(self) -> Any:
         if (steps := self._steps) is not None:
-            steps.wait_for_other_branches_sync()
+            steps.prepare_to_finish_sync()
         self._run.finishing_conn = super().__enter__()
         return self._conn
 

@@ -36,9 +36,9 @@ select j.id,
                 case when j.gated and j.lease is null
                      then (select w.kind from {schema}.step w where w.job_id = j.id and w.state || '' = 'waiting' order by w.place limit 1)
                 end, ({gate_names})[g.gate]) as waits_for, g.ordering_key, g.concurrency_key, g.rate_key,
-       case when j.progress_at >= j.started_at then j.progress end as progress,
-       case when j.progress_at >= j.started_at then j.progress_note end as progress_note,
-       case when j.progress_at >= j.started_at then j.progress_at end as progress_at,
+       case when {has_progress} then j.progress end as progress,
+       case when {has_progress} then j.progress_note end as progress_note,
+       case when {has_progress} then j.progress_at end as progress_at,
        null::timestamptz as result_until {j.added_columns}
   from {schema}.job j
   left join {schema}.session s on s.id = j.lease
