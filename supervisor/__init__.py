@@ -10,7 +10,7 @@ The public names, by purpose:
 * Failure handlers and compensation: Ended, EndedStep, job.undo.
 * Hooks: on_worker_start, on_worker_stop, middleware, on_error, on_enqueue.
 * Wait for a result: result_of, Results, Enqueued.result.
-* Inspect jobs: get_job, list_jobs, job_stack, forecast, Forecast.
+* Inspect jobs: get_job, list_jobs, summarize_workflows, job_stack, forecast, Forecast.
 * Manage jobs: cancel_jobs, retry_jobs, reschedule_jobs, delete_jobs.
 * Outbox and inbox: publish, publish_many, NewEvent, Published, inbox.
 * Keep a subprocess running after its job: outlive.

@@ -25,6 +25,7 @@ from supervisor.core.control.jobs import (
     retry_jobs,
 )
 from supervisor.core.control.reading import JobInfo, JobList, get_job, list_jobs
+from supervisor.core.control.workflow_summary import WorkflowSummary, summarize_workflows
 from supervisor.core.features.forecast.api import Forecast, forecast
 from supervisor.core.features.results.api import Results, result_of
 from supervisor.core.features.stacks.api import JobStack, job_stack
@@ -81,6 +82,7 @@ __all__ = [
     "SyncJob",
     "TakenBack",
     "Unavailable",
+    "WorkflowSummary",
     "__version__",
     "answer_step",
     "cancel_jobs",
@@ -120,6 +122,7 @@ __all__ = [
     "signal",
     "signal_many",
     "stream_of",
+    "summarize_workflows",
     "supervisor_service",
     "workflow",
 ]

@@ -83,6 +83,7 @@ create table history (
 create index history_by_key on only history ((unique_key || ''::text), id) where (unique_key || ''::text) is not null;
 create index history_id on only history (id);
 create index history_tags on only history using gin (tags) with (fastupdate=off) where tags is not null;
+create index history_workflows on only history (kind, finished_at) where steps is not null;
 
 -- A row is a dead or cancelled job.
 create table dead_letter (

@@ -26,7 +26,7 @@ _EVERYWHERE: Final = ("--database", "--env-file")
 _SHARED: Final = {
     "Common options": ("--database-url", "--schema", "--json", "--dry-run", "--yes", "--plan", "--by"),
     "Job filters": (
-        "--queue", "--kind", "--key", "--tag", "--waits-for", "--need", "--parent", "--descendants-of",
+        "--queue", "--kind", "--key", "--tag", "--waits-for", "--step", "--need", "--parent", "--descendants-of",
         "--failure", "--compensation",
         "--older-than", "--within", "--payload-contains", "--error-contains", "--arguments",
     ),

@@ -44,6 +44,7 @@ _TYPES: Final = {
     "core.control.jobs": "Deleted Rescheduled",
     "core.control.reading": "ErrorInfo StepInfo",
     "core.control.selection": "JobFilter",
+    "core.control.workflow_summary": "StepSummary VersionSummary",
     "core.model.bound_handler": "BoundHandler",
     "core.model.forecast": "Range",
     "core.model.run_services": "JobTransaction",

@@ -29,6 +29,7 @@ FUNCTIONS: Final = {
     "Commands for jobs": (
         *("cancel_jobs", "retry_jobs", "compensate_job", "correct_job", "answer_step", "release_order", "delete_job"),
     ),
+    "Inspect workflows": ("workflow_kinds", "workflow_summary"),
     "Queues and workers": ("pause_queue", "resume_queue", "set_queue", "unset_queue", "set_slots", "end_quarantine"),
     "Schedules": (
         "add_schedule", "remove_schedule", "pause_schedule", "resume_schedule", "run_schedule", "set_schedule",

@@ -16,6 +16,7 @@ NAV: Final = (
     NavigationLink("overview", "Overview", "/", "o"),
     NavigationLink("charts", "Charts", "/charts", "c"),
     NavigationLink("jobs", "Jobs", "/jobs", "j"),
+    NavigationLink("workflows", "Workflows", "/workflows", "w"),
     NavigationLink("failures", "Failures", "/failures", "f"),
     NavigationLink("queues", "Queues", "/queues", "q"),
     NavigationLink("schedules", "Schedules", "/schedules", "s"),

@@ -21,7 +21,7 @@ from supervisor.dashboard.schedule_timing import TIMING_COMMANDS
 
 PERMISSIONS_SCOPE_KEY: Final = "supervisor.permissions"
 _SUBJECTS: Final = {
-    **dict.fromkeys(("", "overview", "charts", "jobs", "failures"), "job"),
+    **dict.fromkeys(("", "overview", "charts", "jobs", "workflows", "failures"), "job"),
     **dict.fromkeys(("queues", "kinds", "needs", "health"), "queue"),
     "schedules": "schedule",
 }

@@ -1,6 +1,6 @@
 """The addresses of the dashboard. Each page exists as HTML, and as JSON with .json at the end of its address.
 
-GET   /  /charts  /jobs  /jobs/ID  /failures  /queues  /schedules  /outbox  /health
+GET   /  /charts  /jobs  /jobs/ID  /workflows  /failures  /queues  /schedules  /outbox  /health
                                                    and with .json (the first as /overview.json)
 GET   /jobs/ID/retry?from_step=...&new_keys=1      what a retry from that step would repeat
 GET   /jobs/open?id=ID                             leads to that job
@@ -63,6 +63,7 @@ from supervisor.dashboard.pages import (
     retry,
     schedule,
     schedules,
+    workflows,
 )
 from supervisor.dashboard.refusals import TokenOutdated
 from supervisor.dashboard.render import Page, as_json, wants_json
@@ -126,6 +127,7 @@ def _database_routes(dashboard: DashboardProtocol, view: DatabaseView) -> list[B
             "/jobs/{id:int}/retry",
             lambda request: retry.page(answers, request.path_params["id"], request.query_params),
         ),
+        ("workflows", "/workflows", lambda request: workflows.page(answers, request.query_params)),
         ("failures", "/failures", lambda request: failures.page(answers, view.trials, request.query_params)),
         ("queues", "/queues", lambda request: queues.queues(answers, request.query_params)),
         (

@@ -33,6 +33,7 @@ from supervisor import (
     send,
     signal,
     stream_of,
+    summarize_workflows,
 )  # fmt: skip
 from supervisor.core.model.new_event import NewEvent
 from supervisor.core.model.new_job import NewJob
@@ -123,6 +124,8 @@ def commands(conn: Any, _: Write) -> Script:
     assert (yield cancel_jobs(conn, kind="k", dry_run=True)) == (5, 0)
     assert (yield reschedule_jobs(conn, payload_contains={"n": 3}, in_=60)) == (1, 0)
     assert [(one.id, one.payload) for one in (yield list_jobs(conn, status="scheduled"))] == [(jobs[3].id, {"n": 3})]
+    assert (yield summarize_workflows(conn)) == []
+    assert [one.queued for one in (yield summarize_workflows(conn, "k"))] == [5]
     assert (yield cancel_jobs(conn, jobs[0])) == (1, 0)
     assert (yield cancel_jobs(conn, kind="k", older_than=0)) == (4, 0)
     yield enqueue(conn, "k", unique_key="1")

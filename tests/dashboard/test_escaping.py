@@ -87,6 +87,7 @@ def _addresses(asked: str) -> list[str]:
         f"/jobs/{asked}",
         f"/queues?{asked}&q={asked}",
         f"/failures?q={asked}",
+        f"/workflows?kind={asked}",
         f"/charts?kind={asked}&queue={asked}",
         f"/jobs/all?order=retry&kind={asked}&error_text={asked}",
     ]

@@ -98,7 +98,7 @@ def test_long_names_break_no_table(db, service, dashboard, browser):
     db.wait_for("select waits_for from supervisor.jobs where id = %s", "message", 30, params=[parent])
     page = dashboard()
 
-    for path in ("/", "/outbox", "/jobs", f"/jobs/{parent}", "/failures", "/queues", "/schedules"):
+    for path in ("/", "/outbox", "/jobs", f"/jobs/{parent}", "/workflows", "/failures", "/queues", "/schedules"):
         browser.open(page.address + path)
         for width, height in (PHONE, (800, 900), WIDE):
             browser.size(width, height)

@@ -166,7 +166,7 @@ def test_an_operator_repairs_an_incident_in_the_browser(web, db, browser):
     browser.one("#id_password").send_keys("secret\n")
     browser.wait_text("the mail server is down", "#failures", 30)
     assert [button.text for button in browser.all("#failures button")] == ["Retry all…"]
-    assert [link.text for link in browser.all(".top nav a")] == ["Overview", "Charts", "Jobs", "Failures"]
+    assert [link.text for link in browser.all(".top nav a")] == ["Overview", "Charts", "Jobs", "Workflows", "Failures"]
     for page in ("/", "/jobs", "/failures"):
         browser.open(f"{web.url}/jobs{page}")
         browser.screenshot(f"django-{page[1:] or 'overview'}")

@@ -65,6 +65,7 @@ def cases(db: Database) -> list[tuple[str, str, int]]:
         ("waits_for", "jobs", step),
         ("need", "mail", step),
         ("parent", str(step), later),
+        ("step", "w*", step),
         ("queue", "mail", *enqueue(db, "k", queue="mail")),
         ("tags", "a,b", *enqueue(db, "k", tags=["a", "b", "c"])),
         ("kind", "rare", *enqueue(db, "rare")),
@@ -131,6 +132,7 @@ def test_all_five_front_ends_have_the_same_filters_and_commands(
 
         page = dashboard.get("/jobs?compensation=held").text
         of_admin = admin.get("/admin/supervisor/job/").content.decode()
+        assert "step: w<" in of_admin
         for name in CONDITIONS:
             assert f'name="{ADDRESSES[name]}"' in page
             assert f'name="{name}"' in of_admin

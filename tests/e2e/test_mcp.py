@@ -86,6 +86,7 @@ async def test_a_reader_finds_the_cause_of_an_incident(
         failures = (await ask(client, "jobs_failures"))["failures"]
         assert {one["dead"] for one in failures} == {1, 300}
         assert (await ask(client, "jobs_show", job_id=job))["payload"] == {"times": 9}
+        assert await ask(client, "workflows", kind="order") == cli("workflows", "order", "--json").document
         told = await ask(client, "jobs_story", job_id=job)
         assert "fails as it was told" in json.dumps(told)
         assert [one["queue"] for one in (await ask(client, "queues_list"))["queues"]] == ["default"]

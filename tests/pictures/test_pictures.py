@@ -54,6 +54,7 @@ def test_the_screenshots_show_an_incident_and_nothing_of_this_machine(
         for name, path, down_to, shown in (
             ("dashboard", "/", "#queues", ("stripe has been unavailable for 14 min", "49 runs failed or crashed")),
             ("durable", f"/jobs/{job}", "#steps", ("charge", "Waiting for the signal 'packed:48213'")),
+            ("workflows", "/workflows", "#workflows", ("packed:*", "slowest")),
         ):
             browser.open(dashboard.address + path)
             for words in shown:

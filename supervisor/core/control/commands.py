@@ -130,7 +130,9 @@ class JobCommand(ABC):
     def restrict_to_ids(self, selection: Selection, ids: Iterable[int]) -> Selection:
         """Select those of *ids* that still need the command. They matched *selection* when it began."""
         statuses = dict.fromkeys("queued" if status in QUEUED_SORTS else status for status in selection.statuses)
-        return Selection(tuple(statuses), only_ids=tuple(sorted(set(ids))), with_held=selection.with_held)
+        # A workflow that moves on during a long command must be left alone, such as an order that is approved.
+        position = {name: value for name, value in selection.conditions.items() if name == "step"}
+        return Selection(tuple(statuses), position, tuple(sorted(set(ids))), with_held=selection.with_held)
 
     def narrow_selection(self, schema: str, selection: Selection) -> Operation[Selection]:
         """Return *selection* without the jobs that the options leave out, for callers that do not `apply` it."""

@@ -145,7 +145,7 @@ class CancelJobs(JobCommand):
         return replace(selection, no_follow_ups="kind" not in selection.conditions, with_held=with_held)
 
     def changes_matches(self, selection: Selection) -> bool:
-        return "waiting" in selection.statuses or not {"waits_for", "need"}.isdisjoint(selection.conditions)
+        return "waiting" in selection.statuses or not {"waits_for", "step", "need"}.isdisjoint(selection.conditions)
 
     def apply(self, schema: str, batch: list[int], answer: JobCommandResult) -> Operation[None]:
         outcomes = yield from commands.cancel(

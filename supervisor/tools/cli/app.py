@@ -50,6 +50,7 @@ from supervisor.tools.cli.stack import stack
 from supervisor.tools.cli.status import status
 from supervisor.tools.cli.story import story
 from supervisor.tools.cli.try_job import try_
+from supervisor.tools.cli.workflows import workflows
 
 app = root.new_app()
 
@@ -67,7 +68,7 @@ def _add_group(name: str, summary: str, commands: Sequence[Callable[..., None]])
 
 
 _add_commands(app, [run_service, migrate, database, enqueue, steps.signal, status, slots, doctor, check, dashboard])
-_add_commands(app, [relay, consume, drain, demo, mcp_command(app), files, try_])
+_add_commands(app, [relay, consume, drain, demo, mcp_command(app), files, try_, workflows])
 _add_group(
     "jobs",
     "Inspect, retry, cancel, edit and delete jobs.",

@@ -37,6 +37,7 @@ EXAMPLES: Final = {
     ),
     "try": ("""email.welcome '{"user_id": 7}'""", """email.welcome '{"user_id": 7}' --pdb"""),
     "status": ("", "--json"),
+    "workflows": ("", "order.fulfil --json"),
     "doctor": ("--quiet", "--json --fail-on problem"),
     "migrate": ("", "--sql"),
     "signal": ("""approval:17 '{"approved": true}'""",),

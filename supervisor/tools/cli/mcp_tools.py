@@ -26,7 +26,7 @@ from supervisor.core.control.selection import Condition
 
 READ_COMMANDS: Final = (
     "status", "doctor", "jobs list", "jobs show", "jobs story", "jobs logs", "jobs stack", "jobs failures",
-    "queues list", "schedules list", "needs list", "outbox status", "outbox list",
+    "workflows", "queues list", "schedules list", "needs list", "outbox status", "outbox list",
 )  # fmt: skip
 WRITE_COMMANDS: Final = (
     *(f"jobs {command.name}" for command in COMMANDS),

@@ -2,6 +2,18 @@
 --
 
 
+-- is_at_step(job, wanted): whether the job waits in a step with the wanted name, or is dead after it has failed.
+exists (select from (select s.name, s.kind from {schema}.step s
+                      where $job.finished_at is null and $job.gated and s.job_id = $job.id and {step_waits}
+                      union all
+                     select f.name, f.kind from {schema}.failed_step($job.id, $job.finished_at) f where $job.status = 'dead') p
+         where case right($wanted, 1)
+               when '*' then starts_with(p.name, left($wanted, -1))
+               when '#' then {schema}.cut_name(p.name, p.kind) = $wanted
+               else p.name = $wanted end
+        offset 0)
+
+
 -- made_progress(id, since): whether a step of the job has succeeded since that time.
 exists (select from {schema}.step s where s.job_id = $id and s.state = 'done' and s.ended_at > $since offset 0)
 

@@ -336,9 +336,11 @@ CASES = [
     *(case("find_jobs", filter=f"{{{_STATUSES}{more}}}", after=None, grows=DAYS)
       for more in ("", ', "key": "o"', ', "kind": "k"', ', "queue": "default"',
                    ', "waits_for": "signal"', ', "need": "mail"', ', "waits_for": "order"', ', "waits_for": "rate"',
-                   ', "waits_for": "concurrency"', ', "failure": "0"', ', "within": 60')),
+                   ', "waits_for": "concurrency"', ', "failure": "0"', ', "within": 60', ', "step": "go#"')),
     case("find_jobs", filter=f'{{{_STATUSES}, "tags": ["cast"]}}', grows=ALL),  # it samples 1,000 jobs of each table
     case("last_id", grows=DAYS),
+    case("workflow_kinds", grows=ALL),  # it reads the oldest 250 waits of each sort
+    case("summarize_kind", kind="k", grows=DAYS),
     case("failures", kinds=5, within_s=None, numbers="[0-9]+", status="", grows=UNTIL_ANALYZED),
     case("recent_runs", pages=1),
     *each("doctor_first_id outbox_sent ended_depths", topic=None, grows=ALL),  # for people, on a connection of its own

@@ -44,6 +44,8 @@ class JobRow:
     tags: list[str] = field(default_factory=list)
     waiting: bool = False
     """Whether it is queued and waits: in a step, at a gate, or for a dependency."""
+    waiting_steps: list[str] = field(default_factory=list)
+    """The names of the first three steps, signals or topics at which a workflow waits."""
 
 
 class ScanResult(NamedTuple):

@@ -6,7 +6,8 @@
 select f.ids, f.edge, f.looked,
        (select json_agg(j order by case when %(after)s::bigint is null then -j.id else j.id end)::text
          from (select id, status, queue, kind, priority, attempts, max_attempts, crashes, run_at, created_at, started_at,
-                      finished_at, reason, {short_last_error} as last_error, waits_for {listed_columns}, {row_is_waiting} as waiting
+                      finished_at, reason, {short_last_error} as last_error, waits_for {listed_columns}, {row_is_waiting} as waiting,
+                      {row_waiting_steps} as waiting_steps
                  from {schema}.jobs_of(f.ids) jobs) j
          where %(whole)s::boolean)
   from {schema}.find_jobs(%(filter)s::jsonb, %(after)s::bigint, %(upto)s::bigint, %(among)s::bigint[], %(window)s::integer,

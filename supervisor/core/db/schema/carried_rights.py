@@ -45,7 +45,7 @@ _CLIENT_CALLS: Final = {
     "job_to_correct": ("note_unset_fields",),
     "retry_job": ("repeated_steps", "orphans", "workflow_fate", "workflows_above", "workflows_to_resume"),
     "retry_job_from": ("repeated_steps", "retry_workflows", "workflows_above", "workflows_to_resume"),
-    "find_jobs": ("last_gone_id",),
+    "find_jobs": ("last_gone_id", "workflow_kinds", "workflow_summary"),  # the dashboard has a page for each
     "delete_job": ("needed_by_cleanups", "workflows_above", "remove_tagged_signals", "count_tagged_signals"),
     "repeated_steps": ("command_effects",),
     "command_effects": ("needed_by_cleanups", "workflows_above", "count_tagged_signals", "job_progress"),  # previews

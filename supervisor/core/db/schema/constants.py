@@ -22,6 +22,7 @@ from supervisor.core.model.outcome import (
 )
 from supervisor.core.model.payload import MAX_DEPTH, MAX_HEADERS_BYTES, MAX_KEY_BYTES, MAX_NAME_BYTES, MAX_PAYLOAD_BYTES
 from supervisor.core.model.progress_timeout import PROGRESS_HEADER
+from supervisor.core.model.step_names import ID_IN_STEP
 from supervisor.core.model.steps import (
     CALL_WAIT_PREFIX,
     CALLER_HEADER,
@@ -187,6 +188,13 @@ PLACEHOLDERS: Final = {
     # is_waiting for a row of the view jobs.
     "row_is_waiting": "exists (select from {schema}.job x"
     " where x.id = jobs.id and x.lease is null and {is_waiting} offset 0)",
+    # Whether a job waits in its step s, if only for the step's next attempt. The `|| ''` rules out the partial indexes.
+    "step_waits": "((s.state || '' = 'waiting' and s.until is null or s.state || '' in ('waiting', 'begun')"
+    " and s.until > now()) and s.name <> {timer_step} and s.seen is distinct from {abandoned})",
+    # The names of the first three steps in which a row of the view jobs waits.
+    "row_waiting_steps": "array(select s.name from {schema}.step s where jobs.finished_at is null"
+    " and s.job_id = jobs.id and {step_waits} group by s.name order by min(s.place) limit 3)",
+    "id_in_step": f"'{ID_IN_STEP}'",
     # Whether d, a row of dead_letter, is a workflow whose compensation waits for a decision.
     "is_held": """(d.headers -> {when_dead_header} @> '{"held": true}' and exists (select from {schema}.job h"""
     " where h.id = substring(d.headers -> {when_dead_header} ->> 'id' from '^[0-9]{1,18}$')::bigint offset 0))",

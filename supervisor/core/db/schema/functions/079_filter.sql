@@ -220,7 +220,7 @@ declare
     c_known_keys  constant text[] := '{status, at, queue, kind, key, tags, waits_for, need, parent, is_gathered, holds_order, descendants_of,
                                   failure, older_than, within, payload_contains, error_contains, no_follow_ups,
                                   arguments, compensation, no_rejected, no_committed, no_replaced, no_compensated, with_held, with_gone,
-                                  with_blamed}';
+                                  with_blamed, step}';
     c_now         constant timestamptz := coalesce(to_timestamp((p_filter ->> 'at')::bigint), clock_timestamp());
     c_from        constant timestamptz := coalesce(c_now - make_interval(secs => (p_filter ->> 'within')::float8), '-infinity');
     v_relatives   bigint[] := case when p_filter ? 'parent' then {schema}.ids_by_parent((p_filter ->> 'parent')::bigint) end;
@@ -246,6 +246,8 @@ begin
     end if;
     if p_filter ?| '{waits_for, need}' then  -- a job that has ended waits for nothing
         p_filter := jsonb_set(p_filter, array['status'], (p_filter -> 'status') - '{done, dead, cancelled}'::text[]);
+    elsif p_filter ? 'step' then
+        p_filter := jsonb_set(p_filter, array['status'], (p_filter -> 'status') - '{done, cancelled}'::text[]);
     end if;
     if p_filter - c_index_key - 'status' - 'with_blamed' = '{}' and p_filter -> 'status' ?| '{queued, dead, done}' then
         v_index_limit := least(p_window, p_most + 20::bigint);  -- most of what the index gives will match

@@ -484,6 +484,7 @@ and (not $1 ? 'waits_for' or x.finished_at is null and x.gated and (
                     and not (g.gate in ({concurrency_gate}, {rate_gate}) and {in_step}) offset 0)
       or exists (select from {schema}.step s where s.job_id = x.id and s.kind = $1 ->> 'waits_for' and s.state || '' = 'waiting'
                     and (s.until is null or s.until > now()) offset 0)))
+and (not $1 ? 'step' or {durable.is_at_step(x, $1 ->> 'step')})
 and {needs.filter_condition()}
 and (not $1 ?| '{parent, descendants_of}' or x.id = any ($9))
 and (not $1 ? 'is_gathered' or exists (
