@@ -9,7 +9,6 @@ from functools import partial
 from typing import Final
 
 from supervisor.core.control.workflow_summary import COUNTED_STATUSES, format_count, read_summaries
-from supervisor.core.model.steps import WAIT_STEP_KINDS
 from supervisor.dashboard import parameters
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
@@ -24,10 +23,5 @@ async def page(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
     read = partial(answers.read_long_operation, partial(read_summaries, kind=kind))
     summaries = await answers.read_cached(f"workflows {kind!r}", _TTL_S, read)
     data = {"filter": {"kind": kind}, "workflows": [asdict(summary) | {"note": summary.note} for summary in summaries]}
-    hints = {
-        "summaries": summaries,
-        "statuses": COUNTED_STATUSES,
-        "wait_kinds": WAIT_STEP_KINDS,
-        "format_count": format_count,
-    }
+    hints = {"summaries": summaries, "statuses": COUNTED_STATUSES, "format_count": format_count}
     return Page("workflows.html", "Workflows", data, hints, refresh_s=_REFRESH_S)
