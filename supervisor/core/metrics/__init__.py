@@ -2,6 +2,7 @@
 
     process_files.py     the memory-mapped files to which each process writes its values, named after its writer
     labels.py    the values that a label may have
+    step_labels.py   the values of the label "step", on which all processes agree through a file
     counters.py  the metrics that processes count; each is a field of one object
     accumulators.py     adds up the values of many runs and writes them together
     gauges.py    the values that the parent reads from the database and keeps in memory
@@ -35,6 +36,7 @@ from supervisor.core.metrics.process_files import (
     remove_process_files,
     setup,
 )
+from supervisor.core.metrics.step_labels import StepLabels
 
 __all__ = [
     "CONTENT_TYPE",
@@ -46,6 +48,7 @@ __all__ = [
     "BatchedHistogram",
     "Gauges",
     "Metrics",
+    "StepLabels",
     "bounded_dynamic_label",
     "bounded_label",
     "clear_gauges",

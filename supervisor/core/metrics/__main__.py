@@ -6,6 +6,7 @@ from pathlib import Path
 from supervisor.core.metrics.counters import MetricDescription, Metrics
 from supervisor.core.metrics.gauges import GAUGE_DESCRIPTIONS
 from supervisor.core.metrics.labels import MAX_LABELS
+from supervisor.core.metrics.step_labels import MAX_STEP_LABELS
 
 _HEAD = f"""# Metrics
 
@@ -21,10 +22,13 @@ workers. You can find alert rules in `deploy/prometheus` and a Grafana dashboard
 * **Your own metrics** are included. Create them with prometheus_client at the top level of a handler module.
 * **Label cardinality is limited.** The `queue` and `kind` labels only use names that appear in your handlers and
   settings, up to {MAX_LABELS} each. All other names are reported as `other`.
+* **The `step` label** is the name of a step, signal or topic, cut at its first colon or number: `approval:7` becomes
+  `approval:*`, and `order-7-paid` becomes `order-#`. Put personal data after a colon, or into `item=`. Each supervisor
+  keeps the first {MAX_STEP_LABELS} names of a kind, and reports further names as `other`.
 * **A [named database](tenants.md#multiple-databases)** adds a `database` label to every series.
 * **Counters** start at 0 when the supervisor starts, and keep their values when a worker crashes or is recycled. Once a
   worker has stored the result of a run, the run is counted even if the worker is killed at that moment. In that case,
-  the step counter can miss one step.
+  the step counter can miss one step, and the times of steps and workflows can miss the last second.
 
 <!-- `make docs` writes this page. Do not edit it. -->
 

@@ -12,6 +12,7 @@ from prometheus_client import Counter, Gauge, Histogram
 
 RUN_SECONDS: Final = (0.005, 0.02, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300, 1800)
 WAIT_SECONDS: Final = (0.005, 0.02, 0.05, 0.1, 0.25, 0.5, 1, 5, 15, 60, 300, 1800, 7200)
+WORKFLOW_SECONDS: Final = (*RUN_SECONDS[:-2], 120, 300, 900, 3600, 4 * 3600, 86_400, 7 * 86_400, 30 * 86_400)
 ROUND_TRIP_BUCKETS: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1, 5, 30)
 LAG_SECONDS: Final = (0.001, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1, 5)
 BATCH_SIZE_BUCKETS: Final = (0, 1, 2, 5, 10, 20, 50, 100, 200, 500)
@@ -97,8 +98,28 @@ class Metrics:
         "step_kind",
         "outcome",
     )
+    step_seconds = _histogram(
+        "step_seconds",
+        "Time of each step that supervisor_steps_total counts: of one attempt of a function or transaction, or of a "
+        "whole wait, including the time without a worker. kind is the workflow's kind. The Workflows page of the "
+        "dashboard differs for a step that was retried: it counts from the first attempt to the last.",
+        WORKFLOW_SECONDS,
+        "kind",
+        "step_kind",
+        "step",
+    )
+    workflow_seconds = _histogram(
+        "workflow_seconds",
+        "Time from when a workflow was enqueued until it succeeded, including its waits and retries.",
+        WORKFLOW_SECONDS,
+        "kind",
+    )
     job_run_seconds = _histogram(
-        "job_run_seconds", "Time that a run spent in the handler.", RUN_SECONDS, "queue", "kind"
+        "job_run_seconds",
+        "Time that a run spent in the handler. A workflow has another run after each wait.",
+        RUN_SECONDS,
+        "queue",
+        "kind",
     )
     job_wait_seconds = _histogram(
         "job_wait_seconds",

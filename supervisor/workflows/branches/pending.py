@@ -100,7 +100,6 @@ class Pending:
         elif step.state not in ("done", "failed"):
             self.ready.append(call)
         elif step.seen or step.origin is None:
-            call.took_s = step.took_s or 0.0
             journal.queue_for_delivery(call)
         else:
             self.ended.append(call)

@@ -31,8 +31,6 @@ if TYPE_CHECKING:
 MAX_BACKOFF_IN_WORKER_S: Final = 5.0
 """A job keeps its worker during a backoff of up to this length."""
 
-_SINCE_EARLIER_RUN_S: Final = 3600.0
-"""The assumed duration of a wait that started in an earlier run: long enough for all branches to be idle."""
 _POLL_S: Final = 0.2
 _TIMEOUT_ERROR_TEXT: Final = "TimeoutError: the timeout expired"
 
@@ -61,13 +59,13 @@ class Waits:
         step = call.step
         if step is not None and step.state in ("waiting", "woken") and step.left_s is not None:
             call.due = self._journal.read_at + step.left_s
-        if step is not None and step.state in ("waiting", "woken"):
-            call.took_s = _SINCE_EARLIER_RUN_S
+        if step is not None and step.state in ("waiting", "woken") and step.took_s is not None:
+            call.asked_at = self._journal.read_at - step.took_s
         if step is not None and step.state == "failed" and call.kind == "message" and call.until is not None:
             call.until = None
             step = step._replace(identity={**(step.identity or {}), "retried": True})
         if step is not None:
-            call.step = step._replace(state="waiting", seen=None, again=None, ends=None)
+            call.step = step._replace(state="waiting", seen=None, again=None, took_s=None, ends=None)
         if isinstance(call, Timer):
             self.timers[call] = None
             return
@@ -148,7 +146,9 @@ class Waits:
                 self.discard(call)
                 if call.step is None:
                     self._journal.begin(call)
-                ran_s = call.took_s + time.monotonic() - call.asked_at
+                # As in `store_steps`, a wait for a signal ends when the signal arrives, however late the job resumes.
+                late_s = answer.ago_s or 0.0 if call.signal is not None and state == "done" else 0.0
+                ran_s = max(0.0, time.monotonic() - late_s - call.asked_at)
                 call.ends(state, value, ran_s, _TIMEOUT_ERROR_TEXT if isinstance(call, Timer) else None)
                 call.step = call.stored.with_note(notes)
                 finished.append(call)

@@ -105,8 +105,6 @@ class Call:
     """The journal's sequence number at the moment when the handler cancelled the call."""
     due = math.inf
     """When the wait or the retry backoff ends (monotonic)."""
-    took_s = 0.0
-    """How long earlier runs had to wait for the outcome."""
     coroutine_id = 0
     item: int | str | None = None
     """The `item=` that the handler passed, if any."""
@@ -174,6 +172,7 @@ class Call:
         self.is_action = kind != "branch" and name != TIMER
         """Whether the handler requested the call. Other calls exist only to fix the order of events."""
         self.asked_at = time.monotonic()
+        """When the call was made. For a wait that an earlier run began, when that run made it."""
         self.count()
 
     def count(self) -> None:

@@ -143,7 +143,8 @@ $fn$;
 -- read_journals: the recorded steps of jobs, in order. A run reads them before its first step.
 --
 -- Returns  the columns of step. An unfinished step also has left_s (seconds until its time is up) and, if its wait is
---          over, the outcome (ends, value) and its age in seconds (ago_s).
+--          over, the outcome (ends, value) and its age in seconds (ago_s). The took_s of a wait that is still open
+--          is the time since it began.
 --          Rows of kind `past` follow, oldest first: the past steps that had idempotency keys, and the gathers whose
 --          child jobs were reversed. Their state is undone or
 --          superseded (by a compensation), or repeated or renewed (by an operator).
@@ -158,7 +159,8 @@ declare
 begin
     return query
     select s.job_id, s.name::text, s.number, s.place, s.kind, s.state,
-           (case when s.state in ('waiting', 'woken') then e.value else s.value end)::text, s.failures, s.origin, s.seen, s.again, s.took_s::float8,
+           (case when s.state in ('waiting', 'woken') then e.value else s.value end)::text, s.failures, s.origin, s.seen, s.again,
+           case when s.state in ('waiting', 'woken') then extract(epoch from v_now - s.began_at)::float8 else s.took_s end,
            extract(epoch from s.until - v_now)::float8, e.state,
            extract(epoch from v_now - coalesce(e.at, case when s.origin is null then s.ended_at end))::float8,
            case when s.state = 'begun' and (s.origin is null or s.again = 'answer')

@@ -171,7 +171,9 @@ class Worker:
         metrics.register_labels("queue", [q.name for q in settings.queues if q.name != "*"])
         metrics.register_labels("queue", settings.exclude_queues)
         metrics.register_labels("queue", sorted({h.queue for h in self._handlers.values()}))
-        counts = self._counts = RunMetrics(metrics.metrics(on_demand=config.role is Role.ISOLATED), self._board)
+        counts = self._counts = RunMetrics(
+            metrics.metrics(on_demand=config.role is Role.ISOLATED), self._board, config.metrics_dir
+        )
         if config.number == 0:
             counts.initialize_series((handler.queue, kind) for kind, handler in self._handlers.items())
         own_handler = self._handlers.get(config.kind)

@@ -10,20 +10,27 @@
 
 Every stored run must be counted exactly once, even if the worker is killed. So the scoreboard shows how many runs this
 process has counted. After its death, the parent compares that number with the files and counts the rest
-(parent/workers/recovery/crash_policy.py). Wait times and round trips are only samples, and the last second of them may
-be lost.
+(parent/workers/recovery/crash_policy.py). The times of waits, round trips, steps and workflows are only samples, and
+the last second of them may be lost.
 
 Elsewhere: the metrics (core/metrics/counters.py).
 """
 
 import time
-from collections import Counter, defaultdict
+from collections import Counter, defaultdict, deque
 from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
 from typing import Any, Final
 
-from supervisor.core.metrics import OTHER_LABEL, BatchedCounter, BatchedHistogram, Metrics, known_labels
-from supervisor.core.metrics.counters import BATCH_SIZE_BUCKETS, ROUND_TRIP_BUCKETS, RUN_SECONDS, WAIT_SECONDS
+from supervisor.core.metrics import OTHER_LABEL, BatchedCounter, BatchedHistogram, Metrics, StepLabels, known_labels
+from supervisor.core.metrics.counters import (
+    BATCH_SIZE_BUCKETS,
+    ROUND_TRIP_BUCKETS,
+    RUN_SECONDS,
+    WAIT_SECONDS,
+    WORKFLOW_SECONDS,
+)
+from supervisor.core.model.step_names import cut_name
 from supervisor.core.model.steps import STEP_KINDS
 from supervisor.core.model.transitions import JobEvent
 from supervisor.service.wire.scoreboard import Scoreboard
@@ -35,14 +42,22 @@ _MANY_RUNS: Final = 200  # the samples of this many runs are written at the next
 
 
 class RunMetrics:
-    """The metrics of one worker's runs. Use it only on the event loop, except for the ends of steps."""
+    """The metrics of one worker's runs. Use it only on the event loop, except for the ends of steps.
 
-    def __init__(self, metrics: Metrics, board: Scoreboard) -> None:
+    Args:
+        directory: That of the metrics files, in which the workers agree on the labels of steps.
+    """
+
+    def __init__(self, metrics: Metrics, board: Scoreboard, directory: str | None = None) -> None:
         self._board = board
         self._jobs = BatchedCounter(lambda: metrics.jobs, "queue", "kind", "outcome")
         self._released = BatchedCounter(lambda: metrics.released, "queue", "reason")
         self._retries = BatchedCounter(lambda: metrics.retries, "queue", "kind")
         self._steps = lru_cache(None)(lambda kind, outcome: metrics.steps.labels(step_kind=kind, outcome=outcome))
+        self._step_labels = StepLabels(directory)
+        self._ended_steps: deque[tuple[str, str, str, float]] = deque()  # job kind, step kind, name, seconds
+        self._step_times = BatchedHistogram(lambda: metrics.step_seconds, WORKFLOW_SECONDS, "kind", "step_kind", "step")
+        self._workflow_times = BatchedHistogram(lambda: metrics.workflow_seconds, WORKFLOW_SECONDS, "kind")
         self._runs = BatchedHistogram(lambda: metrics.job_run_seconds, RUN_SECONDS, "queue", "kind")
         self._waits = BatchedHistogram(lambda: metrics.job_wait_seconds, WAIT_SECONDS, "queue", "kind")
         self._acks = BatchedHistogram(lambda: metrics.ack_seconds, ROUND_TRIP_BUCKETS)
@@ -112,15 +127,16 @@ class RunMetrics:
             self._wakes.observe(run.started - self._woken_at)
             self._woken_at = 0.0
 
-    def step_ended(self, run: object, kind: str, outcome: str) -> None:
-        """Record the end of a step of *run*: done or failed. Any thread may call this."""
-        self.steps_ended([run], kind, outcome)
+    def step_ended(self, run: object, kind: str, name: str, seconds: float) -> None:
+        """Record that a step of *run* has succeeded after *seconds*. Any thread may call this."""
+        self.steps_ended([(run, name, seconds)], kind, "done")
 
-    def steps_ended(self, runs: Sequence[Any], kind: str, outcome: str) -> None:
-        """Do what `step_ended` does for each of *runs*, with one write to the metrics files."""
+    def steps_ended(self, steps: Sequence[tuple[Any, str, float]], kind: str, outcome: str) -> None:
+        """Record the end of *steps*, each a run, a name and its seconds, with one write to the metrics files."""
         if outcome == "done":
-            self._board.note_step_completed(*[run.entry for run in runs])
-        self._steps(kind, outcome).inc(len(runs))
+            self._board.note_step_completed(*[run.entry for run, _, _ in steps])
+        self._steps(kind, outcome).inc(len(steps))
+        self._ended_steps += [(run.job.kind, kind, name, seconds) for run, name, seconds in steps]
 
     def stored(self, run: Run, status: str, at: float) -> None:
         """Record the stored outcome of *run*. *status* is the job's new status, and *at* is a monotonic time."""
@@ -149,6 +165,9 @@ class RunMetrics:
             self._counted += len(group)
             self._runs.observe_all([run.ended - run.started for run in group], key)
             self._acks.observe_all([at - run.ended for run in group])
+            if workflows := [run for run in group if run.step_calls is not None and run.is_workflow]:
+                now = at + self._clock_offset_s
+                self._workflow_times.observe_all([max(0.0, now - run.job.created_at) for run in workflows], key[1:])
 
     def flush(self) -> None:
         """Write the counts of stored runs to the files."""
@@ -174,11 +193,22 @@ class RunMetrics:
             self._claims.inc(amount=len(claim_sizes))
             self._claim_sizes.observe_all(claim_sizes)
             self._round_trips.observe_all([took_s for _, claimed, took_s in answers if claimed is not None])
+        if self._ended_steps:
+            self._observe_steps()
         for batched in (
             self._waits, self._wakes, self._acks, self._claims, self._claim_sizes, self._ack_sizes,
-            self._round_trips,
+            self._round_trips, self._step_times, self._workflow_times,
         ):  # fmt: skip
             batched.flush()
+
+    def _observe_steps(self) -> None:
+        times: dict[tuple[str, str, str], list[float]] = defaultdict(list)
+        for _ in range(len(self._ended_steps)):  # threads may add more meanwhile
+            kind, step_kind, name, seconds = self._ended_steps.popleft()
+            times[kind, step_kind, name] += (seconds,)
+        for (kind, step_kind, name), values in times.items():
+            label = self._step_labels.label(kind, cut_name(name, step_kind))
+            self._step_times.observe_all(values, (kind, step_kind, label))
 
     def publish_run_count(self) -> None:
         """Publish the number of counted runs on the scoreboard. Call it after the flushed runs have left it."""

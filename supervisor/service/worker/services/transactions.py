@@ -99,7 +99,7 @@ class Transactions:
         pools: Where connections are borrowed.
         keep: How much the history keeps of done jobs.
         session: Returns the worker's current session.
-        step_ended: Called when a transactional step finishes, with its run, its kind, and "done" or "failed".
+        step_ended: Called when a transactional step has committed, with its run, kind, name and seconds.
         limits: Pauses the timeouts of a run while it waits for a connection.
         has_written: In a test, whether the open block has written. The server would count the test's writes too.
     """
@@ -108,7 +108,7 @@ class Transactions:
     schema: str
     keep: int
     session: Callable[[], int]
-    step_ended: Callable[[Run, str, str], None] = lambda *_: None
+    step_ended: Callable[[Run, str, str, float], None] = lambda *_: None
     limits: RunTimeouts = field(default_factory=RunTimeouts)
     has_written: Callable[[], Operation[bool]] | None = None
 
@@ -283,7 +283,7 @@ class StepCommit(HandlerTransaction):
 
     def _on_commit(self) -> None:
         if (step := self._step_note.step).state == "done":
-            self._transactions.step_ended(self._run, step.kind, "done")
+            self._transactions.step_ended(self._run, step.kind, step.name, self._step_note.ran_s or 0.0)
 
     def _on_end(self, accepted: bool) -> None:
         self.was_sent = accepted

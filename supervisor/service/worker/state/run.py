@@ -286,6 +286,13 @@ class Run:
         return root_job_id(json.loads(headers)) if PARENT_HEADER in headers or ROOT_HEADER in headers else None
 
     @property
+    def is_workflow(self) -> bool:
+        """Whether its job has steps or is a `@workflow`. A handler that only calls `job.uuid()` is none."""
+        calls = self.step_calls
+        has_steps = calls is not None and (calls.replayed or calls.any_ended)
+        return has_steps or (self.handler is not None and self.handler.is_workflow)
+
+    @property
     def task_rules(self) -> TaskRules | None:
         """The handler's `TaskRules`, if the run has started and is a task of another framework."""
         return None if self.handler is None else self.handler.task_rules
