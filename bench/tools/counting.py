@@ -10,6 +10,7 @@ on the machine. In a *backlog*, jobs share round trips, so their costs also depe
 import json
 import socket
 import tempfile
+import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -32,6 +33,7 @@ BACKLOGS: Final = {
 """The kinds of job, and the size of each one's backlog."""
 FRAMEWORKS: Final = ("django", "celery")
 """The kinds that begin with these words get a worker of their own, because a framework adds to all costs."""
+_WORKFLOWS: Final = ("step", "five-steps", "order")
 _WARM: Final = 50
 _SINGLES: Final = 15
 _KEYS: Final = 1000
@@ -118,6 +120,10 @@ class CountedWorker:
     def in_backlog(self, kind: str, jobs: int | None = None) -> Cost:
         """The mean cost of a job in a backlog."""
         self._producer.run(kind, _WARM)
+        if kind in _WORKFLOWS:  # the first samples of a step create its series, once in the life of a worker
+            writes = self._sample_writes()
+            while self._sample_writes() == writes:
+                time.sleep(0.05)
         return self._measure(kind, rounds=1, jobs=jobs or BACKLOGS[kind], with_ticks=True)
 
     def alone(self, kind: str) -> Cost:
@@ -127,6 +133,11 @@ class CountedWorker:
         """
         self._producer.run(kind, _WARM)
         return self._measure(kind, rounds=_SINGLES, jobs=1, with_ticks=False)
+
+    def _sample_writes(self) -> int:
+        calls, _ = self._totals(with_ticks=True)
+        [writes] = [times for name, times in calls.items() if name.endswith("RunMetrics.flush_samples")]
+        return writes
 
     def _measure(self, kind: str, rounds: int, jobs: int, *, with_ticks: bool) -> Cost:
         first, before = self._when_quiet(with_ticks)
