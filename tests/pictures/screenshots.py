@@ -10,7 +10,7 @@ from PIL import Image, ImageOps
 
 from tests.support.browser import Browser
 
-WINDOW: Final = (1135, 2000)  # so tall that no page scrolls
+WINDOW: Final = (1250, 2000)  # so tall that no page scrolls
 _SCALE: Final = 1.5
 _SIZE: Final = "return [document.body.clientWidth, document.querySelector(arguments[0]).getBoundingClientRect().bottom]"
 
