@@ -1,18 +1,11 @@
 """The chat of docs/examples, started by its one command and used in a browser. `make chat-kills` is the long form."""
 
-import json
-import os
 import random
-import signal
-import subprocess
-import sys
 
 import pytest
 
-from bench.tools.ports import free_port
+from tests.dashboard.example_app import served
 from tests.support.browser import CANARY, PHONE
-from tests.support.page_programs import environment
-from tests.support.service import ROOT
 from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
 
@@ -23,8 +16,8 @@ SHOWN = "return [...document.querySelectorAll('#lines p:not(.approval)')].map(p 
 
 
 class Chat:
-    def __init__(self, db, browser, log):
-        self._db, self._browser, self._log = db, browser, log
+    def __init__(self, db, browser, app):
+        self._db, self._browser, self._app = db, browser, app
 
     def say(self, text):
         self._browser.one("#send:enabled", 30)
@@ -45,35 +38,13 @@ class Chat:
         """Kill the worker when the page shows so many words of this line."""
         shown = f"{SHOWN}[{line - 1}]?.[1].split(' ').length >= {words}"
         self._browser.wait(lambda: self._browser.script(shown), 60, "the answer has begun")
-        for (worker,) in self._db.rows("select locked_by from supervisor.jobs where status = 'running'"):
-            lines = self._log.read_text().splitlines()
-            starts = [json.loads(one) for one in lines if '"worker.ready"' in one or '"extra_worker.started"' in one]
-            os.kill([one["pid"] for one in starts if worker.endswith(f"/{one['slot']}")][-1], signal.SIGKILL)
+        self._app.kill_busy_workers()
 
 
 @pytest.fixture
 def chat(db, browser, tmp_path):
-    port, log = free_port(), tmp_path / "log"
-    with log.open("w") as out:
-        server = subprocess.Popen(
-            [sys.executable, "-m", "uvicorn", "app:app", "--port", str(port), "--no-access-log"],
-            cwd=ROOT / "docs/examples/chat",
-            env=environment(tmp_path, SUPERVISOR_DATABASE_URL=db.conninfo),
-            stderr=out,
-        )
-    try:
-        wait_until(lambda: "Uvicorn running" in log.read_text(), 60, "the server listens", rest_s=0.1)
-        browser.open(f"http://127.0.0.1:{port}/")
-        yield Chat(db, browser, log)
-        server.terminate()  # while the page reads
-        server.wait(60)
-        assert "Application shutdown complete" in log.read_text()
-        assert "Traceback" not in log.read_text()
-    finally:
-        server.kill()
-        server.wait()
-        browser.open("about:blank")
-        print(log.read_text()[-4000:])
+    with served("docs/examples/chat", db, browser, tmp_path) as app:
+        yield Chat(db, browser, app)
 
 
 def test_a_tool_waits_for_its_approval_across_a_crash_and_a_reload(db, browser, chat):
