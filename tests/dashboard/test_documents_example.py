@@ -11,7 +11,8 @@ new MutationObserver(() => shown.at(-1) === summary.textContent || shown.push(su
     .observe(summary, {childList: true});
 """
 HOLD_THE_BILL = """
-create function hold() returns trigger language plpgsql as $$ begin perform pg_advisory_xact_lock(17); return null; end $$;
+create function hold() returns trigger language plpgsql
+    as $$ begin perform pg_advisory_xact_lock(17); return null; end $$;
 create trigger hold after insert on invoice_line for each row when (new.document = 'scan-9') execute function hold()
 """
 WAITING_BILLS = (

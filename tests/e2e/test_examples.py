@@ -69,6 +69,7 @@ SHOWN: Final = {
     "fastapi.md": ["fastapi"] * 4 + ["flask"] * 5,
     "reference/equivalents.md": ["arq_rq_dramatiq"],
     "reference/django.md": ["django_tasks"],
+    "examples/documents/README.md": ["documents"] * 5,
     "examples/saga/README.md": ["saga"] * 10,
     "tenants.md": ["tenant_schemas", "tenant_databases"],
 }

@@ -21,8 +21,8 @@ from tests.support.waiting import wait_until
 RUN_HERE = ("python", "sql", "sh")
 OUTPUT = ("text", "console")
 FOLLOWED = "tutorial.md"  # tests/support/tutorial.py does what each of its blocks says
-SAGA = "examples/saga/README.md"
-PAGES = {address(page): page for page in written()} | {SAGA: DOCS / SAGA}
+WALKTHROUGHS = ("examples/saga/README.md", "examples/documents/README.md")
+PAGES = {address(page): page for page in written()} | {page: DOCS / page for page in WALKTHROUGHS}
 
 
 def unmarked(page: str) -> list[Block]:

@@ -45,10 +45,10 @@ async def process(job: AsyncJob, tenant: str, batch: int, documents: list[str]) 
         job.set_state({"stage": "reading"})
         children = [read.new_job(document, careful=turn > 1) for document in unread]
         outcomes = await job.gather("read", children, return_exceptions=True)
-        for document, outcome in zip(unread, outcomes, strict=True):
-            if not isinstance(outcome, ChildJobFailed):
-                pages[document] = outcome
-        if not (unread := [document for document in unread if document not in pages]):
+        results = zip(unread, outcomes, strict=True)
+        pages |= {document: result for document, result in results if not isinstance(result, ChildJobFailed)}
+        unread = [document for document in unread if document not in pages]
+        if not unread:
             break
 
         job.set_state({"stage": "review", "turn": turn, "unread": unread})
