@@ -71,6 +71,15 @@ def test_loops_and_skipped_steps_keep_the_order(db):
     assert [(step.name, step.timed) for step in summary.steps] == expected
 
 
+def test_a_gather_with_a_failed_child_and_a_wait_that_timed_out_are_timed(db):
+    add_journal(db, "k", "jobs", "message", "signal", "step")
+    db.execute("update supervisor.step set kind = name, state = 'failed'")
+
+    [summary] = summarize_workflows(db.connect(), "k")
+
+    assert {step.name: step.timed for step in summary.steps} == {"jobs": 1, "message": 1, "signal": 1, "step": 0}
+
+
 def test_long_journals_are_sampled_and_many_names_are_left_out(db):
     for _ in range(30):
         add_journal(db, "k", *("x" * length for length in range(1, 101)))

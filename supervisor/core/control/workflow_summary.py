@@ -34,7 +34,8 @@ class StepSummary:
         waiting: How many workflows wait here, also for the step's next attempt.
         waiting_since: When the longest of these waits began.
         failed: How many workflows are dead with this as their last failed step.
-        timed: How many successful steps were timed, in done and in unfinished workflows.
+        timed: How many steps were timed, in done and in unfinished workflows. These are the successful steps, the waits
+            that timed out, and the gathers in which a child job failed.
         median_s, p95_s: The median and the 95th percentile of their times in seconds, including retries.
     """
 

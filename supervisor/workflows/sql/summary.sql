@@ -101,7 +101,8 @@ begin
          where coalesce(x.bytes_before, 0) < c_max_bytes),
     recorded as materialized (
         select r.job, r.weight, {schema}.cut_name(r.name, r.kind) as name, r.kind, r.place, r.began_at, r.waits,
-               case when r.state = 'done' and r.seen is distinct from {abandoned}
+               case when (r.state = 'done' or r.state = 'failed' and r.kind in ('signal', 'message', 'jobs'))
+                         and r.seen is distinct from {abandoned}
                     then extract(epoch from r.ended_at - r.began_at)::float8 end as took_s
           from (select j.id as job, j.weight, s.* from sample j
                  cross join lateral (select s.name, s.kind, s.place, s.state, s.seen, s.began_at, s.ended_at, {step_waits} as waits
