@@ -71,6 +71,17 @@ def test_a_replay_keeps_what_a_step_has_set_and_ignores_finally_blocks(stage):
     assert written(stage.conn) == [1, 2, 3]
 
 
+def test_a_heartbeat_keeps_the_progress_that_a_step_has_reported_in_an_earlier_run(stage):
+    async def whole(job: Job):
+        await job.step("one", in_step, job, 32)
+        await job.wait_for("go")
+        job.progress(note="still working")
+        await job.wait_for("never")
+
+    info = get_job(stage.conn, stage.start(whole, declare=workflow).signal("go").id)
+    assert (info.progress, info.progress_note) == (0.5, "still working")
+
+
 def test_a_count_of_finished_branches_only_grows(stage):
     async def whole(job: Job):
         async def one(number: int) -> None:

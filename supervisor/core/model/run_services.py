@@ -196,6 +196,10 @@ class RunServices(Protocol):
         """Record the progress, which is written to the database later. Never blocks."""
         ...
 
+    def workflow_progress(self) -> tuple[float, str | None] | None:
+        """The latest progress of a job with steps, which a step may have reported in an earlier run."""
+        ...
+
     def set_state(self, value: object) -> None:
         """Record *value* as the job's state, which is written to the database later. Never blocks."""
         ...

@@ -73,6 +73,11 @@ class Reports:
         return report.text if (report := self._latest.get("state")) else None
 
     @property
+    def progress(self) -> tuple[float, str | None] | None:
+        """The latest fraction, and its note."""
+        return (float(report.text), report.note) if (report := self._latest.get("progress")) else None
+
+    @property
     def has_unstored_state(self) -> bool:
         """Whether the job must not finish yet. Its progress is not kept afterwards."""
         return (report := self._latest.get("state")) is not None and not report.is_stored

@@ -87,6 +87,10 @@ class WorkerRunServices:
         if not self.root.takes_progress(share, note):
             self._shared.report(self._run, share, note)
 
+    def workflow_progress(self) -> tuple[float, str | None] | None:
+        """The latest progress of a job with steps, which a step may have reported in an earlier run."""
+        return self.steps.conductor.get_or_create_reports().progress if self.root.is_durable else None
+
     def set_state(self, value: object) -> None:
         """Make *value* the job's state."""
         if self._run.batch_runs is not None:
