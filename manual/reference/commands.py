@@ -24,7 +24,7 @@ common tasks, see [Troubleshooting](../troubleshooting.md). The rules for comman
 [exit codes](commands.md#exit-codes)."""
 _EVERYWHERE: Final = ("--database", "--env-file")
 _SHARED: Final = {
-    "Common options": ("--database-url", "--schema", "--json", "--dry-run", "--yes", "--plan", "--by"),
+    "Common options": ("--database-url", "--schema", "--json", "--dry-run", "--yes", "--plan", "--by", "--unique-key"),
     "Job filters": (
         "--queue", "--kind", "--key", "--tag", "--waits-for", "--step", "--need", "--parent", "--descendants-of",
         "--failure", "--compensation",

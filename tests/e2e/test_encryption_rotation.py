@@ -69,7 +69,10 @@ def test_after_reencrypt_no_store_needs_the_old_key(db: Database, cli: Cli, serv
     db.execute("update supervisor.result set exact = value::json")
     link = "insert into supervisor.job_after (parent, child, failed, member) values (%s, %s, 'gather', %s::jsonb)"
     db.execute(link, [order.id, cancelled.id, encryption.seal("{}")])
-    db.execute("insert into supervisor.past_step select *, now(), null, null, false from supervisor.step")
+    db.execute(
+        "insert into supervisor.past_step select p.* from supervisor.step s, json_populate_record("
+        "null::supervisor.past_step, (to_jsonb(s) || jsonb_build_object('left_at', now(), 'renewed', false))::json) p"
+    )
     db.execute("update supervisor.message set starts = %s::jsonb", [encryption.seal("{}")])
     db.execute("insert into supervisor.run_log values (1, 9, now() + '1 day', 0, 1, 'w', %s)", [encryption.seal("[]")])
     db.execute(

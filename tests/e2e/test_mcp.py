@@ -87,6 +87,7 @@ async def test_a_reader_finds_the_cause_of_an_incident(
         assert {one["dead"] for one in failures} == {1, 300}
         assert (await ask(client, "jobs_show", job_id=job))["payload"] == {"times": 9}
         assert await ask(client, "workflows", kind="order") == cli("workflows", "order", "--json").document
+        assert "has the unique key 'order:7'" in await refused(client, "jobs_show", unique_key="order:7")
         told = await ask(client, "jobs_story", job_id=job)
         assert "fails as it was told" in json.dumps(told)
         assert [one["queue"] for one in (await ask(client, "queues_list"))["queues"]] == ["default"]

@@ -79,6 +79,8 @@ class CommandTool:
         validated = self.arguments.model_validate(
             {name: value for name, value in arguments.items() if value is not None}
         )
+        if "job_id" in self.options and len(validated.model_fields_set & {"job_id", "unique_key"}) != 1:
+            raise ValueError("give either job_id or unique_key")
         args, positional = self.command.split(), list[str]()
         for name, option in self.options.items():
             if name not in validated.model_fields_set:

@@ -213,7 +213,7 @@ CASES = [
     # Steps.
     case("store_steps", kinds="{step}", **_STEP),
     case("store_steps", kinds="{state}", **_STEP),
-    case("select job_with_key('gathering')"), case("select job_with_key('unknown')"),
+    *(case("job_with_key", unique_key=key) for key in ("gathering", "unknown")),
     case("await_steps", jobs="{$running}", kinds="{signal}", signals="{sent}"),
     case("try_send", "await_steps", _ACK, *_GATES, jobs="{$running}", kinds="{message}", names="{topic}"),
     case("try_send", "store_steps", kinds="{message}", names="{topic}", **_STEP),
