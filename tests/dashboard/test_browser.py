@@ -233,6 +233,7 @@ def test_every_page_fits_its_window_and_is_saved_as_a_screenshot(
         "job-dead": f"/jobs/{dead[0]}",
         "job-crashed": f"/jobs/{dead[-1]}",
         "job-running": f"/jobs/{running[0]}",
+        "workflows": "/workflows",
         "queues": "/queues",
         "schedules": "/schedules",
         "health": "/health",
