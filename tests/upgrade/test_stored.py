@@ -246,7 +246,8 @@ def test_a_custom_producer_still_enqueues_many_jobs(stored):
         (
             "select on supervisor.job, supervisor.step",
             {"paused_kinds", "repeated_steps", "pending_follow_up", "command_effects", "needed_by_cleanups"}
-            | {"cause", "submission", "count_tagged_signals", "workflows_above", "job_progress"},
+            | {"cause", "submission", "count_tagged_signals", "workflows_above", "job_progress"}
+            | {"workflow_kinds", "workflow_summary"},
         ),
         (
             "execute on function supervisor.matching",

@@ -2,7 +2,7 @@
 --
 -- What must hold   The cost does not depend on the number of done workflows. The result says which figures are not
 --                  exact. Steps are counted as the filter `step` selects them (positions.sql).
--- Rights           those of the caller.
+-- Rights           those of their owner, as find_jobs.
 
 -- workflow_kinds: list the kinds that are declared as workflows, or whose done or waiting jobs have steps.
 --
@@ -10,7 +10,8 @@
 -- Locks    none afterwards.
 -- Index    history_workflows: one descent per kind and partition. step_waiting from the start of each sort of wait.
 create or replace function {schema}.workflow_kinds() returns setof text
-language plpgsql stable {pinned_joins} set enable_sort = off as $fn$
+language plpgsql stable security definer
+set search_path = pg_catalog, pg_temp {pinned_joins} set enable_sort = off as $fn$
 begin
     return query
     with recursive done (kind) as (
@@ -51,7 +52,8 @@ create or replace function {schema}.workflow_summary(p_kind text, p_sample integ
 returns table (kind text, queued bigint, waiting bigint, running bigint, done bigint, dead bigint, cancelled bigint,
                capped text[], unfinished_read bigint, done_read bigint, median_s float8, p95_s float8, versions json,
                steps json, more_steps bigint)
-language plpgsql stable {pinned_joins} set enable_sort = off as $fn$
+language plpgsql stable security definer
+set search_path = pg_catalog, pg_temp {pinned_joins} set enable_sort = off as $fn$
 #variable_conflict use_column
 declare
     c_max_unfinished constant bigint := 500::bigint * p_sample;

@@ -45,12 +45,12 @@ _CLIENT_CALLS: Final = {
     "job_to_correct": ("note_unset_fields",),
     "retry_job": ("repeated_steps", "orphans", "workflow_fate", "workflows_above", "workflows_to_resume"),
     "retry_job_from": ("repeated_steps", "retry_workflows", "workflows_above", "workflows_to_resume"),
-    "find_jobs": ("last_gone_id", "workflow_kinds", "workflow_summary"),  # the dashboard has a page for each
+    "find_jobs": ("last_gone_id",),
     "delete_job": ("needed_by_cleanups", "workflows_above", "remove_tagged_signals", "count_tagged_signals"),
     "repeated_steps": ("command_effects",),
     "command_effects": ("needed_by_cleanups", "workflows_above", "count_tagged_signals", "job_progress"),  # previews
     "family_notices": ("saga_notices",),
-    "step": ("repeated_steps", "command_effects"),
+    "step": ("repeated_steps", "command_effects", "workflow_kinds", "workflow_summary"),
     "job": ("paused_kinds", "job_with_key"),
     "matching": ("paused_kinds", "repeated_steps"),
     "run_schedule": ("backfill_ticks",),  # the same job, for another time
