@@ -1,5 +1,7 @@
 """The summary of workflows equals plain SQL or states its sample, and its cost does not grow with the history."""
 
+import time
+
 import pytest
 
 from supervisor import summarize_workflows
@@ -125,7 +127,9 @@ def test_ten_times_the_done_workflows_cost_at_most_twice_the_buffers(db, report)
     for name, times in db.rows(STEP_TIMES, [sample]):
         assert [steps[name]["median_s"], steps[name]["p95_s"]] == pytest.approx(times, rel=0.1)
 
+    started_at = time.monotonic()
     [summary] = summarize_workflows(conn)
+    report(f"one summary: {time.monotonic() - started_at:.2f} s")
     assert "Times come from a sample: the latest 1,000 done workflows" in summary.note
     assert ("estimated from a sample" in summary.note) == FULL
     assert [(n, s.waiting_since) for n, s in zip(NAMES, summary.steps, strict=True) if s.waiting] == sorted(
