@@ -87,7 +87,7 @@ class Trouble(threading.Thread):
         enqueue(conn, "t.sleep", {"seconds": 2}, concurrency_key="tenant:1", concurrency_limit=1)
         enqueue(conn, "d.approval", {"name": "never"})
         enqueue(conn, "d.approval", {"name": "late", "timeout": 0.1})
-        enqueue(conn, "d.retries", {"times": 0})
+        enqueue(conn, "d.retries", {"times": 0, "attempts": 1})
         publish(conn, TOPIC, {}, key=f"k{turn}")
         if turn % 4 == 0:
             publish(conn, "no.stream.takes.this", {})  # refused, and parked
