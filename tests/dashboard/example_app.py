@@ -6,7 +6,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -28,10 +28,13 @@ class ExampleApp:
         """Kill the workers that hold a job, and return their number."""
         workers = self.db.rows("select distinct locked_by from supervisor.jobs where status = 'running'")
         lines = self.log.read_text().splitlines()
-        starts = [json.loads(one) for one in lines if '"worker.ready"' in one or '"extra_worker.started"' in one]
+        starts = [json.loads(one) for one in lines if '"worker.started"' in one or '"extra_worker.started"' in one]
+        killed = 0
         for (worker,) in workers:
-            os.kill([one["pid"] for one in starts if worker.endswith(f"/{one['slot']}")][-1], signal.SIGKILL)
-        return len(workers)
+            with suppress(ProcessLookupError):  # its jobs have not been recovered yet
+                os.kill([one["pid"] for one in starts if worker.endswith(f"/{one['slot']}")][-1], signal.SIGKILL)
+                killed += 1
+        return killed
 
 
 @contextmanager

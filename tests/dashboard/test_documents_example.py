@@ -3,52 +3,56 @@
 import pytest
 
 from tests.dashboard.example_app import served
-from tests.support.waiting import wait_until
 
 RECORD = """
 window.shown = [];
 new MutationObserver(() => shown.at(-1) === summary.textContent || shown.push(summary.textContent))
     .observe(summary, {childList: true});
 """
-HOLD_THE_BILL = """
-create function hold() returns trigger language plpgsql
-    as $$ begin perform pg_advisory_xact_lock(17); return null; end $$;
+HOLD_COMMITS = """
+create function hold() returns trigger language plpgsql as $$
+begin
+    perform pg_advisory_xact_lock_shared(17, coalesce((to_jsonb(new) ->> 'job_id')::int, 0));
+    return null;
+end $$;
+create trigger hold after insert on supervisor.result for each row execute function hold();
 create trigger hold after insert on invoice_line for each row when (new.document = 'scan-9') execute function hold()
 """
-WAITING_BILLS = (
-    "select count(*) from pg_locks l join pg_database d on d.oid = l.database"
-    " where datname = current_database() and locktype = 'advisory' and objid = 17 and not granted"
-)
+HELD = """
+from pg_locks l join pg_database d on d.oid = l.database
+where datname = current_database() and locktype = 'advisory' and classid = 17 and objid = %s and not granted
+"""
+#: Where workers are killed: at the results of child jobs, by their ids, and when the bill has inserted its last line.
+EARLY, LATE, REPEATED, BILL = 8, 20, 26, 0
 STAGES = ["reading", "review", "reading", "review", "billing", "billed"]
 
 
 @pytest.mark.timeout(240)
 def test_progress_never_goes_back_and_each_document_is_billed_once(db, browser, tmp_path, report):
     with served("docs/examples/documents", db, browser, tmp_path, SUPERVISOR_RETRY_BASE_S="0.1") as app:
-        db.execute(HOLD_THE_BILL)
+        db.execute(HOLD_COMMITS)
         holder = db.connect()
-        holder.execute("select pg_advisory_lock(17)")
+        holder.execute("select pg_advisory_lock(17, n) from unnest(%s::int[]) n", [[EARLY, LATE, REPEATED, BILL]])
         browser.script(RECORD)
 
-        def kill() -> None:
-            wait_until(app.kill_busy_workers, 60, "a worker is busy")
+        def kill_at(point: int) -> None:
+            db.wait_for(f"select count(*) > 0 {HELD}", True, 90, [point])
+            assert app.kill_busy_workers()
+            db.execute(f"select pg_terminate_backend(pid, 30000) {HELD}", [point])
+            holder.execute("select pg_advisory_unlock(17, %s::int)", [point])
 
         browser.one("#start:not([hidden])", 30).click()
-        for read in (2, 10):
-            is_reached = f"return document.querySelector('progress').value >= {read}"
-            browser.wait(lambda: browser.script(is_reached), 60, f"{read} documents are read")  # noqa: B023
-            kill()
+        kill_at(EARLY)
+        kill_at(LATE)
         browser.wait_text("blurry-1, blurry-2, torn-1", "#review", 90)
         browser.wait_text("17", "#reviews", 30)
         browser.screenshot("documents-review")
 
         browser.script("repeat.click(); repeat.click()")
-        kill()
+        kill_at(REPEATED)
         browser.wait_text("review: 23 of 24", "#summary", 90)
         browser.one("#skip").click()
-        db.wait_for(WAITING_BILLS, 1, 60)  # it has inserted its lines, and has not committed
-        kill()
-        holder.close()
+        kill_at(BILL)
         browser.wait_text("billed: 23 of 24", "#summary", 90)
 
         shown = [text.split()[:2] for text in browser.script("return shown")]
