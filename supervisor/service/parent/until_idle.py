@@ -5,7 +5,8 @@
                                               '--except jobs whose processes keep failing to start--> exit with an error
 
 Only jobs that a worker can claim, or that wait for an extra worker, count as work. That excludes jobs that are not due,
-blocked, held back by a concurrency limit, in a paused queue, or of a foreign kind.
+blocked, held back by a concurrency limit, in a paused queue, or of a foreign kind. The supervisor does wait
+for a large workflow whose wake is delayed.
 
 Always true: a supervisor that cannot run jobs, for example during a database outage, is not idle.
 """
@@ -15,6 +16,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
+from supervisor.core.db.queries.parent import wake_delay_left
 from supervisor.service.parent.common import Common
 from supervisor.service.parent.dispatch.dispatch import Dispatch
 from supervisor.service.parent.health import Degraded
@@ -51,6 +53,7 @@ class UntilIdle:
         self._ran_at = 0.0  # unlike `_worked_at`, this ignores claims of jobs that then get no process
         self._ended_runs = 0
         self._outage_at = 0.0
+        self._wake_delay_s = 0.0
         self._fleet.on_hand_over.add(lambda _, message: self._on_hand_over(message))
         self._fleet.on_full_claim.add(lambda _: self._note_work())
         self._fleet.on_hungry.add(lambda _, message: self._on_hungry(message))
@@ -113,9 +116,17 @@ class UntilIdle:
             or any(worker.board.read_summary().holds_jobs for worker in self._fleet.live_workers())
         )
 
+    async def _read_wake_delay(self) -> None:
+        common = self._common
+        self._wake_delay_s = await common.links.call(lambda conn: wake_delay_left(conn, common.schema))
+
     async def _nothing_is_due(self) -> bool:
         """Poll once more, because a notification may have been lost or delayed."""
-        worked_at, poll_requested_at = self._worked_at, time.monotonic()
+        worked_at = self._worked_at
+        if not await self._common.periodic.run(self._read_wake_delay, "idle"):
+            return False
+        await asyncio.sleep(self._wake_delay_s)
+        poll_requested_at = time.monotonic()
         self._poller.poll_now()
         while self._poller.polled_at < poll_requested_at or not self._waiting_line.was_read_since(poll_requested_at):
             if self._is_busy():

@@ -26,13 +26,43 @@ begin
 end
 $fn$;
 
+-- wake_delay: for how long after its suspension a job collects arrivals, or null. Internal; inlined.
+--
+-- A replay costs up to a tenth of this for each step. Any sleep may be a deadline, because it can race with a wait.
+-- Returns  no row if the job waits for no signal, message or child job.
+create or replace function {schema}.wake_delay(p_id bigint) returns table (delay interval)
+language sql stable as $fn$
+    select case when count(*) >= 100 and count(*) filter (where s.state = 'waiting' and s.kind <> 'sleep') > 1
+                then case when coalesce(least(min(s.until) filter (where s.state = 'waiting'),
+                                              (select j.finish_by from {schema}.job j where j.id = p_id)),
+                                        'infinity') > statement_timestamp() + interval '1 minute'
+                          then least(count(*) * interval '1 ms', {max_wake_delay}) end end
+      from {schema}.step s where s.job_id = p_id
+    having bool_or(s.state = 'waiting' and s.kind <> 'sleep')
+$fn$;
+
+-- collects_until: when a job's wake_delay ends; no row if it has. Internal; inlined.
+--
+-- A time that is too far ahead means that the clock was set back. The test helpers turn the delay off.
+create or replace function {schema}.collects_until(p_id bigint) returns table (at timestamptz)
+language sql stable as $fn$
+    select g.wake_after from {schema}.gated g
+     where g.job_id = p_id and g.wake_after - statement_timestamp() between interval '1 ms' and {max_wake_delay}
+       and current_setting('pg_supervisor.wake_delay', true) is distinct from 'off'
+$fn$;
+
 -- add_wait_timers: add a timer for each of these jobs that waits for a signal, a message or child jobs, because that
--- may have arrived before the job was suspended. Internal; called by move_jobs.
+-- may have arrived before the job was suspended, and start its wake_delay. Internal; called by move_jobs.
 create or replace function {schema}.add_wait_timers(p_ids bigint[]) returns void
 language plpgsql {pinned_joins} as $fn$
 begin
-    {core.add_timer({step_gate}, {job_prefix} || i.id)} from unnest(p_ids) as i (id)
-     where exists (select from {schema}.step s where s.job_id = i.id and s.state || '' = 'waiting' and s.kind <> 'sleep' offset 0);
+    with waiting as (
+        select i.id, statement_timestamp() + d.delay as wake_after
+          from unnest(p_ids) as i (id) cross join lateral {schema}.wake_delay(i.id) d),
+    delayed as (
+        update {schema}.gated g set wake_after = w.wake_after from waiting w
+         where g.job_id = w.id and g.wake_after is distinct from w.wake_after)
+    {core.add_timer({step_gate}, {job_prefix} || w.id)} from waiting w;
     if found then
         perform {schema}.announce_wait_timer();
     end if;
@@ -74,6 +104,7 @@ $fn$;
 -- Returns  woken: how many were resumed. due: the ids of those that no gate blocks.
 -- Running  A job that is still on its worker is skipped. It adds a timer when it suspends.
 -- Delayed  A job that an operator has postponed becomes due at that time (step.not_before).
+-- Batches  During its wake_delay, a job that has another open wait gets a timer for the end of the delay instead.
 -- Locks    never waits, because a signal's sender may hold a lock on a wait in a long transaction. A job gets a new
 --          timer if its row is locked, or all its completed waits are.
 create or replace function {schema}.end_waits(p_ids bigint[], out woken integer, out due bigint[])
@@ -99,9 +130,17 @@ begin
             returning j.id, j.run_at)
         insert into {schema}.gated (job_id, gate, due_at) select m.id, null, m.run_at from marked m on conflict do nothing;
     end if;
-    with ended_waits as materialized (
+    with collecting as materialized (
+        select i.id, c.at from unnest(v_queued) as i (id) cross join lateral (select * from {schema}.collects_until(i.id) offset 0) c
+         where exists (select from {schema}.step s
+                        where s.job_id = i.id and s.state || '' = 'waiting' and s.kind <> 'sleep' and c.at is not null
+                          and not exists (select from {schema}.waits_over(i.id) o
+                                           where o.name = s.name collate "C" and o.number = s.number offset 0) offset 0)),
+    later as (
+        {core.add_timer_at(c.at, {step_gate}, {job_prefix} || c.id)} from collecting c),
+    ended_waits as materialized (
         select i.id, f.ctid as wait_row, f.not_before
-          from unnest(v_queued) as i (id)
+          from (select unnest(v_queued) except all select c.id from collecting c) as i (id)
          cross join lateral (select * from {schema}.waits_over(i.id) offset 0) o
           left join lateral (select s.ctid, s.not_before from {schema}.step s
                               where s.job_id = i.id and s.name = o.name collate "C" and s.number = o.number
@@ -160,7 +199,9 @@ begin
     -- are not read, because it adds a timer when it suspends.
     v_to_wake := array(
         select k.id from (select substr(k, length({job_prefix}) + 1)::bigint from unnest(p_keys) as k where starts_with(k, {job_prefix}) offset 0) k (id)
-         where (select j.gated is not true or j.lease is null and exists (select from {schema}.waits_over(k.id) offset 0)
+         where (select j.gated is not true
+                       or j.lease is null and (exists (select from {schema}.collects_until(k.id) offset 0)
+                                               or exists (select from {schema}.waits_over(k.id) offset 0))
                   from {schema}.job j where j.id = k.id));
     for v_name, v_waiters in
         select n, array(select w.job_id from {schema}.woken_by(n, p_aside) w limit c_share + 1) from unnest(c_names) as n
@@ -283,7 +324,7 @@ $fn$;
 --
 --     select supervisor.signal('approval:17', '{"by": "ann", "ok": true}');
 --
--- The signal is delivered when your transaction commits. Workflows that are waiting for it resume immediately.
+-- The signal is delivered when your transaction commits. Workflows that are waiting for it then resume.
 --
 -- Params   p_value: the value that `job.wait_for` returns. p_keep: how long the signal stays available to later waits.
 --          A workflow that is already waiting receives it however late it resumes. p_tags: labels by which

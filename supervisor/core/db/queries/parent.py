@@ -376,6 +376,12 @@ async def process_timers(conn: AsyncConnection, schema: str, *, since: float, li
     return TimerResult(*row)
 
 
+async def wake_delay_left(conn: AsyncConnection, schema: str) -> float:
+    """Return the seconds until the large workflows whose wake is now delayed have been woken."""
+    [(seconds,)] = await rows(conn, schema, "wake_delay_left")
+    return max(0.0, float(seconds or 0))
+
+
 async def set_timer_aside(conn: AsyncConnection, schema: str, *, since: float) -> str | None:
     """Set aside the timer that `process_timers` would process first. Return its name, or None if none is at fault."""
     for gate, key in await rows(conn, schema, "set_note_aside", since=since):

@@ -236,7 +236,10 @@ insert into {schema}.gate_note (at, gate, key) select m.finish_by, {start_gate},
 
 _ADD_GATE_TIMERS: Final = "select {schema}.add_gate_timers(%s::bigint[]) is null"
 
-_ADMIT: Final = "select looked from {schema}.pass_notes('-infinity', 1000)"
+_ADMIT: Final = """
+select looked from set_config('pg_supervisor.wake_delay', 'off', true) as s (is_set)
+ cross join lateral {schema}.pass_notes('-infinity', case when s.is_set is not null then 1000 end)
+"""
 
 # The job then holds no keys, so its end does not affect the jobs that wait for those keys.
 _CLEAR_KEYS: Final = """
