@@ -436,6 +436,21 @@ def test_a_restart_with_wrong_arguments_is_refused(stage):
     assert "tern" in stage.play(follow).error("step")
 
 
+@pytest.mark.parametrize("is_recorded", [False, True])
+def test_a_job_has_a_limit_of_new_branches(stage, monkeypatch, is_recorded):
+    async def spawns(job: Job):
+        for _ in range(8):
+            await job.spawn("empty", int)
+        await job.wait_for("go")
+
+    monkeypatch.setattr("supervisor.workflows.calls.spawn.MAX_STEPS", 8 if is_recorded else 5)
+    stage.start(spawns)
+    monkeypatch.setattr("supervisor.workflows.calls.spawn.MAX_STEPS", 5)
+    stage.signal("go")
+    stage.go()
+    assert stage.done if is_recorded else "limit of 5 branches" in stage.error("step")
+
+
 def test_a_job_has_a_limit_of_steps(stage, monkeypatch):
     monkeypatch.setattr("supervisor.workflows.branches.conductor.WARN_STEPS", 2)
     monkeypatch.setattr("supervisor.workflows.branches.conductor.MAX_STEPS", 5)

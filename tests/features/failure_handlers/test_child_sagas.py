@@ -1,8 +1,10 @@
 """A failed saga reverses its successful child sagas with their own compensations, at any depth."""
 
+import inspect
 import re
 import shlex
 from contextlib import suppress
+from unittest import mock
 
 import pytest
 
@@ -384,3 +386,31 @@ def test_the_reversal_survives_a_crash_at_every_point(db):
     conn = db.connect(autocommit=False)
     survives(conn, NewJob("sync", {"plan": plan}), reset=agency.released.clear, state=lambda: set(agency.released))
     assert set(agency.released) == {"flight", "card"}
+
+
+def test_nested_sagas_are_reversed_without_recursion(db):
+    released = []
+
+    def release(*, level: int) -> None:
+        released.append(level)
+
+    @workflow("nested", compensate={"book": release})
+    def nested(job: SyncJob, level: int) -> None:
+        job.step("book", int)
+        if level < 5:
+            job.gather("below", [nested.new_job(level + 1)])
+        if level == 0:
+            raise Reject("full")
+
+    class Watched(child_sagas.ChildSagas):
+        def reverse(self, sagas, finish):
+            frames.append(len(inspect.stack(0)))
+            return super().reverse(sagas, finish)
+
+    frames, conn = [], db.connect()
+    nested.enqueue(conn, 0)
+    with mock.patch("supervisor.core.model.rollback.ChildSagas", Watched):
+        assert drain(conn)[-1].status == "done"
+    assert released == [5, 4, 3, 2, 1, 0]
+    assert len(frames) == 5
+    assert len(set(frames[1:])) == 1
