@@ -301,6 +301,7 @@ create table gated (
     fair_key          text,
     turn              bigint,
     priority          smallint not null default 0,
+    wake_after        timestamptz,
     primary key (job_id)
 );
 create index gated_by_concurrency on gated ((concurrency_key || ''::text), (job_id + 0)) where (concurrency_key || ''::text) is not null;

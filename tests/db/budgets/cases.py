@@ -55,7 +55,7 @@ DEFAULTS = {
 PLAIN = """
     add_lanes ask_stack await_claims cancels_of claimed_ids close_need close_session debezium_state discover
     doctor_due doctor_gated doctor_keys doctor_kinds doctor_leases doctor_names doctor_presence doctor_queues
-    kinds_with_priority declare_key_ageing doctor_restarts items_set_aside
+    kinds_with_priority declare_key_ageing doctor_restarts items_set_aside wake_delay_left
     drop_events drop_partitions forget_awaited gather_members give_parts health_lanes health_running held_keys holder
     job_logs journal_of keys_of_services kind_declared declared_for lanes leased_of look_at_leases low_water
     settled_pauses sweep_state low_water_of_all named_jobs need_of_job needs next_lapse open_need open_stack_questions

@@ -1,4 +1,4 @@
--- 0073_wake_after: a large workflow is not replayed for each signal, message or child job that arrives.
+-- 0075_wake_after: a large workflow is not replayed for each signal, message or child job that arrives.
 --
 -- Placeholders  {schema} is the quoted schema name; nothing else is replaced.
 
