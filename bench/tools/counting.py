@@ -24,6 +24,7 @@ from bench.tools.distance import Distance
 from bench.tools.ground import Conn, until
 from bench.tools.service import BenchService, django_environment
 from supervisor import NewJob, enqueue_many, signal
+from supervisor.service.worker.results.run_metrics import RunMetrics
 
 BACKLOGS: Final = {
     "empty": 5000, "def": 2000, "ordered": 2000, "log": 1000, "fails": 500, "transaction": 300, "step": 500,
@@ -136,8 +137,7 @@ class CountedWorker:
 
     def _sample_writes(self) -> int:
         calls, _ = self._totals(with_ticks=True)
-        [writes] = [times for name, times in calls.items() if name.endswith("RunMetrics.flush_samples")]
-        return writes
+        return sum(times for name, times in calls.items() if name.endswith(RunMetrics.flush_samples.__qualname__))
 
     def _measure(self, kind: str, rounds: int, jobs: int, *, with_ticks: bool) -> Cost:
         first, before = self._when_quiet(with_ticks)
