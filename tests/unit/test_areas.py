@@ -58,7 +58,7 @@ def test_each_kind_of_reference_makes_an_entrance_and_a_remark_does_not(tmp_path
         ("run(HERE / 'till.py')", "tests/db/till.py"),
         ("run('scripts/till.sh')", "scripts/till.sh"),
         ("run(DOCS / 'examples' / 'till')", "docs/examples/till/app.py"),
-        ("examples('till.md', __file__)", "docs/till.md"),
+        ("examples('tutorial.md', __file__)", "docs/tutorial.md"),
         ("", "tests/db/conftest.py"),
     ],
 )
