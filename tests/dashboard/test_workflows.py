@@ -29,3 +29,14 @@ def test_a_sample_is_stated(db, dashboard):
     assert "estimated from a sample" in text
     assert "the latest 1,000 done workflows" in text
     assert ">~10,001<" in text
+
+
+def test_a_confirmation_counts_and_cancels_only_the_workflows_at_its_step(db, dashboard):
+    add_orders(db, waiting=8)
+    page = dashboard()
+
+    question = page.json("/jobs/all?order=cancel&step=approval:*")
+
+    assert question["matching"] == 6
+    assert page.order(question["next"]).status_code == 303
+    assert db.rows("select id from supervisor.job order by id") == [(4,), (8,)]
