@@ -2,6 +2,7 @@
 
 import itertools
 import random
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -282,3 +283,41 @@ def test_no_key_gets_a_baseline_while_bounds_are_being_deleted(db, backup):
     assert db.value(BASELINES) == 0
     assert db.value(PRUNE)
     assert [finish(db, conn)[0] for _ in waiting] == [[job_id] for job_id in waiting]
+
+
+def test_pruning_begins_after_an_open_baseline_and_no_worker_can_stop_it(db, backup):
+    conn, worker = db.connect(), db.connect(autocommit=False)
+    make_baseline(db, conn, ORDERED)
+    waiting = [job_id for _ in range(10) for job_id in add(conn, **ORDERED)]
+    db.execute("update supervisor.key_mark set made_at = now() - interval '2 hours'")
+    worker.execute("select supervisor.mark_keys(2, '{k}', -1000, 0)")
+    assert db.value(PRUNE) == 0
+    worker.commit()
+    assert db.value("select supervisor.prune_marks(2)")
+
+    worker.execute("select supervisor.mark_keys(2, '{k}', -1000, 0)")
+    assert db.value(PRUNE)
+    worker.commit()
+
+    assert db.rows("select key from supervisor.key_mark union all select key from supervisor.key_bound") == []
+    assert [finish(db, conn)[0] for _ in waiting] == [[job_id] for job_id in waiting]
+
+
+def test_pruning_begins_although_workers_pass_the_lock_on(db, backup):
+    conn, pruner = db.connect(), db.connect()
+    make_baseline(db, conn, ORDERED)
+    db.execute("update supervisor.key_mark set made_at = now() - interval '2 hours'")
+    pass_on = "select pg_advisory_unlock(supervisor.marks_key()), pg_try_advisory_lock(supervisor.marks_key())"
+    is_awaited = "select exists (select from pg_locks where not granted and pid = %s)"
+    conn.execute("select pg_advisory_lock(supervisor.marks_key())")
+
+    def prunes():
+        pruning = pool.submit(pruner.execute, PRUNE)
+        while not pruning.done():
+            if conn.execute(is_awaited, [pruner.info.backend_pid]).fetchone()[0]:
+                conn.execute(pass_on)
+        return pruning.result().fetchone()[0]
+
+    with ThreadPoolExecutor(1) as pool:
+        wait_until(prunes)  # on a slow machine, a wait may end before it is seen
+    assert db.value(BASELINES) == 0

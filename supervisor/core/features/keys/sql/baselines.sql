@@ -21,7 +21,7 @@ $fn$;
 -- Params   p_pages: key_pages() before the check. p_jobs: how many live jobs it has read.
 -- Switch   Baselines slow down every check. Busy keys can exceed those pages a little with no old snapshot, so turning
 --          the switch on has a higher limit than renewing a baseline.
--- Locks    tries marks_key. Once the switch exists, only another baseline or an earlier writer can have that lock.
+-- Locks    tries marks_key. Once the switch exists, only another baseline, an earlier writer or prune_marks can have that lock.
 create or replace function {schema}.mark_keys(p_gate integer, p_keys text[], p_pages bigint, p_jobs bigint) returns void
 language plpgsql as $fn$
 declare
@@ -36,8 +36,12 @@ begin
         return;
     end if;
     v_locked := pg_try_advisory_xact_lock({schema}.marks_key());
+    -- In this order, because the last batch of prune_marks deletes the cursor and the switch without the lock.
+    if exists (select from {schema}.pruning_cursor()) then
+        return;
+    end if;
     insert into {schema}.key_mark (gate, key) select 0, '' where not exists (select from {schema}.key_mark m where m.gate = 0);
-    if v_locked and not exists (select from {schema}.pruning_cursor()) then
+    if v_locked then
         perform {schema}.store_marks(p_gate, p_keys);
     end if;
 end
@@ -104,12 +108,27 @@ begin
 end
 $fn$;
 
+-- await_baselines: share marks_key, after a short wait for a baseline that is not committed yet. Internal.
+--
+-- Busy workers may leave the lock free only for moments, but none of them gets it while this waits.
+-- Returns  whether it has the lock.
+create or replace function {schema}.await_baselines() returns boolean
+language plpgsql set lock_timeout = '200ms' as $fn$
+begin
+    perform pg_advisory_xact_lock_shared({schema}.marks_key());
+    return true;
+exception when lock_not_available then
+    return false;
+end
+$fn$;
+
 -- prune_marks: delete the baselines, then bounds and switch, if no snapshot is old or the switch is an hour old.
 -- Internal.
 --
 -- A database may never be without an old snapshot. So each batch continues after the dead rows of the previous one.
 -- Params   p_limit: the most rows to delete from each table.
--- Locks    shares marks_key, because a baseline that is not committed yet needs the bounds too.
+-- Locks    the first batch shares marks_key, because a baseline that is not committed yet needs the bounds too. Its cursor
+--          then prevents baselines, so no worker can hold up the later batches. The caller runs one batch at a time.
 create or replace function {schema}.prune_marks(p_limit integer) returns bigint
 language plpgsql {pinned_scans} as $fn$
 declare
@@ -120,14 +139,19 @@ declare
     v_marks     bigint := 0;
     v_bounds    bigint := 0;
 begin
-    if current_setting('transaction_isolation') <> 'read committed' or not pg_try_advisory_xact_lock_shared({schema}.marks_key()) then
+    if current_setting('transaction_isolation') <> 'read committed' then
         return 0;
     end if;
     select c.marks_to, c.bounds_to into v_marks_to, v_bounds_to from {schema}.pruning_cursor() c;
-    if not found and not exists (select from {schema}.key_mark m where m.gate = 0 and m.made_at < statement_timestamp() - interval '1 hour')
-       and exists (select from pg_stat_activity a
-                    where coalesce(a.datname = current_database(), true) and greatest(age(a.backend_xmin), age(a.backend_xid)) > c_old) then
-        return 0;
+    if not found then
+        if not exists (select from {schema}.key_mark m where m.gate = 0 and m.made_at < statement_timestamp() - interval '1 hour')
+           and exists (select from pg_stat_activity a
+                        where coalesce(a.datname = current_database(), true) and greatest(age(a.backend_xmin), age(a.backend_xid)) > c_old) then
+            return 0;
+        end if;
+        if not {schema}.await_baselines() then
+            return 0;
+        end if;
     end if;
     if v_bounds_to is null then
         with deleted as (

@@ -13,7 +13,7 @@
 --
 -- What must hold   A write that a baseline did not see has stored its bounds, however late it commits. So a transaction
 --                  stores none only if it shares marks_key and then finds no switch. A baseline needs that lock alone.
---                  Nobody waits for the lock.
+--                  Only prune_marks waits for the lock, and briefly.
 --                  A scan reads its bounds in its own statement. Otherwise it could see a job whose bound it has missed.
 --                  A bound may be too low, or name jobs that have gone. Any baseline of a key is as right as its last.
 --                  Each range of turns (deal_turns) has its own bounds, whatever gated.priority is. The two differ for a
