@@ -33,6 +33,7 @@ FIRE = (
     "select e.id from supervisor.schedule s, supervisor.enqueue_ticks(s, array[%s::timestamptz], '{}') e"
     " where s.name = 'bill:7'"
 )
+DECLARE = "select supervisor.declare_schedules('{}', '[]', 60)"
 
 
 class Shop:
@@ -109,6 +110,36 @@ def test_a_copy_of_the_database_gets_its_own_keys_by_the_manual(shop):
     [statement] = examples("reference/workflows.md", __file__)
     shop.conn.execute(statement.code)
     assert billed(shop) != original
+
+
+@pytest.mark.parametrize("notice", [DECLARE, FIRE.replace("%s", "'2020-01-01'")], ids=["a supervisor", "a run"])
+def test_a_copy_under_another_name_has_its_own_keys_for_later_ticks_only(db, shop, notice):
+    def keys(*ticks):
+        with shop.lost():
+            shop.conn.execute("select supervisor.cancel_job(array(select id from supervisor.job))")
+            return [billed(shop, tick) for tick in ticks]
+
+    def copy():
+        db.execute("update supervisor.migration set salt_database = 'original'")
+        db.execute(notice)
+
+    add_schedule(shop.conn, "bill:7", "charge", {"customer": "ann"}, cron="0 0 1 * *")
+    future = TICK.replace(year=2100)
+    original = keys(TICK, future)
+    db.execute(notice)
+    assert keys(TICK, future) == original, "under the same name"
+
+    copy()
+    between = db.value("select clock_timestamp()")
+    first = keys(TICK, future, between)
+    copy()
+    second = keys(TICK, future, between)
+
+    assert original[0] == first[0] == second[0]
+    assert len({original[1], first[1], second[1]}) == 3
+    assert first[2] == second[2]
+    db.execute(notice)
+    assert keys(TICK, future, between) == second
 
 
 def test_a_second_job_for_one_tick_and_a_run_by_hand_get_new_keys(shop):

@@ -1,6 +1,6 @@
 -- Seeds: what the jobs that the queue creates derive their idempotency keys from.
 --
---   a scheduled run      the database's salt, the schedule's name and the tick
+--   a scheduled run      the database's salt for that time, the schedule's name and the tick
 --   a child job          its gather, its own kind and arguments (workflows/journal/keys.py), and earlier repetitions
 --   a failure handler    the failed job, the sort of handler, and how many of that sort the job has had
 --
@@ -32,13 +32,28 @@ $fn$;
 -- Rights   those of its owner.
 create or replace function {schema}.choose_salt() returns void
 language sql security definer set search_path = pg_catalog, pg_temp as $fn$
-    update {schema}.migration m set salt = gen_random_uuid()
+    update {schema}.migration m set salt = gen_random_uuid(), salt_database = current_database(), earlier_salts = null, earlier_salts_until = null
      where m.version = (select x.version from {schema}.migration x where x.version = 1 and x.salt is null for update skip locked)
+$fn$;
+
+-- renew_salt: do what choose_salt does, and give a copy under another name its own salt for the ticks from now on. Internal.
+--
+-- The copy may be a restored backup, which repeats earlier ticks. So those keep their salt.
+-- Locks    waits for another call in the same copy, because a later tick must not get the salt that it is replacing.
+-- Rights   those of its owner.
+create or replace function {schema}.renew_salt() returns void
+language sql security definer set search_path = pg_catalog, pg_temp as $fn$
+    select {schema}.choose_salt();
+    update {schema}.migration m
+       set salt = gen_random_uuid(), salt_database = current_database(),
+           earlier_salts = m.earlier_salts || m.salt, earlier_salts_until = m.earlier_salts_until || clock_timestamp()
+     where m.version = 1 and m.salt is not null and m.salt_database is distinct from current_database()
 $fn$;
 
 -- tick_seed: the seed of a schedule's run. Internal.
 create or replace function {schema}.tick_seed(p_name text, p_tick timestamptz) returns uuid
 language sql stable as $fn$
-    select {schema}.seed_from('schedule ' || m.salt || ' ' || {schema}.time_text(p_tick) || ' ' || p_name)
+    select {schema}.seed_from('schedule ' || coalesce(m.earlier_salts[1 + width_bucket(p_tick, m.earlier_salts_until)], m.salt)
+                              || ' ' || {schema}.time_text(p_tick) || ' ' || p_name)
       from {schema}.migration m where m.version = 1
 $fn$;

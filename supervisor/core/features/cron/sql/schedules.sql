@@ -89,7 +89,7 @@ begin
            and not exists (select from jsonb_array_elements(v_defined) x where x ->> 'name' = s.name)
         returning s.name)
     select coalesce(array_agg(r.name), '{}') into v_retired from retired r;
-    perform {schema}.choose_salt() where exists (select from {schema}.schedule s order by s.name);
+    perform {schema}.renew_salt() where exists (select from {schema}.schedule s order by s.name);
     return v_changed || v_retired;
 end
 $fn$;
@@ -207,7 +207,7 @@ begin
            array_agg(p_ticks[e.ord] order by e.ord) filter (where e.created) as new_ticks
       into v_runs from {schema}.enqueue_many(c_jobs) e;
     if v_runs.new_ids is not null then
-        perform {schema}.choose_salt();  -- the schedule may be older than the upgrade
+        perform {schema}.renew_salt();  -- the schedule may be older than the upgrade or the copy
         perform {schema}.record_causes('schedule', p_row.name, v_runs.new_ticks, v_runs.new_ids, null, null, array(
             select {schema}.tick_seed(p_row.name, t.tick) from unnest(v_runs.new_ticks) as t (tick)));
     end if;
