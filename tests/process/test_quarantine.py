@@ -1,5 +1,8 @@
 """A kind that has had a worker killed runs apart from other kinds, and a job that must not be repeated is not."""
 
+import os
+import signal
+
 import pytest
 
 from bench.tools.ports import free_port
@@ -155,6 +158,56 @@ def test_a_kind_is_released_once_it_has_behaved(db, service):
     assert pids(db, later) == one.worker_pids() != pids(db, apart)
 
 
+def kill_while_running(db, one, file, count=1):
+    jobs = enqueue(db, "a.healthy", {"file": str(file)}, count=count)
+    wait_started(db, jobs)
+    os.kill(pids(db, jobs)[0], signal.SIGKILL)
+    one.wait_event("kind.quarantined", DEADLINE_S, kind="a.healthy")
+    return jobs
+
+
+@pytest.mark.parametrize("count", [1, 3], ids=["alone", "suspects"])
+def test_a_kind_that_was_killed_from_outside_is_released_when_its_jobs_have_succeeded(db, service, tmp_path, count):
+    rare_beats = {"lease_s": 900, "renew_every_s": 300}
+    one, other = start(service, **rare_beats), start(service, queues="other", **rare_beats)
+    jobs = kill_while_running(db, one, tmp_path / "end", count)
+    other.wait_event("kind.quarantined", DEADLINE_S, kind="a.healthy")
+
+    (tmp_path / "end").touch()
+    wait_status(db, jobs, "done")
+
+    for supervisor in (one, other):
+        supervisor.wait_event("kind.released", DEADLINE_S, kind="a.healthy")
+    wait_status(db, later := enqueue(db, "a.healthy", {"file": "/"}), "done")
+    assert pids(db, later) == one.worker_pids()
+
+
+def test_a_blamed_job_may_succeed_in_a_supervisor_without_quarantines(db, service, tmp_path):
+    one = start(service, drain_timeout_s=0.1)
+    jobs = kill_while_running(db, one, tmp_path / "end")
+    other = start(service, queues="other", renew_every_s=0.5)
+    other.wait_event("kind.quarantined", DEADLINE_S, kind="a.healthy")
+    one.stop()
+
+    (tmp_path / "end").touch()
+    start(service, extra_workers=0)
+    wait_status(db, jobs, "done")
+
+    other.wait_event("kind.released", DEADLINE_S, kind="a.healthy")
+
+
+def test_a_segfault_keeps_its_kind_in_quarantine_although_the_job_succeeds(db, service, tmp_path):
+    one = start(service)
+    wait_started(db, jobs := enqueue(db, "a.healthy", {"file": str(tmp_path / "end")}))
+    os.kill(pids(db, jobs)[0], signal.SIGSEGV)
+    one.wait_event("kind.quarantined", DEADLINE_S, kind="a.healthy")
+
+    (tmp_path / "end").touch()
+    wait_status(db, jobs, "done")
+
+    db.wait_for("select has_run and expires_at > now() and blamed is null from supervisor.quarantine", True, DEADLINE_S)
+
+
 def test_without_extra_workers_nothing_is_quarantined(db, service):
     one = start(service, extra_workers=0)
     wait_status(db, enqueue(db, "a.fragile", {"how": "crash"}), "dead")
@@ -224,7 +277,7 @@ def test_other_supervisors_and_the_next_deploy_adopt_a_quarantine_without_extend
     first, other = start(service, **rare_beats), start(service, queues="other", **rare_beats)
     quarantine(db, first)
     other.wait_event("kind.quarantined", DEADLINE_S, kind="a.fragile", cause="crash")
-    assert first.stop() == exit_codes.OK  # it notes the kill at the exit, and again after the recovery
+    assert first.stop() == exit_codes.OK
     expiry = db.value("select expires_at from supervisor.quarantine")
     assert other.stop() == exit_codes.OK
 

@@ -168,3 +168,20 @@ def test_an_expired_quarantine_is_not_adopted_but_doubles_the_next_period():
     quarantine.merge_row(stored(left_s=-1), now=0)  # read before the kill was written
 
     assert quarantine.terms["feed"].until == 1200
+
+
+def test_an_acquitted_kind_is_released_and_its_next_period_does_not_double():
+    quarantine = Quarantine(600)
+    quarantine.note_kill("feed", "crash", now=0, blamed=[7])
+    assert quarantine.awaits_blamed_jobs(599)
+    assert not quarantine.awaits_blamed_jobs(600)
+    quarantine.terms["feed"].is_stored = True
+
+    quarantine.merge_row(stored(left_s=0, has_run=True)._replace(is_acquitted=True), now=5)
+    quarantine.release_recovered_kinds(5, observed=True)
+    assert not quarantine.causes
+
+    quarantine.note_kill("feed", "crash", now=1000, blamed=[8])
+    assert quarantine.terms["feed"].until == 1600
+    quarantine.note_kill("feed", "crash", now=1001, blamed=[8])
+    assert not quarantine.awaits_blamed_jobs(1001)

@@ -129,7 +129,10 @@ CASES = [
     case("add_rare_events", rows='[{"event": "crashes", "supervisor": "a", "detail": "", "n": 1}]'),
     case("recent_events"),
     *each("waiting_line suspect_kinds"),
-    case("quarantine_kind", "quarantine_ran", "quarantines", cause="crash", period_s=1, left_s=1, expires_at="epoch"),
+    case(
+        "quarantine_kind", "acquit_kinds", "quarantine_ran", "quarantines",
+        cause="crash", period_s=60, left_s=60, expires_at="epoch", blamed=[0],
+    ),
     case("celery_put", "celery_get", "celery_size_chord", "celery_end_member", "celery_end_member", "celery_forget",
          key="k", keys="{k}", part="p", final=True, size=1, more=0),
     case("celery_has", key="revoked"),

@@ -3,7 +3,7 @@
 Elsewhere: when they are sent (service/parent/workers/).
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import NamedTuple
 
@@ -15,7 +15,13 @@ from supervisor.core.model.claims import Lane, Mark
 
 
 class StoredQuarantine(NamedTuple):
-    """A row of the table `quarantine`. *left_s* is negative once it has expired."""
+    """A row of the table `quarantine`.
+
+    Attributes:
+        left_s: Negative once it has expired.
+        blamed: The jobs whose success ends it.
+        is_acquitted: Whether it had such jobs, and has ended early.
+    """
 
     kind: str
     cause: str
@@ -23,6 +29,8 @@ class StoredQuarantine(NamedTuple):
     expires_at: datetime
     left_s: float
     has_run: bool
+    blamed: Sequence[int] = ()
+    is_acquitted: bool = False
 
 
 async def quarantines(conn: AsyncConnection, schema: str) -> list[StoredQuarantine]:
@@ -31,10 +39,18 @@ async def quarantines(conn: AsyncConnection, schema: str) -> list[StoredQuaranti
 
 
 async def quarantine_kind(
-    conn: AsyncConnection, schema: str, *, kind: str, cause: str, period_s: float, left_s: float
+    conn: AsyncConnection, schema: str, *, kind: str, cause: str, period_s: float, left_s: float, blamed: Sequence[int]
 ) -> None:
-    """Record a kill, after which *kind* stays in quarantine for another *left_s* seconds."""
-    await execute(conn, schema, "quarantine_kind", kind=kind, cause=cause, period_s=period_s, left_s=left_s)
+    """Record a kill, which quarantines *kind* for another *left_s* seconds, or until the jobs in *blamed* succeed."""
+    jobs = list(blamed) or None
+    await execute(
+        conn, schema, "quarantine_kind", kind=kind, cause=cause, period_s=period_s, left_s=left_s, blamed=jobs
+    )
+
+
+async def acquit_kinds(conn: AsyncConnection, schema: str) -> None:
+    """End the quarantines whose blamed jobs have all succeeded."""
+    await execute(conn, schema, "acquit_kinds")
 
 
 async def record_quarantined_run(conn: AsyncConnection, schema: str, *, stored: StoredQuarantine) -> None:

@@ -1,24 +1,29 @@
 -- quarantines: the kinds that are in quarantine, or have been lately.
 --
--- Returns  kind, cause, period_s, expires_at, the seconds until then (negative if it has passed), and has_run.
-select q.kind, q.cause, q.period_s, q.expires_at, date_part('epoch', q.expires_at - clock_timestamp()), q.has_run
+-- Returns  kind, cause, period_s, expires_at, the seconds until then (negative if it has passed), has_run, the jobs whose
+--          success would end the quarantine, and whether such a quarantine was ended early.
+select q.kind, q.cause, q.period_s, q.expires_at, date_part('epoch', q.expires_at - clock_timestamp()), q.has_run,
+       case when q.expires_at = q.blamed_until then q.blamed else '{}' end, coalesce(q.expires_at < q.blamed_until, false)
   from {schema}.quarantine q
 
 
 -- quarantine_kind: record that a job has had its worker killed, and tell all supervisors. This also deletes old rows.
 --
 -- Params   kind, cause, period_s. left_s: the seconds until the quarantine expires, so a repeated call extends nothing.
+--          blamed: the jobs whose success ends it, or null. They are ignored within the period of an earlier kill.
 -- Locks    the kind's row; old rows only if nobody else has them.
 with old as (
     delete from {schema}.quarantine q
      where q.kind in (select o.kind from {schema}.quarantine o
                        where o.kind <> %(kind)s and o.expires_at < now() - interval '30 days' for update skip locked)),
 stored as (
-    insert into {schema}.quarantine as q (kind, cause, period_s, expires_at)
-    values (%(kind)s, %(cause)s, %(period_s)s, clock_timestamp() + make_interval(secs => %(left_s)s))
+    insert into {schema}.quarantine as q (kind, cause, period_s, expires_at, blamed, blamed_until)
+    select %(kind)s, %(cause)s, %(period_s)s, n.until, n.blamed, case when n.blamed is not null then n.until end
+      from (select clock_timestamp() + make_interval(secs => %(left_s)s), %(blamed)s::bigint[]) as n (until, blamed)
         on conflict (kind) do update
        set cause = excluded.cause, period_s = excluded.period_s, has_run = false,
-           expires_at = greatest(excluded.expires_at, q.expires_at + interval '1 microsecond'))
+           expires_at = greatest(excluded.expires_at, q.expires_at + interval '1 microsecond'), blamed = excluded.blamed,
+           blamed_until = case when q.has_run and greatest(q.expires_at, q.blamed_until) < clock_timestamp() then excluded.blamed_until end)
 select pg_notify({channel}, '{"quarantine": true}')
 
 
@@ -28,6 +33,23 @@ select pg_notify({channel}, '{"quarantine": true}')
 with changed as (
     update {schema}.quarantine q set has_run = true
      where q.kind = %(kind)s and q.expires_at = %(expires_at)s::timestamptz and not q.has_run
+    returning q.kind)
+select pg_notify({channel}, '{"quarantine": true}') from changed
+
+
+-- acquit_kinds: end the quarantines whose blamed jobs have all succeeded, and tell all supervisors.
+--
+-- The history need not keep a job that has succeeded, so any job counts that is neither unfinished, dead nor cancelled.
+-- Locks    the rows of those kinds, if nobody else has them.
+-- Index    the primary keys of job and dead_letter.
+with changed as (
+    update {schema}.quarantine q set expires_at = now(), has_run = true
+     where q.kind in (
+           select b.kind from {schema}.quarantine b
+            where b.expires_at = b.blamed_until and b.expires_at > now()
+              and not exists (select from {schema}.job j where j.id = any (b.blamed) offset 0)
+              and not exists (select from {schema}.dead_letter d where d.id = any (b.blamed) offset 0)
+              for update skip locked)
     returning q.kind)
 select pg_notify({channel}, '{"quarantine": true}') from changed
 

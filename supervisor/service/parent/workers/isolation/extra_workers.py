@@ -14,6 +14,7 @@ Elsewhere: choosing the worker (placement.py); its life
 import asyncio
 import time
 from collections import Counter
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -288,7 +289,7 @@ class ExtraWorkers:
             case CallEnded():
                 self.loans.end(message.call)
                 if extra is not None and (hand_over := extra.calls.get(message.call)) is not None:
-                    self.quarantine.note_run_ended(hand_over.needs.kind)
+                    self.quarantine.note_run_ended(hand_over.needs.kind, (job_id for job_id, _ in hand_over.call.runs))
                     self.processes.call_ended(extra, worker, message.call)
                     if hand_over.suspect:
                         self.on_room()
@@ -327,10 +328,10 @@ class ExtraWorkers:
             raised = worker.boot_failure.reason if worker.boot_failure is not None else ""
             self.processes.hook_failures.failed(extra.handler, raised or reason)
 
-    def _quarantine_culprit(self, worker: WorkerProcess, kind: str, cause: str) -> None:
+    def _quarantine_culprit(self, worker: WorkerProcess, kind: str, cause: str, blamed: Sequence[int]) -> None:
         if worker.role is not Role.ISOLATED and self._room.limit:
-            self.quarantine.note_kill(kind, cause, time.monotonic())
+            self.quarantine.note_kill(kind, cause, time.monotonic(), blamed)
 
     def _narrow_down(self, worker: WorkerProcess, kinds: frozenset[str]) -> None:
         if (kind := self.quarantine.narrow_down_crashing_kind(kinds, time.monotonic())) is not None:
-            self._quarantine_culprit(worker, kind, "crash")
+            self._quarantine_culprit(worker, kind, "crash", ())

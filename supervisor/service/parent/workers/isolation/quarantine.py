@@ -6,13 +6,17 @@
 A kind that hangs once a night must not be released only because time has passed, hence the run. The period doubles each
 time that a released kind is quarantined again, up to a day. An operator ends a quarantine by making its row expire.
 
+A SIGKILL from outside says little about the jobs that were running, which are *blamed*. Once they have all succeeded,
+their kind is *acquitted*: it is released at once, and its next period does not double. That does not apply to a kill
+within the period of an earlier one, or to any other crash, because a segfault can be intermittent.
+
 Always true: only a kill extends a quarantine. A supervisor adopts a stored quarantine only before it has expired.
 
 Elsewhere: where these jobs run (extra_workers.py); storing them (shared_quarantine.py).
 """
 
 import shlex
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
@@ -38,6 +42,8 @@ class Term:
     has_run: bool = False
     is_stored: bool = False
     expires_at: datetime | None = None
+    blamed: Sequence[int] = ()
+    is_acquitted: bool = False
 
 
 class Quarantine:
@@ -62,21 +68,26 @@ class Quarantine:
         """The quarantined kinds, each with the cause of its last kill: timeout or crash."""
         return {kind: term.cause for kind, term in sorted(self.terms.items())}
 
+    def awaits_blamed_jobs(self, now: float) -> bool:
+        """Whether the success of some jobs may end a quarantine early."""
+        return any(term.blamed and now < term.until for term in self.terms.values())
+
     def declare(self, kinds: Iterable[str]) -> None:
         """Note the kinds that have handlers, in order to complete the names that a scoreboard has cut."""
         self._declared_kinds = tuple(kinds)
 
-    def note_kill(self, board_kind: str, cause: str, now: float) -> None:
-        """Begin or extend the quarantine of the kind that a scoreboard shows as *board_kind*."""
+    def note_kill(self, board_kind: str, cause: str, now: float, blamed: Sequence[int] = ()) -> None:
+        """Begin or extend the quarantine of the kind that a scoreboard shows as *board_kind*.
+
+        Args:
+            blamed: The jobs that were running, if the kill came from outside.
+        """
         if cause == "crash":
             self._suspected_kinds = frozenset()  # this kind explains the earlier crashes
         full_names = [declared for declared in self._declared_kinds if scoreboard_kind(declared) == board_kind]
         for kind in full_names or [board_kind]:
             if (term := self.terms.get(kind)) is None:
-                last_term = self._ended_terms.pop(kind, None)
-                is_repeat = last_term is not None and now < last_term.until + _MAX_PERIOD_S
-                doubled_s = min(2 * last_term.period_s, _MAX_PERIOD_S) if last_term and is_repeat else 0.0
-                period_s = max(self._period_s, doubled_s)
+                period_s = self._period_after(self._ended_terms.pop(kind, None), now)
             else:
                 period_s = term.period_s
             remedy = (
@@ -84,8 +95,17 @@ class Quarantine:
                 if kind in self.isolated_kinds
                 else "fix the handler, or declare it with isolated=True"
             )
-            self._begin(kind, Term(cause, period_s, now + period_s), remedy, for_s=period_s)
+            new_term = Term(cause, period_s, now + period_s, blamed=blamed if term is None else ())
+            if new_term.blamed:
+                remedy = "find what sent the SIGKILL; after a single one, the jobs' success releases the kind"
+            self._begin(kind, new_term, remedy, for_s=period_s)
         self.on_local_change()
+
+    def _period_after(self, last_term: Term | None, now: float) -> float:
+        if last_term is None or now >= last_term.until + _MAX_PERIOD_S:
+            return self._period_s
+        factor = 1 if last_term.is_acquitted else 2
+        return max(self._period_s, min(factor * last_term.period_s, _MAX_PERIOD_S))
 
     def merge_row(self, stored: StoredQuarantine, now: float) -> bool:
         """Adopt a row of the table. Return whether it lacks a run that has ended here."""
@@ -93,9 +113,19 @@ class Quarantine:
         term = self.terms.get(kind) or self._ended_terms.get(kind)
         if term is not None and term.is_stored and term.expires_at in (None, stored.expires_at):
             term.expires_at, term.until = stored.expires_at, until
+            term.blamed, term.is_acquitted = stored.blamed, stored.is_acquitted
             term.has_run |= stored.has_run
             return term.has_run and not stored.has_run
-        new_term = Term(stored.cause, stored.period_s, until, stored.has_run, True, stored.expires_at)
+        new_term = Term(
+            stored.cause,
+            stored.period_s,
+            until,
+            stored.has_run,
+            True,
+            stored.expires_at,
+            stored.blamed,
+            stored.is_acquitted,
+        )
         if kind not in self.terms and stored.left_s <= 0:
             self._ended_terms[kind] = new_term
         elif kind not in self.terms or self.terms[kind].is_stored:  # otherwise a later kill is about to be written
@@ -133,9 +163,10 @@ class Quarantine:
         self._suspected_kinds, self._suspected_until = common or kinds, now + _MAX_PERIOD_S
         return None
 
-    def note_run_ended(self, kind: str) -> None:
-        """Note that a run of *kind* has ended, and its worker has survived."""
-        if (term := self.terms.get(kind) or self.terms.get(scoreboard_kind(kind))) is not None and not term.has_run:
+    def note_run_ended(self, kind: str, job_ids: Iterable[int] = ()) -> None:
+        """Note that a run of *kind* has ended, its outcome is stored, and its worker has survived."""
+        term = self.terms.get(kind) or self.terms.get(scoreboard_kind(kind))
+        if term is not None and (not term.has_run or any(job_id in term.blamed for job_id in job_ids)):
             term.has_run = True
             self.on_local_change()
 

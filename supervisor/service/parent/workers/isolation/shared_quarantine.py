@@ -3,6 +3,7 @@
     a kill here, or the first normal run after one --> write --NOTIFY--> every supervisor reads the table
 
 The table is also read before the first worker starts, and regularly while notifications do not arrive.
+Whether blamed jobs have succeeded is checked when one has run here, and regularly, because they may run anywhere.
 
 Always true: a quarantine applies here at once, whether or not the write succeeds. A failed write is repeated.
 
@@ -49,7 +50,8 @@ class SharedQuarantine:
             await wait_at_most(
                 self._refresh_requested, _RETRY_S if self._failed else self._common.settings.renew_every_s
             )
-            if self._refresh_requested.is_set() or self._failed or not self._common.health.listening:
+            must_poll = not self._common.health.listening or self._quarantine.awaits_blamed_jobs(time.monotonic())
+            if self._refresh_requested.is_set() or self._failed or must_poll:
                 self._refresh_requested.clear()
                 await self.load()
 
@@ -65,9 +67,13 @@ class SharedQuarantine:
                         cause=term.cause,
                         period_s=term.period_s,
                         left_s=term.until - time.monotonic(),
+                        blamed=term.blamed,
                     )
                 )
                 term.is_stored = True
+        if self._quarantine.awaits_blamed_jobs(time.monotonic()):
+            await call(partial(isolation_sql.acquit_kinds, schema=schema))
         for stored in await call(partial(isolation_sql.quarantines, schema=schema)):
             if self._quarantine.merge_row(stored, time.monotonic()):
                 await call(partial(isolation_sql.record_quarantined_run, schema=schema, stored=stored))
+        self._quarantine.release_recovered_kinds(time.monotonic(), observed=True)

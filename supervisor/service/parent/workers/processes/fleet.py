@@ -45,7 +45,7 @@ from supervisor.service.parent.workers.processes.restart_backoff import RestartB
 from supervisor.service.parent.workers.processes.spawning import Spawner, SpawnerLost, SpawnFailed
 from supervisor.service.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.service.parent.workers.processes.worker_states import ProcessEvent, ProcessState, Restart, restart
-from supervisor.service.parent.workers.recovery.crash_policy import Death, crashing_kind
+from supervisor.service.parent.workers.recovery.crash_policy import Death, blamed_jobs, crashing_kind
 from supervisor.service.parent.workers.recovery.crash_recovery import CrashRecovery
 from supervisor.service.parent.workers.recovery.deaths import ExitAnalyzer, log_exit, routine_log_level
 from supervisor.service.parent.workers.watchdogs.recycling import Recycling
@@ -135,7 +135,6 @@ class Fleet(FleetEvents):
             metrics_dir=metrics_dir,
             on_due=self.on_due,
             on_suspects=self.on_suspects,
-            on_culprit=self.on_culprit,
             on_possible_culprits=self.on_possible_culprits,
             on_recovered=self.on_recovered,
         )
@@ -291,7 +290,7 @@ class Fleet(FleetEvents):
             spawned,
             on_message=self._handle_message,
             on_exit=self._handle_exit,
-            on_overdue=lambda worker, kind: self.on_culprit(worker, kind, "timeout"),
+            on_overdue=lambda worker, kind: self.on_culprit(worker, kind, "timeout", []),
         )
         worker.initial_run_count, worker.earlier_children = counted_runs, children
         if config.role is Role.REGULAR:
@@ -483,7 +482,7 @@ class Fleet(FleetEvents):
         else:
             self._start_task(self._recovery.run(worker, board, death))
         if (kind := crashing_kind(board, death)) is not None:
-            self.on_culprit(worker, kind, "timeout" if death.frozen else "crash")
+            self.on_culprit(worker, kind, "timeout" if death.frozen else "crash", blamed_jobs(board, death))
         if worker.role is Role.REGULAR:
             self._restart(worker, code, death, orderly)
         else:

@@ -27,8 +27,9 @@ class FleetEvents:
         """Called with a worker and its message about a call that runs in an extra worker."""
         self.on_forward: Callbacks[[WorkerProcess, ForwardQuery]] = Callbacks()
         """Called with an isolated worker and a statement that it wants sent."""
-        self.on_culprit: Callbacks[[WorkerProcess, str, str]] = Callbacks()
-        """Called with a worker, the kind (as on its scoreboard) that has cost it its life, and timeout or crash."""
+        self.on_culprit: Callbacks[[WorkerProcess, str, str, list[int]]] = Callbacks()
+        """Called with a worker, the kind (as on its scoreboard) that has cost it its life, timeout or crash, and the
+        jobs whose success would acquit that kind."""
         self.on_possible_culprits: Callbacks[[WorkerProcess, frozenset[str]]] = Callbacks()
         """Called with a worker, and the kinds of jobs that died in its crash and may or may not have caused it."""
         self.on_hungry: Callbacks[[WorkerProcess, Hungry]] = Callbacks()

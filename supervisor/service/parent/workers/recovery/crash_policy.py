@@ -74,6 +74,7 @@ class Death:
         trace: The stack traces of all threads, as the interpreter wrote them when it died.
         stacks: The stack traces of the runs that caused the kill, by job and token.
         frozen: Whether a timeout had passed while one of several jobs blocked the worker.
+        is_from_outside: Whether it died of a SIGKILL that the parent had not sent.
     """
 
     why: str
@@ -81,6 +82,7 @@ class Death:
     trace: str = ""
     stacks: Mapping[tuple[int, int], str] = field(default_factory=dict)
     frozen: bool = False
+    is_from_outside: bool = False
 
 
 def settlements_after_crash(
@@ -218,6 +220,13 @@ def crashing_kind(board: ScoreboardSnapshot, death: Death) -> str | None:
     """Return the kind that has crashed or frozen the worker, if all running jobs had one. It is cut as on the board."""
     kinds = {entry.kind for entry in board.entries if entry.phase is Phase.STARTED}
     return kinds.pop() if len(kinds) == 1 and (death.stop_reason is None or death.frozen) else None
+
+
+def blamed_jobs(board: ScoreboardSnapshot, death: Death) -> list[int]:
+    """Return the jobs whose success would acquit the `crashing_kind`, if there are any."""
+    if not death.is_from_outside or death.frozen:
+        return []
+    return [entry.job_id for entry in board.entries if entry.phase is Phase.STARTED]
 
 
 def culprit(settlements: list[Settlement]) -> int | None:

@@ -59,8 +59,8 @@ class CrashRecovery:
     Args:
         on_due: Called with the seconds until a recovered job is due again.
         on_suspects: Called with the seconds until a suspect is due again.
-        on_culprit: Called with the worker, the kind and "crash", if a crash has made jobs dead and no other kind ran.
-        on_possible_culprits: Called instead if several kinds ran, with the worker and the kinds of the dead jobs.
+        on_possible_culprits: Called with the worker and the kinds of the jobs that its crash has made dead, if several
+            kinds ran.
         on_recovered: Called when a dead worker's session is closed. A claim that was in flight when it died has
             leased jobs that are on no scoreboard, and only a sweep finds them.
     """
@@ -73,7 +73,6 @@ class CrashRecovery:
         metrics_dir: Path,
         on_due: Callable[[float], None],
         on_suspects: Callable[[float], None],
-        on_culprit: Callable[[WorkerProcess, str, str], None],
         on_possible_culprits: Callable[[WorkerProcess, frozenset[str]], None],
         on_recovered: Callable[[], None],
     ) -> None:
@@ -82,7 +81,6 @@ class CrashRecovery:
         self._metrics_dir = metrics_dir
         self._on_due = on_due
         self._on_suspects = on_suspects
-        self._on_culprit = on_culprit
         self._on_unproven = on_possible_culprits
         self._on_recovered = on_recovered
         self._active_count = 0
@@ -141,8 +139,6 @@ class CrashRecovery:
             kinds = frozenset(entry.kind for entry in started_entries if entry.job_id in dead_ids)
             if kinds and len({entry.kind for entry in started_entries}) > 1:
                 self._on_unproven(worker, kinds)
-            elif kinds:
-                self._on_culprit(worker, started_entries[0].kind, "crash")
             if settlements:
                 log.warning(
                     "worker.recovered",

@@ -4,6 +4,7 @@ Elsewhere: the words (exit_reasons.py); what follows for its jobs (crash_policy.
 """
 
 import logging
+import signal
 from typing import Final
 
 from supervisor.core.metrics import metrics
@@ -62,7 +63,9 @@ class ExitAnalyzer:
             description += f": {worker.boot_failure.reason}"
         if caused in (None, "fault") and (worker.session or worker.role is Role.REGULAR):
             metrics().crashes.labels(crash_label(code)).inc()
-        return Death(description, caused, worker.board.fatal_traceback(), worker.last_stacks, worker.is_frozen), orderly
+        is_from_outside = code == -signal.SIGKILL and caused is None and not preempted_oom
+        trace = worker.board.fatal_traceback()
+        return Death(description, caused, trace, worker.last_stacks, worker.is_frozen, is_from_outside), orderly
 
 
 def routine_log_level(worker: WorkerProcess) -> int:
