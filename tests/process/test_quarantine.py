@@ -146,6 +146,17 @@ def test_kinds_take_turns_if_there_is_room_for_only_one(db, service, tmp_path):
     assert not set(pids(db, second)) & set(pids(db, first + healthy))
 
 
+def test_kinds_that_take_turns_do_not_start_a_process_for_every_few_jobs(db, service):
+    kinds = ["a.fragile", "a.flaky", "a." + "long_" * 12]
+    db.execute("insert into supervisor.quarantine select unnest(%s::text[]), 'crash', 600, now() + '600 s'", [kinds])
+    jobs = [job_id for _ in range(20) for kind in kinds for job_id in enqueue(db, kind)]
+
+    start(service, extra_workers=1, env={"START_S": "0.2"})
+    wait_status(db, jobs, "done")
+
+    assert len(kinds) <= len(set(pids(db, jobs))) <= 2 * len(kinds)
+
+
 def test_a_kind_is_released_once_it_has_behaved(db, service):
     one = start(service, quarantine_s=0.2)
     quarantine(db, one)

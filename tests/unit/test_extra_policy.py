@@ -112,6 +112,13 @@ def test_a_quarantined_kind_spreads_before_it_shares(loads, may_start, processes
     assert {Decision.RUN: index, Decision.START: len(loads)}.get(decision) == chosen
 
 
+@pytest.mark.parametrize(("in_turn", "victim"), [([], 0), ([0], 1), ([0, 1], None)])
+def test_a_quarantine_worker_is_not_evicted_during_its_turn(in_turn, victim):
+    states = [(Activity.IDLE, 0.0), (Activity.BUSY, 0.0), (Activity.BUSY, 60.0)]
+    processes = tuple(PoolProcess(f"kind{n}", *state, Role.QUARANTINE) for n, state in enumerate(states))
+    assert Budget(processes, 0, math.inf, starts_left=1).eviction_candidate(Role.QUARANTINE, in_turn) == victim
+
+
 def test_suspects_leave_a_slot_free_unless_it_is_the_only_one():
     assert [suspects_allowed(slots) for slots in (1, 2, 10)] == [1, 1, 9]
 

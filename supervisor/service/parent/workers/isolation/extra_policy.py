@@ -22,7 +22,7 @@ Elsewhere: acting on the decisions (placement.py); measuring what is spare (extr
 """
 
 import math
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from typing import Final, NamedTuple
@@ -284,17 +284,21 @@ class Budget:
             return KindRoom(1, max(0, coming - 1), decision, is_paced)
         return KindRoom(calls, coming, decision, is_paced)
 
-    def eviction_candidate(self, role: Role) -> int | None:
-        """The process with *role* to evict for an automatic purpose that has none. None if one is leaving anyway."""
+    def eviction_candidate(self, role: Role, in_turn: Collection[int] = ()) -> int | None:
+        """The process with *role* to evict for an automatic purpose that has none.
+
+        None if one is leaving anyway, or if the best one is among the indexes *in_turn*, which have to stay for now.
+        """
         indexes = self._with_role(role)
         if any(self.processes[index].is_closed and self.processes[index].for_s < _LONG_CALL_S for index in indexes):
             return None
 
-        def cost(index: int) -> tuple[bool, bool, bool, bool, int]:
+        def cost(index: int) -> tuple[bool, bool, bool, bool, bool, int]:
             process = self.processes[index]
             is_busy = process.activity is not Activity.IDLE
             return (
                 is_busy and process.for_s >= _LONG_CALL_S,
+                index in in_turn,
                 self._is_kept(process),
                 self._is_last_warm(process),
                 is_busy,
@@ -303,7 +307,9 @@ class Budget:
 
         still_open = [index for index in indexes if not self.processes[index].is_closed]
         chosen = min(still_open, key=cost, default=None)  # the oldest among equals
-        return None if chosen is None or (len(still_open) < len(indexes) and cost(chosen)[0]) else chosen
+        if chosen is None or chosen in in_turn:
+            return None
+        return None if len(still_open) < len(indexes) and cost(chosen)[0] else chosen
 
     def _obstacle(self, need: CallRequirements, pool: list[int], own_index: int | None) -> Decision | None:
         """What keeps a call from using the process at *own_index*, or a new one."""
@@ -466,6 +472,11 @@ class Budget:
 def max_quarantine_workers(regular: int) -> int:
     """For one kind: enough to use every core, and at least two, so that a hung job need not interrupt the next."""
     return max(2, regular)
+
+
+def turn_s(start_s: float) -> float:
+    """How long a quarantined kind keeps a worker that needed *start_s* to start, although another such kind waits."""
+    return 10 * start_s
 
 
 def takes_next_suspect(*, start_s: float, ran_s: float) -> bool:

@@ -9,6 +9,7 @@ Elsewhere: which worker gets a call (placement.py).
 """
 
 import asyncio
+import math
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -19,7 +20,7 @@ from supervisor.core.runtime.log import get_logger
 from supervisor.core.runtime.platform.processes import is_computing
 from supervisor.core.settings import Settings
 from supervisor.service.parent.workers.isolation.extra_failures import HookFailures
-from supervisor.service.parent.workers.isolation.extra_policy import LazyHookState, takes_next_suspect
+from supervisor.service.parent.workers.isolation.extra_policy import LazyHookState, takes_next_suspect, turn_s
 from supervisor.service.parent.workers.processes.fleet import Fleet
 from supervisor.service.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.service.parent.workers.processes.worker_states import ProcessState
@@ -62,6 +63,7 @@ class Extra:
     priority: int = 0  # of its last call
     used_at: float = field(default_factory=time.monotonic)
     start_s: float = 0.0
+    turn_until: float = math.inf  # of a quarantine worker
     closed: bool = False
 
     @property
@@ -211,6 +213,7 @@ class ExtraProcesses:
         if (extra := self.find(worker)) is not None:
             extra.used_at = time.monotonic()
             extra.start_s = extra.used_at - worker.started_at
+            extra.turn_until = extra.used_at + turn_s(extra.start_s)
             if extra.role is Role.ISOLATED and not extra.reuses:
                 self.last_start_s = extra.start_s
             self.hook_failures.started(extra.handler)

@@ -82,7 +82,7 @@ class CallPlacement:
         without_worker = {kind for kind in quarantine_only if not self._processes.quarantine_workers_for(kind)}
         waiting_kinds = {*unplaced_kinds, *(waiting.kind for waiting in line)}
         if without_worker & waiting_kinds and self._room.shortage(is_first=True):
-            self.make_room("a quarantined kind")
+            self.make_room("a quarantined kind", taking_turns=quarantine_only)
         self.offers = {}
         if not (quarantine_only or self.isolated):
             return unplaced
@@ -116,10 +116,13 @@ class CallPlacement:
             is not None
         )
 
-    def make_room(self, purpose: str) -> bool:
-        """Evict a worker, because an automatic *purpose* has none. Return False if there is none to wait for."""
+    def make_room(self, purpose: str, taking_turns: Collection[str] = ()) -> bool:
+        """Evict a worker, because an automatic *purpose* has none. Return False if there is none to wait for.
+
+        The kinds that are *taking_turns* keep each of their workers until its turn is over.
+        """
         return not self._room.failures.paused and (
-            self.evict_for_memory(purpose) or self._evict_with_role(Role.QUARANTINE, purpose)
+            self.evict_for_memory(purpose) or self._evict_with_role(Role.QUARANTINE, purpose, taking_turns)
         )
 
     def evict_for_memory(self, purpose: str) -> bool:
@@ -129,9 +132,11 @@ class CallPlacement:
             lacks_memory and self._room.isolated_would_free_enough() and self._evict_with_role(Role.ISOLATED, purpose)
         )
 
-    def _evict_with_role(self, role: Role, purpose: str) -> bool:
-        if (index := self._budgets.current({}, automatic=False).eviction_candidate(role)) is not None:
-            self._evict(self._processes.all[index], purpose)
+    def _evict_with_role(self, role: Role, purpose: str, taking_turns: Collection[str] = ()) -> bool:
+        extras, now = self._processes.all, time.monotonic()
+        in_turn = [index for index, extra in enumerate(extras) if extra.pool in taking_turns and now < extra.turn_until]
+        if (index := self._budgets.current({}, automatic=False).eviction_candidate(role, in_turn)) is not None:
+            self._evict(extras[index], purpose)
         self._yielding.update(self._processes.with_role(role) if role is Role.ISOLATED else ())
         return bool(self._processes.with_role(role))
 
