@@ -18,6 +18,7 @@ from bench.tools.service import ROOT
 
 HELP: Final = "whether the cost of any feature grows faster than its work"
 _MOST_GROWTH: Final = 13
+_MOST_AFTER_KILLS: Final = 1.5
 _NOISE: Final = {"cpu_s": 0.05, "buffers": 1000, "memory_mb": 5}
 """A smaller cost at the ordinary size counts as this much."""
 _COLUMNS: Final = ("interface", "work", "size", "snapshot", "CPU, s", "x", "buffers", "x", "memory, MB", "x")
@@ -39,7 +40,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
     names = options.rows.split(",") if options.rows else list(ROWS)
     if unknown := [name for name in names if name not in ROWS]:
         raise SystemExit(f"unknown rows: {', '.join(unknown)}; there are {', '.join(ROWS)}")
-    lines, figures, worst = [], {}, {}
+    lines, figures, worst, cpu_s = [], {}, {}, {}
     with opened(options, say) as ground:
         for name in names:
             row, size = ROWS[name], max(2, round(ROWS[name].size * options.scale))
@@ -52,15 +53,20 @@ def run(options: argparse.Namespace, say: Say) -> Report:
                 ]
                 lines.append((row.interface, row.title, f"{10 * size:,}", snapshot, *cells))
                 figures[f"{name}, {snapshot}"] = {"size": size, "ordinary": small, "ten times": large}
+                cpu_s[name, snapshot] = large["cpu_s"]
                 worst[name + " under an old snapshot" * (snapshot == "old")] = max(growth.values())
                 say(f"{name}, snapshot {snapshot}: {' '.join(cells)}")
     table = Table("growth", _COLUMNS, lines)
     say(table.markdown())
     name, factor = max(worst.items(), key=lambda entry: entry[1])
     over = sum(growth > _MOST_GROWTH for growth in worst.values())
-    shown = Shown("growth", "the cost of ten times the work", f"<= {_MOST_GROWTH} x", f"{factor:.1f} x", not over)
+    shown = [Shown("growth", "the cost of ten times the work", f"<= {_MOST_GROWTH} x", f"{factor:.1f} x", not over)]
+    if cpu_s.keys() >= {("kills", "none"), ("kinds", "none")}:
+        ratio = cpu_s["kills", "none"] / cpu_s["kinds", "none"]
+        what = "processor time of a healthy job after ten kills, against none"
+        shown.append(Shown("kills", what, f"<= {_MOST_AFTER_KILLS} x", f"{ratio:.2f} x", ratio <= _MOST_AFTER_KILLS))
     line = f"growth: {over} of {len(worst)} rows are above {_MOST_GROWTH} x; the worst is {name}, at {factor:.1f} x"
-    return Report(f"{line} ({ground.where()})", {**ground.facts(), "rows": figures}, [table], shown=[shown])
+    return Report(f"{line} ({ground.where()})", {**ground.facts(), "rows": figures}, [table], shown=shown)
 
 
 def _measure(ground: Ground, name: str, size: int, seed: int, snapshot: str) -> dict[str, float]:

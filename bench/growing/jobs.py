@@ -1,7 +1,9 @@
 """The handlers of `bench growth`. Each does as little as its feature allows."""
 
 import logging
-from typing import Any
+import os
+import signal
+from typing import Any, Final
 
 from supervisor import AsyncJob, Batch, Cancel, Ended, Job, Reject, enqueue_many, handler, workflow
 
@@ -11,6 +13,27 @@ _log = logging.getLogger(__name__)
 @handler("empty")
 async def empty(text: str = "") -> None:
     """Do nothing."""
+
+
+KINDS: Final = [f"kind{number}" for number in range(12)]
+
+
+def _kill_once(file: str) -> None:
+    if os.path.exists(file):
+        os.remove(file)
+        os.kill(os.getpid(), signal.SIGKILL)
+
+
+def _declare(kind: str) -> None:
+    @handler(kind)
+    async def healthy(kill_once: str = "") -> None:
+        """Do nothing. If the file *kill_once* exists, delete it, and have the worker killed."""
+        if kill_once:
+            _kill_once(kill_once)
+
+
+for _kind in KINDS:
+    _declare(_kind)
 
 
 @handler("echo", result_for=3600)

@@ -90,6 +90,18 @@ def _outage(site: Site) -> None:
     site.conn.execute("select supervisor.open_need('api')")
 
 
+def _many_kinds(site: Site) -> None:
+    supervisor.enqueue_many(site.conn, [supervisor.NewJob(site.random.choice(jobs.KINDS)) for _ in range(site.size)])
+
+
+def _ten_kills(site: Site) -> None:
+    """Each kill hits another kind, because a second one would keep its kind in quarantine."""
+    for kind in jobs.KINDS[:10]:
+        with tempfile.NamedTemporaryFile(delete=False) as file:
+            supervisor.enqueue(site.conn, kind, {"kill_once": file.name})
+        site.wait()
+
+
 def _add_schedules(site: Site) -> None:
     for number in range(site.size):
         schedules.add_schedule(site.conn, f"bill:{number}", "empty", cron=f"{site.random.randrange(60)} 3 1 1 *")
@@ -157,6 +169,8 @@ _SQL_LOOP: Final = (
 _SQL_INBOX: Final = "select count(supervisor.first_seen('shop', md5(n::text))) from generate_series(1, %s) n"
 ROWS: Final = {
     "empty": _running("empty jobs", 2000, Site.add),
+    "kinds": _running("jobs of twelve kinds", 2000, _many_kinds),
+    "kills": Row("Python", "such jobs, after ten kills", 2000, _many_kinds, _finished(_ten_kills), True),
     "results": _running("stored results", 1000, lambda site: site.add("echo")),
     "logs": _running("log lines", 1000, lambda site: site.add("logs")),
     "batches": _running("a batch handler", 2000, lambda site: site.add("batched")),

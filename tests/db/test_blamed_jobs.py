@@ -5,6 +5,8 @@ import pytest
 from supervisor.core.db.queries import isolation as isolation_sql
 from tests.support.jobs import enqueue
 
+pytestmark = pytest.mark.anyio
+
 GONE = 10**9
 BACKDATE = """
 update supervisor.quarantine
