@@ -509,16 +509,19 @@ create index message_latest_offer on message (job_id, topic, step) where not tak
 create index message_offered on message (job_id, topic) where not taken and step is not null;
 create index message_waiting on message (job_id, topic, id) where not taken;
 
--- A row is a migration that was applied; the first has the database's salt and hash seed.
+-- A row is a migration that was applied; the first has the database's salts and hash seed.
 create table migration (
-    version      integer not null,
-    name         text not null,
-    applied_at   timestamptz not null default clock_timestamp(),
-    functions    text,
-    functions_by text,
-    roles        text,
-    salt         uuid,
-    hash_seed    bigint,
+    version             integer not null,
+    name                text not null,
+    applied_at          timestamptz not null default clock_timestamp(),
+    functions           text,
+    functions_by        text,
+    roles               text,
+    salt                uuid,
+    hash_seed           bigint,
+    salt_database       text,
+    earlier_salts       uuid[],
+    earlier_salts_until timestamptz[],
     primary key (version)
 );
 
@@ -715,11 +718,13 @@ create table place (
 
 -- A row is a kind that has had a worker killed, and when its quarantine expires.
 create table quarantine (
-    kind       text not null,
-    cause      text not null,
-    period_s   double precision not null,
-    expires_at timestamptz not null,
-    has_run    boolean not null default false,
+    kind         text not null,
+    cause        text not null,
+    period_s     double precision not null,
+    expires_at   timestamptz not null,
+    has_run      boolean not null default false,
+    blamed       bigint[],
+    blamed_until timestamptz,
     primary key (kind)
 );
 
