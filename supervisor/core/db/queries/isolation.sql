@@ -41,14 +41,15 @@ select pg_notify({channel}, '{"quarantine": true}') from changed
 --
 -- The history need not keep a job that has succeeded, so any job counts that is neither unfinished, dead nor cancelled.
 -- Locks    the rows of those kinds, if nobody else has them.
--- Index    the primary keys of job and dead_letter.
+-- Index    the primary keys of job and dead_letter. `offset 0` keeps the planner from hashing either table.
 with changed as (
     update {schema}.quarantine q set expires_at = now(), has_run = true
      where q.kind in (
            select b.kind from {schema}.quarantine b
             where b.expires_at = b.blamed_until and b.expires_at > now()
-              and not exists (select from {schema}.job j where j.id = any (b.blamed) offset 0)
-              and not exists (select from {schema}.dead_letter d where d.id = any (b.blamed) offset 0)
+              and not exists (select from unnest(b.blamed) as n (id)
+                               where exists (select from {schema}.job j where j.id = n.id offset 0)
+                                  or exists (select from {schema}.dead_letter d where d.id = n.id offset 0))
               for update skip locked)
     returning q.kind)
 select pg_notify({channel}, '{"quarantine": true}') from changed
