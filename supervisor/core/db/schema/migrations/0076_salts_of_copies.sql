@@ -1,4 +1,4 @@
--- 0075_salts_of_copies: a copy of the database under another name gets its own salt, for later ticks only.
+-- 0076_salts_of_copies: a copy of the database under another name gets its own salt, for later ticks only.
 --
 -- Placeholders  {schema} is the quoted schema name; nothing else is replaced.
 

@@ -1,4 +1,4 @@
--- 0076_blamed_jobs: the jobs whose success ends a quarantine that a SIGKILL from outside has begun.
+-- 0077_blamed_jobs: the jobs whose success ends a quarantine that a SIGKILL from outside has begun.
 --
 -- Placeholders  {schema} is the quoted schema name; nothing else is replaced.
 
