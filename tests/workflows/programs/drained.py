@@ -24,7 +24,7 @@ from supervisor.core.features.failure_handlers import queries as failure_handler
 from supervisor.core.features.failure_handlers.model import declaration
 from supervisor.core.model.handler import registry
 from supervisor.service.inline.due_jobs import carry_out
-from supervisor.testing.deaths import DeathPlan, MortalRuns
+from supervisor.testing.deaths import ChildDeaths, DeathPlan, MortalRuns
 from tests.workflows.programs import world
 from tests.workflows.programs.compensations import answer_to
 from tests.workflows.programs.handlers import add, job_of
@@ -210,7 +210,7 @@ class _Trial:
     def run(self, new_job, ledger, job):
         self._send("early")
         job_id = add(self.conn, new_job, self.do)
-        runs = _DrainingRuns(self.conn, self._adapter, _SCHEMA, self._plan)
+        runs = _DrainingRuns(self.conn, self._adapter, _SCHEMA, self._plan, ChildDeaths())
         runs.drains = lambda: bool(self._drains) and _calls(ledger.events()) >= self._drains[0]
         runs.job_id = job_id
         self._carry_out(runs.start())
