@@ -71,6 +71,22 @@ def test_a_replay_keeps_what_a_step_has_set_and_ignores_finally_blocks(stage):
     assert written(stage.conn) == [1, 2, 3]
 
 
+def test_states_that_steps_set_leave_room_for_a_failure_handler(stage):
+    async def whole(job: Job):
+        job.set_state("begun")
+        for number in range(40):
+            await job.step("one", job.set_state, [number, "x" * 60_000], item=number)
+            if number in (9, 29):
+                await job.wait_for(f"go:{number}")
+        await job.wait_for("again")
+        await job.wait_for("never")
+
+    stage.start(whole, declare=workflow).signal("go:9").signal("go:29").signal("again")
+    assert state_of(stage)[0] == 39
+    [(recorded_bytes,)] = stage.conn.execute("select sum(octet_length(identity::text)) from supervisor.step")
+    assert recorded_bytes < 1_100_000
+
+
 def test_a_heartbeat_keeps_the_progress_that_a_step_has_reported_in_an_earlier_run(stage):
     async def whole(job: Job):
         await job.step("one", in_step, job, 32)

@@ -3,7 +3,8 @@
     set --> the latest report --with the next steps, within a second, or at the end of the run--> the job's row
 
 Reports are not journal events, so a replay cannot diverge because of them. A replay computes them again instead. It
-skips the functions of steps, so their reports are recorded in the steps' identities.
+skips the functions of steps, so their reports are recorded in the steps' identities. Beyond a total size, a step only
+records that it has set a state, and a replay leaves the stored one as it is.
 
 Always true: a report that an earlier run may have made too is held until the replay has caught up and all branches are
 idle. It is then at least as new as the stored one.
@@ -24,7 +25,7 @@ from supervisor.core.runtime.log import get_logger
 from supervisor.errors import LeaseLost, SupervisorError
 from supervisor.workflows.journal.call import Call
 from supervisor.workflows.journal.origin import FORGOTTEN
-from supervisor.workflows.queries.steps import PAST, StepNote, StoredStep, step_of
+from supervisor.workflows.queries.steps import PAST, Identity, StepNote, StoredStep, step_of
 
 if TYPE_CHECKING:
     from supervisor.workflows.branches.conductor import Conductor
@@ -32,6 +33,8 @@ if TYPE_CHECKING:
 type Subject = Literal["state", "progress"]
 
 _SUBJECTS: Final[tuple[Subject, ...]] = ("state", "progress")
+_MAX_RECORDED_CHARS: Final = 1024 * 1024
+"""The total for the states in a job's steps. Each replay reads them, and they use up the room of a compensation job."""
 
 log = get_logger("worker")
 
@@ -46,6 +49,10 @@ class _Report:
     is_stored: bool = False
 
 
+def _state_chars(identity: Identity) -> int:
+    return len(identity["state"][2] or "") if "state" in identity else 0
+
+
 class Reports:
     """The latest reports of one run. Any thread may call `set`; use the rest on the conductor's event loop."""
 
@@ -54,6 +61,7 @@ class Reports:
         self._lock = threading.Lock()
         self._latest: dict[Subject, _Report] = {}
         self._recorded_at: dict[Subject, int] = {}  # the `step_clock` of the latest reports in recorded steps
+        self._recorded_chars = 0
         self._is_scheduled = False
         self._task: asyncio.Task[None] | None = None
 
@@ -65,7 +73,9 @@ class Reports:
         for subject in _SUBJECTS:
             if recorded := [identity[subject] for identity in identities if subject in identity]:
                 self._recorded_at[subject], _, text, note = max(recorded, key=lambda report: report[:2])
-                self._latest[subject] = _Report(text, note, is_held=True)
+                if text is not None:
+                    self._latest[subject] = _Report(text, note, is_held=True)
+        self._recorded_chars = sum(map(_state_chars, identities))
 
     @property
     def state(self) -> str | None:
@@ -92,7 +102,10 @@ class Reports:
             return
         with self._lock:
             if step is not None and (identity := step.stored.identity) is not None:
-                identity[subject] = (conductor.step_clock, time.time(), text, note)
+                other_chars = self._recorded_chars - _state_chars(identity)
+                fits = subject == "progress" or other_chars + len(text) <= _MAX_RECORDED_CHARS
+                identity[subject] = (conductor.step_clock, time.time(), text if fits else None, note)
+                self._recorded_chars = other_chars + _state_chars(identity)
             latest = self._latest.get(subject)
             if latest is not None and (latest.text, latest.note) == (text, note) and not latest.is_held:
                 return

@@ -49,6 +49,7 @@ class Identity(TypedDict, total=False):
         jobs: For a gather, a digest of each of its jobs.
         result, result_note: The job result that its function set, and the note of its unset fields, as JSON text.
         state, progress: The last report of its function: the `step_clock`, the time, the text and the note.
+            The text of a state may be left out (journal/reports.py).
         hidden: The digest and branch of its origin, whose argument-derived parts are masked by asterisks in the row.
         worded: Its arguments can only contain the current texts of errors (journal/wordings.py).
     """
@@ -70,8 +71,8 @@ class Identity(TypedDict, total=False):
     jobs: list[str]
     result: str
     result_note: str
-    state: tuple[int, float, str, str | None]
-    progress: tuple[int, float, str, str | None]
+    state: tuple[int, float, str | None, str | None]
+    progress: tuple[int, float, str | None, str | None]
     hidden: list[str]
     worded: bool
     unset: Any
