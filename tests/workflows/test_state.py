@@ -6,7 +6,7 @@ from unittest.mock import patch
 import pytest
 from pydantic import BaseModel
 
-from supervisor import Cancel, Job, delete_jobs, get_job, handler, list_jobs, workflow
+from supervisor import Cancel, Job, JobInfo, delete_jobs, get_job, handler, list_jobs, workflow
 from supervisor.service.inline.job_services import ConnectionStore
 from supervisor.testing import run, survives
 from tests.support.erasure import MARK
@@ -52,6 +52,26 @@ def test_the_state_is_read_while_the_workflow_waits_and_after_it_is_done(stage):
 def test_a_job_without_a_state_has_none(stage):
     info = get_job(stage.conn, part.enqueue(stage.conn, 1))
     assert (info.state, info.state_as(Review)) == (None, None)
+
+
+def test_a_job_info_that_a_step_recorded_before_it_had_a_state_is_replayed(stage):
+    info = get_job(stage.conn, part.enqueue(stage.conn, 1))
+
+    def look() -> JobInfo:
+        return info
+
+    async def whole(job: Job):
+        recorded = await job.step("look", look)
+        await job.wait_for("go")
+        job.set_state([recorded.payload, recorded.state])
+
+    stage.start(whole, declare=workflow)
+    as_in_0_11 = """
+        update supervisor.step set value = (value::jsonb - '{_state, children}'::text[]) #- '{_stored, 3}'
+         where name = 'look'
+    """
+    assert stage.conn.execute(as_in_0_11).rowcount == 1
+    assert state_of(stage.signal("go")) == [{"number": 1}, None]
 
 
 def test_a_replay_keeps_what_a_step_has_set_and_ignores_finally_blocks(stage):
