@@ -42,6 +42,7 @@ from supervisor import (
     StreamEnd,
     TakenBack,
     Unavailable,
+    WorkflowSummary,
     answer_step,
     cancel_jobs,
     compensate_jobs,
@@ -78,6 +79,7 @@ from supervisor import (
     signal,
     signal_many,
     stream_of,
+    summarize_workflows,
     supervisor_service,
 )
 from supervisor import (
@@ -222,6 +224,8 @@ async def operate(sync: Connection[Any], aio: AsyncConnection[Any]) -> None:
     assert_type(delete_jobs(sync, key="customer:7").running, int)
     assert_type((await reschedule_jobs(aio, queue="bulk", in_=60)).rescheduled, int)
     assert_type(await get_job(aio, 7), JobInfo | None)
+    assert_type(get_job(sync, unique_key="order:7"), JobInfo | None)
+    assert_type(summarize_workflows(sync), list[WorkflowSummary])
     assert_type(await job_stack(aio, 7, timeout=3), JobStack | None)
     assert_type(list_jobs(sync, status=["dead", "waiting"], payload_contains={"user": 7}), JobList)
     assert_type([one.steps[0].name for one in await list_jobs(aio, before=7)], list[str])
