@@ -20,15 +20,25 @@ import psycopg
 from supervisor import answer_step, cancel_jobs, retry_jobs, signal
 from supervisor.core import adapters
 from supervisor.core.db.queries import testing as testing_sql
-from supervisor.core.features.failure_handlers import queries as failure_handlers
-from supervisor.core.features.failure_handlers.model import declaration
 from supervisor.core.model.handler import registry
 from supervisor.service.inline.due_jobs import carry_out
-from supervisor.testing.deaths import ChildDeaths, DeathPlan, MortalRuns
+from supervisor.testing.deaths import DeathPlan, MortalRuns
 from tests.workflows.programs import world
 from tests.workflows.programs.compensations import answer_to
 from tests.workflows.programs.handlers import add, job_of
 from tests.workflows.programs.judge import Observed
+
+try:
+    from supervisor.core.features.failure_handlers import queries as failure_handlers
+    from supervisor.core.features.failure_handlers.model import declaration
+    from supervisor.testing.deaths import ChildDeaths
+
+    _PLANS_FOR_CHILDREN = (ChildDeaths,)
+except ModuleNotFoundError:  # with --previous
+    from supervisor.core.features.follow_ups import queries as failure_handlers
+    from supervisor.core.features.follow_ups.model import declaration
+
+    _PLANS_FOR_CHILDREN = ()
 
 _SCHEMA = "supervisor"
 _APPLICATION = "drained programs"
@@ -210,7 +220,7 @@ class _Trial:
     def run(self, new_job, ledger, job):
         self._send("early")
         job_id = add(self.conn, new_job, self.do)
-        runs = _DrainingRuns(self.conn, self._adapter, _SCHEMA, self._plan, ChildDeaths())
+        runs = _DrainingRuns(self.conn, self._adapter, _SCHEMA, self._plan, *(plan() for plan in _PLANS_FOR_CHILDREN))
         runs.drains = lambda: bool(self._drains) and _calls(ledger.events()) >= self._drains[0]
         runs.job_id = job_id
         self._carry_out(runs.start())
