@@ -247,7 +247,7 @@ def test_a_custom_producer_still_enqueues_many_jobs(stored):
             "select on supervisor.job, supervisor.step",
             {"paused_kinds", "repeated_steps", "pending_follow_up", "command_effects", "needed_by_cleanups"}
             | {"cause", "submission", "count_tagged_signals", "workflows_above", "job_progress"}
-            | {"workflow_kinds", "workflow_summary"},
+            | {"workflow_kinds", "workflow_summary", "job_with_key"},
         ),
         (
             "execute on function supervisor.matching",
