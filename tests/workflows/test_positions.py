@@ -22,6 +22,10 @@ CUTS = [
     ("step", "stage2", "stage2"),
     ("step", "s3_upload", "s3_upload"),
     ("step", "page 2", "page #"),
+    *(("step", name, name) for name in ("1. load", "02_render", "2fa check", "k8s deploy", "i18n")),
+    ("step", "2. mail 17 ann", "2. mail #"),
+    ("step", "3fa85f64-5717", "#"),
+    ("step", "1234 paid", "#"),
     ("transaction", "user42\nann", "user#"),
     ("jobs", "part:a\n7", "part:*"),
 ]

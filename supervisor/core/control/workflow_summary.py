@@ -28,8 +28,8 @@ class StepSummary:
 
     Attributes:
         name: The name, which the filter `step` accepts. It ends in `:*` from its first colon on, or in `#` from its
-            first number on, because the rest may be personal. A step that is no signal or message keeps a single
-            digit at the end of a word, as in `stage2`.
+            first number on, because the rest may be personal. A step that is no signal or message keeps a short
+            number that is part of its name, as in `stage2`, `k8s` or `1. load`.
         kind: One of step, transaction, sleep, signal, message and jobs.
         waiting: How many workflows wait here, also for the step's next attempt.
         waiting_since: When the longest of these waits began.

@@ -11,8 +11,14 @@ Elsewhere: the same rule in SQL (`cut_name` in workflows/sql/positions.sql).
 import re
 from typing import Final
 
-ID_IN_STEP: Final = "(?:(?<![A-Za-z])[0-9]|[0-9][0-9A-Za-z]).*"
-"""Where an id begins in the name of another step. One digit at the end of a word, as in `stage2`, is no id."""
+_NO_IDS: Final = (
+    "(?<=[A-Za-z])[0-9](?![0-9A-Za-z])",  # stage2
+    "(?<=[A-Za-z])[0-9][0-9]?[a-z](?![0-9A-Za-z])",  # k8s
+    "^[0-9][0-9]?[A-Za-z]+(?![0-9A-Za-z])",  # 2fa
+    "^[0-9][0-9]?[.)_ -]+[A-Za-z]",  # 1. load
+)
+ID_IN_STEP: Final = f"(?<![0-9])(?!{'|'.join(_NO_IDS)})[0-9].*"
+"""Where an id begins in the name of another step."""
 
 
 def cut_name(name: str, kind: str) -> str:
