@@ -44,6 +44,7 @@ create table job (
     finish_within  interval,
     finish_by      timestamptz,
     workflow_state jsonb,
+    wake_after     timestamptz,
     primary key (id)
 );
 create index job_by_kind on job (kind collate "POSIX", (id + 0));
@@ -301,7 +302,6 @@ create table gated (
     fair_key          text,
     turn              bigint,
     priority          smallint not null default 0,
-    wake_after        timestamptz,
     primary key (job_id)
 );
 create index gated_by_concurrency on gated ((concurrency_key || ''::text), (job_id + 0)) where (concurrency_key || ''::text) is not null;

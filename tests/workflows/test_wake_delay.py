@@ -35,7 +35,7 @@ def is_woken_by(db, *names):
 
 
 def end_the_delay(db):
-    db.execute("update supervisor.gated set wake_after = now()")
+    db.execute("update supervisor.job set wake_after = now()")
     db.execute("update supervisor.gate_note set at = now()")
 
 
@@ -71,13 +71,13 @@ def test_the_last_arrival_wakes_at_once(db):
 )
 def test_some_workflows_never_have_a_delay(db, job):
     suspended(db, **job)
-    assert db.value("select wake_after from supervisor.gated") is None
+    assert db.value("select wake_after from supervisor.job") is None
     assert is_woken_by(db, "a")
 
 
 def test_a_clock_that_was_set_back_does_not_lengthen_the_delay(db):
     suspended(db)
-    db.execute("update supervisor.gated set wake_after = wake_after + interval '1 hour'")
+    db.execute("update supervisor.job set wake_after = wake_after + interval '1 hour'")
     assert is_woken_by(db, "a")
 
 
@@ -99,7 +99,7 @@ def test_the_test_helpers_do_not_wait(db):
     stage = Stage(db.connect())
     stage.start(batch)
     stage.go()
-    lengthened = "update supervisor.gated set wake_after = now() + interval '5 seconds' where wake_after is not null"
+    lengthened = "update supervisor.job set wake_after = now() + interval '5 seconds' where wake_after is not null"
     assert stage.conn.execute(lengthened).rowcount == 1
     stage.signal("done:7")
     stage.go()
@@ -110,7 +110,7 @@ def test_until_idle_waits_for_a_delayed_wake(db, service):
     suspended(db)
     one = service(until_idle_s=3, processes=1)
     enqueue(db.connect(), kind="t.effect")  # the idle period begins again
-    db.execute("update supervisor.gated set wake_after = now() + interval '5 seconds'")
+    db.execute("update supervisor.job set wake_after = now() + interval '5 seconds'")
     signal(db.connect(), "a")
     assert one.wait_exit() == exit_codes.OK
     assert db.rows("select name from supervisor.step where state = 'woken'") == [("a",)]

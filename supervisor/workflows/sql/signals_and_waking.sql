@@ -46,8 +46,8 @@ $fn$;
 -- A time that is too far ahead means that the clock was set back. The test helpers turn the delay off.
 create or replace function {schema}.collects_until(p_id bigint) returns table (at timestamptz)
 language sql stable as $fn$
-    select g.wake_after from {schema}.gated g
-     where g.job_id = p_id and g.wake_after - statement_timestamp() between interval '1 ms' and {max_wake_delay}
+    select j.wake_after from {schema}.job j
+     where j.id = p_id and j.wake_after - statement_timestamp() between interval '1 ms' and {max_wake_delay}
        and current_setting('pg_supervisor.wake_delay', true) is distinct from 'off'
 $fn$;
 
@@ -60,8 +60,8 @@ begin
         select i.id, statement_timestamp() + d.delay as wake_after
           from unnest(p_ids) as i (id) cross join lateral {schema}.wake_delay(i.id) d),
     delayed as (
-        update {schema}.gated g set wake_after = w.wake_after from waiting w
-         where g.job_id = w.id and g.wake_after is distinct from w.wake_after)
+        update {schema}.job j set wake_after = w.wake_after from waiting w
+         where j.id = w.id and j.wake_after is distinct from w.wake_after)
     {core.add_timer({step_gate}, {job_prefix} || w.id)} from waiting w;
     if found then
         perform {schema}.announce_wait_timer();
@@ -200,7 +200,7 @@ begin
     v_to_wake := array(
         select k.id from (select substr(k, length({job_prefix}) + 1)::bigint from unnest(p_keys) as k where starts_with(k, {job_prefix}) offset 0) k (id)
          where (select j.gated is not true
-                       or j.lease is null and (exists (select from {schema}.collects_until(k.id) offset 0)
+                       or j.lease is null and (j.wake_after > statement_timestamp()
                                                or exists (select from {schema}.waits_over(k.id) offset 0))
                   from {schema}.job j where j.id = k.id));
     for v_name, v_waiters in

@@ -194,11 +194,11 @@ select looked, let_in, next_s, read_ms, expired, needs, overdue, nullif(current_
 
 -- wake_delay_left: the seconds until the workflows that now collect arrivals have been woken, or null.
 --
--- Index    gate_note_pkey, gated_pkey.
+-- Index    gate_note_pkey, job_pkey.
 select extract(epoch from max(n.at) - clock_timestamp())::float8 from {schema}.gate_note n
  where n.at > now() and n.at <= now() + {max_wake_delay} and n.gate = {step_gate}
    and case when starts_with(n.key, {job_prefix})
-            then n.at = (select g.wake_after from {schema}.gated g where g.job_id = substr(n.key, length({job_prefix}) + 1)::bigint) end
+            then n.at = (select j.wake_after from {schema}.job j where j.id = substr(n.key, length({job_prefix}) + 1)::bigint) end
 
 
 -- set_note_aside: set aside what a check of the gates does first. See functions/046_timers.sql.

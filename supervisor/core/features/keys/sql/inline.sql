@@ -42,7 +42,7 @@ if v_has.gates then
         v_failed   text[];
     begin
         select array_agg(row(v_ids[n.ord], null, n.run_at, n.ordering_key, coalesce(n.on_dead = 'hold', false), n.concurrency_key,
-                             n.concurrency_limit, n.rate_key, n.rate_limit, n.rate_period, n.rate_cost, null, null, null, null, null)::{schema}.gated
+                             n.concurrency_limit, n.rate_key, n.rate_limit, n.rate_period, n.rate_cost, null, null, null, null)::{schema}.gated
                          order by n.ord)
           into v_gates
           from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
