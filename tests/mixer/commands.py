@@ -32,7 +32,7 @@ select j.id
 _FOR_JOBS: Final = {
     "cancel": (_QUEUED, "select id from supervisor.cancel_job(%s)"),
     "reschedule": (_QUEUED, "select id from supervisor.reschedule_job(%s, p_delay => random() * interval '1 s')"),
-    "retry": (_DEAD, "select supervisor.retry_job(%s)"),
+    "retry": (_DEAD, "select supervisor.retry_workflows(%s, null, false, false, 'keep')"),
     "correct": (f"{_QUEUED} where lease is null union all {_DEAD}", _CORRECT),
     "delete": (_LATEST, "select id from supervisor.delete_job(%s) where deleted"),
     "release": (_HOLDING, "select supervisor.release_order(%s)"),

@@ -161,6 +161,7 @@ CASES = [
     *(one for job in ("$waiting", "$dead", "$done", "$old") for one in each(OF_ONE_JOB, id=job, ids=f"{{{job}}}")),
     # Only all days can tell that there is no such job.
     *each("show_job try_send", id="$unknown", ids="{$unknown}", grows=DAYS),
+    case("job_with_key", unique_key="unknown", grows=DAYS),
     *(case("job_steps", ids=f"{{{job}}}", grows=UNTIL_ANALYZED) for job in ("$waiting", "$done", "$old")),
     *(case("job_gate", id=job, lenders="{}", grows=UNTIL_ANALYZED) for job in ("$gated", "$child", "$dead")),
     *each("jobs_before claim_one", id="$plain"),
@@ -216,7 +217,7 @@ CASES = [
     # Steps.
     case("store_steps", kinds="{step}", **_STEP),
     case("store_steps", kinds="{state}", **_STEP),
-    *(case("job_with_key", unique_key=key) for key in ("gathering", "unknown")),
+    case("job_with_key", unique_key="gathering"),
     case("await_steps", jobs="{$running}", kinds="{signal}", signals="{sent}"),
     case("try_send", "await_steps", _ACK, *_GATES, jobs="{$running}", kinds="{message}", names="{topic}"),
     case("try_send", "store_steps", kinds="{message}", names="{topic}", **_STEP),
