@@ -23,4 +23,5 @@ class Listed:
 
 LISTED: Final[tuple[Listed, ...]] = (
     Listed("argument Json = |LiteralString", "refused check run result jobs calls", "0.11.0 refused these types"),
+    Listed(r"result (Iterator|Collection)\[int\] = ", "check", "these have no JSON form, which only a run reported"),
 )

@@ -2,6 +2,7 @@
 
 import pytest
 
+from supervisor import enqueue_many
 from supervisor.core.db.schema.migrate import migrate
 from tests.support.logins import OWNER
 from tests.support.service import ROOT, Service
@@ -24,6 +25,14 @@ def supervisor_of(db, root, version):
     return Service(db, handlers=HANDLERS, root=root, roles=OWNER, env={VERSION: version}, **settings)
 
 
+def add_on_any_schema(conn, job):
+    """The client's `send_or_start` needs this release's schema."""
+    [added] = enqueue_many(conn, [job])
+    if job.unique_key is not None:
+        conn.execute("select supervisor.send(%s, 'start', '0')", [added.id])
+    return added.id
+
+
 @pytest.mark.timeout(3000 if FULL else 400)
 @pytest.mark.parametrize("state", ["begun before the migration", "begun after the migration", "rolled back"])
 def test_workflows_that_the_other_release_has_begun_end_as_they_do_in_memory(blank_db, request, state):
@@ -37,7 +46,7 @@ def test_workflows_that_the_other_release_has_begun_end_as_they_do_in_memory(bla
     unclaimed = "select count(*) from supervisor.job where claims = 0 and kind ~ '^program.(async|plain)'"
 
     for number in range(PROGRAMS):
-        batch.add(conn, number, source(varied(generate(SEED, number), SEED, number)))
+        batch.add(conn, number, source(varied(generate(SEED, number), SEED, number)), add_on_any_schema)
     # The oldest jobs go first, so few get a second run. Nobody sends the signals and messages that they wait for.
     with supervisor_of(db, first, "1") as service:
         db.wait_for(unclaimed, 0, 1000 if FULL else 120)

@@ -41,6 +41,7 @@ class Area:
 
 
 _SIDE_PROCESS: Final = "supervisor/service/parent/workers/processes/side_process.py"
+_ADMIN: Final = r"/admin/|admin:supervisor|supervisor\.django\.admin"
 _HARNESS: Final = ("tests/conftest.py", "tests/support/warm/")
 
 AREAS: Final = (
@@ -67,8 +68,8 @@ AREAS: Final = (
         tests=("tests/dashboard/", "tests/django/test_dashboard", "tests/django/test_every_action.py"),
         entrances={
             "pg_supervisor/dashboard.py": "dashboard",
-            "supervisor/django/admin.py": "admin",
-            "supervisor/django/admin_forms.py": "admin",
+            "supervisor/django/admin.py": _ADMIN,
+            "supervisor/django/admin_forms.py": _ADMIN,
             "supervisor/django/urls.py": r"supervisor\.django\.urls",
             _SIDE_PROCESS: "dashboard.port",
             "supervisor/tools/cli/common.py": "dashboard.port",

@@ -58,7 +58,7 @@ class Batch:
     def close(self):
         shutil.rmtree(self._ledgers)
 
-    def add(self, conn, number, source):
+    def add(self, conn, number, source, add=add):
         trial = str(self._ledgers / str(number))
         self._unsent += [(time.monotonic() + random.uniform(0, 1.5), trial, name) for name in world.LATE_SIGNALS]
         with conn.transaction():
