@@ -259,7 +259,7 @@ def test_the_pages_work_on_another_site_and_have_no_inline_style(ann):
             response = ann.get(f"/office/1/supervisor/{page}")
             assert response.status_code == 200
             assert not re.search(r"<style|\sstyle=|/office/0/", response.text), page
-            assert (sheet in response.text) == page.startswith(("job", "queue"))
+            assert sheet in response.text
         assert (ann.get(sheet)["content-type"], "#job-filter" in ann.get(sheet).text) == ("text/css", True)
 
 

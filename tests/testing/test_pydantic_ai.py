@@ -14,7 +14,7 @@ from pydantic_ai.exceptions import ModelUnavailableError
 from pydantic_ai.messages import ModelMessage, ModelResponse, TextPart
 from pydantic_ai.models.function import AgentInfo, FunctionModel
 
-from supervisor import AsyncJob, Snooze, enqueue, handler, result_of, signal, workflow
+from supervisor import AsyncJob, Snooze, delete_jobs, enqueue, handler, result_of, signal, workflow
 from supervisor.pydantic_ai import JobDurability, run_agent
 from supervisor.testing import drain
 from tests.db.shared import own_db, shares_db
@@ -114,6 +114,7 @@ class Engine:
 
     async def run(self, agent: Agent[None, str], prompt: str) -> EngineRun:
         self._agent, self._prompt = agent, prompt
+        await delete_jobs(self._conn, kind=self._handler.kind)  # the job of an earlier run has only snoozed
         job = await self._handler.enqueue(self._conn)
         return await self._ended(job.id)
 

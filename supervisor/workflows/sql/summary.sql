@@ -135,7 +135,7 @@ begin
            (select least(u.queued, round(coalesce(sum(x.weight), 0))::bigint) from sample x where x.lease is null and {is_waiting}),
            u.running, h.done, d.dead, d.cancelled,
            '{}'::text[] || case when u.queued + u.running = c_max_unfinished then '{queued, waiting, running}'::text[] end
-                        || case when h.done = c_max_jobs then '{done}'::text[] end
+                        || case when h.done = c_max_jobs then array['done'] end
                         || case when d.dead + d.cancelled = c_max_jobs then '{dead, cancelled}'::text[] end,
            (select count(*) from sample), t.jobs, t.times[1], t.times[2],
            (select coalesce(json_agg(v order by v.version), '[]')
