@@ -295,7 +295,7 @@ def test_a_result_is_copied_and_pickled_as_djangos_own(django_conn, shop):
         assert pickle.loads(pickle.dumps(result)) == result
 
 
-def test_the_error_of_a_receiver_says_that_the_task_had_succeeded(site):
+def test_the_error_of_a_receiver_is_not_in_the_result(site):
     def receiver(**_):
         raise KeyError("metrics")
 
@@ -307,11 +307,12 @@ def test_the_error_of_a_receiver_says_that_the_task_had_succeeded(site):
     finally:
         interface.task_finished.disconnect(receiver)
 
-    for result, ran, has_succeeded in zip(results, runs, (True, True, False), strict=True):
+    assert [ran.status for ran in runs] == ["done", "done", "dead"]
+    for result in results:
         result.refresh()
-        assert (result.status, result.errors[0].exception_class) == (Status.FAILED, KeyError)
-        assert ("task itself had succeeded" in result.errors[0].traceback) == has_succeeded
-        assert ran.status == "dead"
+    assert [result.status for result in results] == [Status.SUCCESSFUL, Status.SUCCESSFUL, Status.FAILED]
+    [error] = [error for result in results for error in result.errors]
+    assert error.exception_class is not KeyError
 
 
 def test_commands_accept_the_id_of_a_result(site, db, tmp_path):

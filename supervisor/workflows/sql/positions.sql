@@ -7,7 +7,7 @@
 -- cut_name: the name of a step without its id, by the rule of core/model/step_names.py. Internal; inlined.
 create or replace function {schema}.cut_name(p_name text, p_kind text) returns text
 language sql immutable as $fn$
-    select case when p_name !~ '[:0-9]' then p_name else regexp_replace(
+    select case when p_name !~ '[0-9:]' then p_name else regexp_replace(
                regexp_replace(p_name, case when p_kind in ('signal', 'message') then '[0-9].*' else {id_in_step} end, '#'),
                ':.*', ':*') end
 $fn$;
