@@ -58,15 +58,14 @@ def test_a_handler_that_is_killed_after_its_commit_is_dead(db, service, cause):
         assert "do not run again" in running.wait_event("drain.cut")["did"]
 
 
-def test_in_a_batch_only_the_job_whose_flag_was_read_is_interrupted(db, service):
-    read, unread = jobs = enqueue(db, "u.batch", count=2)
+def test_a_batch_that_returns_after_a_cancellation_has_not_done_the_jobs_that_it_did_not_reach(db, service):
+    jobs = enqueue(db, "u.batch", count=2)
     service(handlers=HANDLERS, processes=1)
     wait_noted(db, "start")
 
     cancel_jobs(db.connect(), jobs)
 
-    wait_status(db, [read], "cancelled")
-    wait_status(db, [unread], "done")
+    wait_status(db, jobs, "cancelled")
 
 
 @pytest.mark.parametrize(

@@ -5,12 +5,11 @@ from typing import Any, Final
 
 import typer
 
-from supervisor.core.control.selection import CONDITIONS
-from supervisor.tools.cli.selection import option_of
+lazy from supervisor.core.control.selection import CONDITIONS
+lazy from supervisor.tools.cli.selection import option_of
 
 _MAX_UNGROUPED: Final = 10
 _CONNECTION: Final = {"Database and settings": "--database-url --schema --database --env-file"}
-_FILTERS: Final = {"Filters": " ".join(map(option_of, CONDITIONS))}
 _GROUPS: Final = {
     "run": {
         "Workers": "--processes --concurrency --prefetch --lease-s --drain-timeout-s",
@@ -26,7 +25,7 @@ _GROUPS: Final = {
         "--rate-cost",
     },
 }
-"""The titles of a command's groups, each with its options. The commands with all filters have `_FILTERS`."""
+"""The titles of a command's groups, each with its options. The commands with all filters also have "Filters"."""
 
 EXAMPLES: Final = {
     "run": ("--handlers shop.jobs --migrate --reload", "--handlers shop.jobs --queues 'critical*4,default' -p 4"),
@@ -64,7 +63,7 @@ def set_metavars_and_groups(ctx: Any, parameters: Sequence[Any]) -> None:
     options = [parameter for parameter in parameters if parameter.param_type_name == "option"]
     groups = dict(_GROUPS.get(_command_name(ctx), {}))
     if CONDITIONS.keys() <= {option.name for option in options}:
-        groups |= _FILTERS
+        groups |= {"Filters": " ".join(map(option_of, CONDITIONS))}
     if len(options) > _MAX_UNGROUPED:
         groups |= _CONNECTION
     titles = {flag: title for title, members in groups.items() for flag in members.split()}
