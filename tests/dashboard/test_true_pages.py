@@ -4,7 +4,6 @@ import asyncio
 import html
 import json
 import re
-import threading
 from urllib.parse import urlencode
 
 import pytest
@@ -56,11 +55,11 @@ def orders(db):
 
 
 def test_health_keeps_its_findings_while_the_next_checks_run(db, monkeypatch):
-    may_end, examine = threading.Semaphore(0), database_health.examine
+    may_end, examine = asyncio.Semaphore(0), database_health.examine
 
-    def held_examine(*arguments, **options):
-        assert may_end.acquire(timeout=30)
-        return examine(*arguments, **options)
+    async def held_examine(*arguments, **options):
+        await may_end.acquire()
+        return await examine(*arguments, **options)
 
     monkeypatch.setattr(database_health, "examine", held_examine)
     monkeypatch.setattr(database_health, "_DOCTOR_TTL_S", 0)
@@ -72,7 +71,7 @@ def test_health_keeps_its_findings_while_the_next_checks_run(db, monkeypatch):
         may_end.release()
         async with asyncio.timeout(30):
             while (first := await health.page()).data["doctor"] is None:
-                continue
+                continue  # the page waits for the checks for a moment
         later = await health.page()
         may_end.release()
         await view.close()

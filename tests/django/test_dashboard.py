@@ -212,7 +212,7 @@ def test_changing_the_timing_of_a_schedule_needs_its_own_permission_and_is_recor
         ("ann", "bill:09876", "In the dashboard: set schedule (cron: 45 7 * * *; tz: Asia/Tokyo)."),
         ("ann", "bill:09876", "In the dashboard: unset schedule (cron: 0 6 1 * *; tz: UTC)."),
     ]
-    fill(browser, "prefix", "bill:00001\n")
+    fill(browser, "q", "bill:00001\n")
     browser.one("a[href*='name=bill%3A00001']").click()
     fill(browser, "tz", "Asia/Tokyo\n")
     save = browser.one("#save")
