@@ -15,7 +15,7 @@ from tests.process.apart import DEADLINE_S
 from tests.support.run_endings import VERDICTS
 from tests.support.waiting import wait_until
 
-_IN_CI = {("async", "drain"), ("thread", "timeout"), ("django_async", "cancel")}
+_IN_CI = {("async", "drain"), ("thread", "timeout"), ("django", "timeout"), ("django_async", "cancel")}
 CELLS = [
     pytest.param((way, False), stop, id=f"{way}-{stop}", marks=() if (way, stop) in _IN_CI else pytest.mark.slow)
     for way in WAYS
@@ -51,7 +51,7 @@ def test_a_stopped_run_ends_as_the_table_says(db, cell, stop):
     rows = [inputs for inputs in VERDICTS if inputs.stop == stop and inputs.ending != "suspended"]
     at_once = 1 if cell.way.batch > 1 or cell.way.uses_extra_workers or cell.differs("one_at_a_time") else 5
     cell.env["CONTRACT_KILL_AFTER"] = "30"
-    settings = {"drain_timeout_s": 0.1, "concurrency": 5, "pool_max": 5}
+    settings = {"drain_timeout_s": 0.1, "concurrency": 5, "pool_size": 8}  # a step keeps its connection
     service, jobs = cell.start(**settings), {}
 
     def seen(inputs):

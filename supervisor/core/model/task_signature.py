@@ -65,6 +65,15 @@ class TaskSignature(Signature):
         """Return *payload*, and also its arguments under the names of their parameters."""
         return self.parameters.by_name(*call_in(payload)) | payload
 
+    def is_same_call(self, text: str, other_text: str) -> bool:
+        """Whether two stored payloads pass the same values, by position or by name."""
+
+        def values_in(payload_text: str) -> tuple[dict[str, Any], list[Any]]:
+            args, kwargs = call_in(Signature.bind(self, payload_text, None))
+            return self.parameters.by_name(args, kwargs), [*args[len(self.parameters.positions) :]]
+
+        return values_in(text) == values_in(other_text)
+
     def task_document(self) -> dict[str, Any]:
         """The task's parameters, as SQL reads them."""
         return self.parameters.document()
