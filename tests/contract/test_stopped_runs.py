@@ -15,7 +15,13 @@ from tests.process.apart import DEADLINE_S
 from tests.support.run_endings import VERDICTS
 from tests.support.waiting import wait_until
 
-_IN_CI = {("async", "drain"), ("thread", "timeout"), ("django", "timeout"), ("django_async", "cancel")}
+_IN_CI = {
+    ("async", "drain"),
+    ("step_async", "drain"),
+    ("thread", "timeout"),
+    ("django", "timeout"),
+    ("django_async", "cancel"),
+}
 CELLS = [
     pytest.param((way, False), stop, id=f"{way}-{stop}", marks=() if (way, stop) in _IN_CI else pytest.mark.slow)
     for way in WAYS
