@@ -7,7 +7,7 @@ Elsewhere: what is counted (workflows/sql/summary.sql); how names are cut (core/
 
 import json
 from collections.abc import Coroutine
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from datetime import datetime
 from typing import Any, Final
 
@@ -115,6 +115,11 @@ class WorkflowSummary:
             f"{self.more_steps:,} more steps are not shown.": self.more_steps,
         }
         return " ".join(sentence for sentence, applies in sentences.items() if applies)
+
+
+def summary_document(summary: WorkflowSummary) -> dict[str, Any]:
+    """*summary* as the command and the dashboard give it in JSON."""
+    return asdict(summary) | {"note": summary.note}
 
 
 def format_count(summary: WorkflowSummary, status: str, number: int | None = None) -> str:

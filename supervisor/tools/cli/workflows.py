@@ -3,7 +3,6 @@
 Elsewhere: the figures (core/control/workflow_summary.py).
 """
 
-from dataclasses import asdict
 from typing import Annotated, Final
 
 import typer
@@ -15,6 +14,7 @@ from supervisor.core.control.workflow_summary import (
     WorkflowSummary,
     format_count,
     summarize_workflows,
+    summary_document,
 )
 from supervisor.core.model.payload import check_name
 from supervisor.tools.cli import output
@@ -44,7 +44,7 @@ def workflows(
     with db.connect() as conn:
         summaries = summarize_workflows(conn, kind, schema=db.schema)
     if as_json:
-        output.print_json({"workflows": [asdict(summary) | {"note": summary.note} for summary in summaries]})
+        output.print_json({"workflows": [summary_document(summary) for summary in summaries]})
         return
     out = output.console()
     if not summaries:
