@@ -30,6 +30,14 @@ def insert(db: Database, kind: str, payload: object, **columns: object) -> int:
     return found
 
 
+def wait_put_back(db: Database, job: int) -> tuple[Any, ...]:
+    """The status, attempts, crashes and error of a job between two tries. The next try may begin at any moment."""
+    between_tries = """
+        select v.status, v.attempts, v.crashes, v.last_error from supervisor.jobs v join supervisor.job j using (id)
+         where id = %s and j.unknown_since is not null and j.lease is null"""
+    return wait_until(lambda: db.rows(between_tries, [job]), 10, "the job is put back")[0]
+
+
 def test_an_unknown_kind_is_put_back_and_done_by_a_service_that_knows_it(db: Database, service: Start) -> None:
     """An older service meets a newer one's job; its batch mates run, it loses no attempt, and it is counted."""
     older = service(handlers=OLDER, processes=1)
@@ -37,10 +45,9 @@ def test_an_unknown_kind_is_put_back_and_done_by_a_service_that_knows_it(db: Dat
     job = insert(db, "f.newer", {})
     mates = [insert(db, "t.effect", {}) for _ in range(20)]
     db.wait_for("select count(*) from supervisor.jobs where status = 'done' and id = any(%s)", 20, 5, [mates])
-    db.wait_for("select unknown_since is not null and lease is null from supervisor.job where id = %s", True, 5, [job])
-    found = db.rows("select status, attempts, crashes, last_error from supervisor.jobs where id = %s", [job])
-    assert found[0][:3] == ("queued", 0, 0)
-    assert "f.newer" in found[0][3]
+    status, attempts, crashes, text = wait_put_back(db, job)
+    assert (status, attempts, crashes) == ("queued", 0, 0)
+    assert "f.newer" in text
     wait_until(lambda: older.metric("supervisor_unknown_kinds_total") >= 1, 5, "it is counted")
     assert older.worker_pids() == workers
     service(handlers=MODULES, processes=1)
@@ -66,10 +73,7 @@ def test_a_job_with_an_argument_of_a_newer_release_waits_for_a_worker_that_takes
     """In a rolling deploy the new release's producers are there before all of its workers."""
     older = service(handlers=MODULES, processes=1)
     job = insert(db, "f.typed", {"number": 1, "surplus": SECRET})
-    db.wait_for("select unknown_since is not null and lease is null from supervisor.job where id = %s", True, 10, [job])
-    status, attempts, crashes, text = db.rows(
-        "select status, attempts, crashes, last_error from supervisor.jobs where id = %s", [job]
-    )[0]
+    status, attempts, crashes, text = wait_put_back(db, job)
     assert (status, attempts, crashes) == ("queued", 0, 0)
     assert "surplus" in text
     assert SECRET not in text
