@@ -235,7 +235,6 @@ def test_a_cancelled_tour_releases_its_outbound_flight_and_keeps_the_flight_home
 
 
 def test_a_conversation(db: Database, terminals: Terminals) -> None:
-    blocks("workflows.md", terminals.place)
     page = blocks("reference/workflows.md", terminals.place)
     enqueue, no, _, yes, show = page["commands"].splitlines()
     tried = terminals.command("""supervisor try draft.review '{"draft": 1}' --handlers review"""
