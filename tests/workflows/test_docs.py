@@ -174,8 +174,8 @@ def test_a_failure_handler_deletes_the_download(stage: Stage, tmp_path: Path) ->
         raise Cancel("not a CSV file")
 
     names = declared(
-        "sagas.md", "failure_handler", tmp_path, download=partial(stage.do, "download"), load_rows=load_rows,
-        delete_file=partial(stage.do, "delete"),
+        "reference/failures.md", "failure_handler", tmp_path, download=partial(stage.do, "download"),
+        load_rows=load_rows, delete_file=partial(stage.do, "delete"),
     )  # fmt: skip
     names["run_import"].enqueue(stage.conn, "rows.csv")
     assert stage.go().effects == ["download rows.csv", "delete download rows.csv"]
