@@ -29,6 +29,7 @@ from supervisor import (
 from supervisor.errors import InvalidHandler
 from supervisor.testing import run
 from tests.db.shared import shares_db
+from tests.support.waiting import wait_until
 from tests.workflows.stage import DAY, db, key, shared_dbs, stage  # noqa: F401
 
 pytestmark = shares_db
@@ -217,6 +218,29 @@ def test_an_interrupted_step_is_asked_about_after_the_others_are_compensated(sta
     answer_step(stage.conn, int(job), step, **answer)
     assert stage.go().effects[2:] == then
     assert last(stage).status == "done"
+
+
+@pytest.mark.parametrize("plain", [False, True])
+def test_a_step_that_raises_because_it_was_told_to_stop_is_asked_about(stage, shop, plain):
+    async def charge() -> Receipt:
+        try:
+            return await hangs()
+        except asyncio.CancelledError as cancellation:
+            raise ConnectionAbortedError from cancellation
+
+    def charge_plainly(job: Job) -> Receipt:
+        wait_until(lambda: job.cancelled)
+        raise ConnectionAbortedError
+
+    async def fulfil(job: AsyncJob):
+        await job.step("charge", charge)
+
+    def fulfil_plainly(job: SyncJob):
+        job.step("charge", charge_plainly, job)
+
+    options = {"declare": workflow, "compensate": {"charge": shop.refund}, "max_attempts": 1, "timeout": 2}
+    stage.play(fulfil_plainly if plain else fulfil, **options)
+    assert (last(stage).status, last(stage).reason) == ("dead", "in_doubt")
 
 
 def test_a_step_that_is_cancelled_while_it_waits_to_ask_find_is_asked_about(stage, shop):
