@@ -15,7 +15,7 @@ DONE_STEPS = """
 insert into supervisor.step (job_id, name, number, place, kind, state, value)
 select %s, 'done', n, 100 + n, 'step', 'done', 'null' from generate_series(1, %s) as n
 """
-SIGNALS = [(name, "signal", None) for name in "abc"]
+SIGNALS = [(name, "signal", None) for name in "abcdefg"]
 
 
 def suspended(db, steps=6_000, open_waits=SIGNALS, **options):
@@ -53,7 +53,7 @@ def test_later_arrivals_do_not_postpone_the_wake(db, keys):
     assert Holder(db).claim().ids == [job_id]
 
 
-def test_the_last_arrival_wakes_at_once(db):
+def test_the_last_five_arrivals_wake_at_once(db):
     suspended(db, open_waits=[*SIGNALS, ("nap", "sleep", 86_400)])
     assert not is_woken_by(db, "a", "b")
     assert is_woken_by(db, "c")
@@ -63,11 +63,12 @@ def test_the_last_arrival_wakes_at_once(db):
     "job",
     [
         {"steps": 90},
+        {"open_waits": SIGNALS[:5]},
         {"open_waits": [*SIGNALS, ("soon", "signal", 50)]},
         {"open_waits": [*SIGNALS, ("asyncio.timeout", "sleep", 50)]},
         {"finish_within": timedelta(seconds=50)},
     ],
-    ids=["small", "timeout of a wait", "enclosing timeout", "deadline"],
+    ids=["small", "a loop beside a few idle waits", "timeout of a wait", "enclosing timeout", "deadline"],
 )
 def test_some_workflows_never_have_a_delay(db, job):
     suspended(db, **job)

@@ -29,10 +29,11 @@ $fn$;
 -- wake_delay: for how long after its suspension a job collects arrivals, or null. Internal; inlined.
 --
 -- A replay costs up to a tenth of this for each step. Any sleep may be a deadline, because it can race with a wait.
+-- A few open waits do not count: a loop beside a wait for "stop" would be delayed in each round, and collect nothing.
 -- Returns  no row if the job waits for no signal, message or child job.
 create or replace function {schema}.wake_delay(p_id bigint) returns table (delay interval)
 language sql stable as $fn$
-    select case when count(*) >= 100 and count(*) filter (where s.state = 'waiting' and s.kind <> 'sleep') > 1
+    select case when count(*) >= 100 and count(*) filter (where s.state = 'waiting' and s.kind <> 'sleep') > {few_waits}
                 then case when coalesce(least(min(s.until) filter (where s.state = 'waiting'),
                                               (select j.finish_by from {schema}.job j where j.id = p_id)),
                                         'infinity') > statement_timestamp() + interval '1 minute'
@@ -104,7 +105,7 @@ $fn$;
 -- Returns  woken: how many were resumed. due: the ids of those that no gate blocks.
 -- Running  A job that is still on its worker is skipped. It adds a timer when it suspends.
 -- Delayed  A job that an operator has postponed becomes due at that time (step.not_before).
--- Batches  During its wake_delay, a job that has another open wait gets a timer for the end of the delay instead.
+-- Batches  During its wake_delay, a job that has few_waits other open waits gets a timer for the end of the delay instead.
 -- Locks    never waits, because a signal's sender may hold a lock on a wait in a long transaction. A job gets a new
 --          timer if its row is locked, or all its completed waits are.
 create or replace function {schema}.end_waits(p_ids bigint[], out woken integer, out due bigint[])
@@ -135,7 +136,8 @@ begin
          where exists (select from {schema}.step s
                         where s.job_id = i.id and s.state || '' = 'waiting' and s.kind <> 'sleep' and c.at is not null
                           and not exists (select from {schema}.waits_over(i.id) o
-                                           where o.name = s.name collate "C" and o.number = s.number offset 0) offset 0)),
+                                           where o.name = s.name collate "C" and o.number = s.number offset 0)
+                       offset {few_waits} - 1)),
     later as (
         {core.add_timer_at(c.at, {step_gate}, {job_prefix} || c.id)} from collecting c),
     ended_waits as materialized (

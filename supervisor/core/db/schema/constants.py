@@ -244,6 +244,7 @@ PLACEHOLDERS: Final = {
     "reported_prefix": f"'{REPORTED_PREFIX}'",
     "lone_failure_limit": "interval '72 hours'",  # then a job that lacks a dependency alone uses attempts
     "max_wake_delay": "interval '5 seconds'",  # wake_delay in workflows/sql/signals_and_waking.sql
+    "few_waits": "5",  # a workflow with at most so many open waits has no wake_delay
     "timeout_prefix": f"'{TIMEOUT_PREFIX}'",
     "discarded": f"'{DISCARDED}'",
     "not_begun_prefix": f"'{NOT_BEGUN_PREFIX}'",
