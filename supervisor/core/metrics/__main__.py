@@ -23,7 +23,8 @@ workers. You can find alert rules in `deploy/prometheus` and a Grafana dashboard
 * **Label cardinality is limited.** The `queue` and `kind` labels only use names that appear in your handlers and
   settings, up to {MAX_LABELS} each. All other names are reported as `other`.
 * **The `step` label** is the name of a step, signal or topic, cut at its first colon or number: `approval:7` becomes
-  `approval:*`, and `order-7-paid` becomes `order-#`. Put personal data after a colon, or into `item=`. Each supervisor
+  `approval:*`, and `order-7-paid` becomes `order-#`. A short number that is part of a step's name stays, as in
+  `1. load` or `k8s`. Put personal data after a colon, or into `item=`. Each supervisor
   keeps the first {MAX_STEP_LABELS} names of a kind, and reports further names as `other`.
 * **A [named database](tenants.md#multiple-databases)** adds a `database` label to every series.
 * **Counters** start at 0 when the supervisor starts, and keep their values when a worker crashes or is recycled. Once a
