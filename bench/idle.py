@@ -27,6 +27,10 @@ _CONNECTIONS: Final = (
     "select count(*) from pg_stat_activity where datname = current_database()"
     " and backend_type = 'client backend' and pid <> pg_backend_pid()"
 )
+_FILL_QUEUES: Final = (
+    "insert into supervisor.job (kind, queue, payload) select 'bench.noop', 'tenant-' || n,"
+    " jsonb_build_object('n', n, 'note', '') from generate_series(1, {}) n"
+)
 
 
 class Round(NamedTuple):
@@ -59,6 +63,9 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--waiting", type=int, default=10_000, metavar="N", help="jobs that wait in a step (default: %(default)s)"
     )
+    parser.add_argument(
+        "--queues", type=int, default=0, metavar="N", help="further queues that have had a job (default: %(default)s)"
+    )
     server_options(parser)
 
 
@@ -68,11 +75,12 @@ def run(options: argparse.Namespace, say: Say) -> Report:
         if options.waiting:
             let_wait(url, options.waiting)
         add(url, 2_000)
+        ground.server.execute(_FILL_QUEUES.format(options.queues), "idle")
         with (
             psycopg.connect(url, autocommit=True) as watch,
             BenchService(url, processes=options.processes) as service,
         ):
-            until(watch, service, "select not exists (select from supervisor.job where run_at <= now())", 60)
+            until(watch, service, "select not exists (select from supervisor.job where run_at <= now())", 180)
             ground.server.execute("alter system set log_min_duration_statement = 0")
             ground.server.execute("alter system set log_line_prefix = '%d|%b|'")
             ground.server.execute("select pg_reload_conf()")
@@ -136,6 +144,6 @@ def _report(ground: Ground, rounds: list[Round], options: argparse.Namespace, sa
             mean.connections <= most,
         ),
     ]  # fmt: skip
-    settings = {"processes": options.processes, "waiting": options.waiting, "seconds": options.seconds}
+    settings = {name: getattr(options, name) for name in ("processes", "waiting", "queues", "seconds")}
     figures = {**ground.facts(), "settings": settings, "rounds": [one._asdict() for one in rounds]}
     return Report(line, figures, [table], shown=shown)

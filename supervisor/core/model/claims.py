@@ -33,7 +33,7 @@ def mark_at(epoch_us: int) -> str:
 
 def epoch_us(at: str) -> int:
     """Convert `Mark.at` to microseconds since 1970."""
-    when = datetime.strptime(at[:26], "%Y-%m-%d %H:%M:%S.%f").replace(tzinfo=UTC)
+    when = datetime.fromisoformat(at[:26]).replace(tzinfo=UTC)
     return (when - _EPOCH_DATETIME) // timedelta(microseconds=1)
 
 

@@ -64,7 +64,7 @@ PLAIN = """
     run_schedule served_queues set_schedule set_slots stream_names sweep_ended unset_schedule version waiting_messages
     work workers add_schedule call_back tidy_outbox gates compact_partition figure
     lane_depths waiting_depths later_at_gates dead_depths lacks_index index_day connection_limits
-    doctor_published_partitions doctor_read_only_source needs_of_jobs
+    doctor_published_partitions doctor_read_only_source needs_of_jobs unknown_lanes
 """
 OF_ONE_JOB = """
     show_job job_names task_job task_created_at forecast_job stack_of payload_starts gathered_kinds await_results

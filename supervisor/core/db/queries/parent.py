@@ -120,6 +120,12 @@ async def lanes(conn: AsyncConnection, schema: str) -> dict[Lane, Mark]:
     return {Lane(row[0], row[1]): Mark(row[2], row[3]) for row in result}
 
 
+async def unknown_lanes(conn: AsyncConnection, schema: str, known: Collection[Lane]) -> list[Lane]:
+    """The lanes that have jobs, other than the *known* ones."""
+    queues, priorities = quoted(lane.queue for lane in known), numbers(lane.priority for lane in known)
+    return [Lane(*row) for row in await rows(conn, schema, "unknown_lanes", queues=queues, priorities=priorities)]
+
+
 async def add_lanes(conn: AsyncConnection, schema: str, new: Sequence[Lane]) -> None:
     """Register *new* lanes. Lanes that are already known stay as they are."""
     await execute(
@@ -139,7 +145,7 @@ async def low_water_of_all(
     lookback_s: float,
     foreign: Iterable[str] = (),
 ) -> list[LowWater]:
-    """Find the low-water mark of every known lane. The search starts at the lane's published mark.
+    """Find the low-water mark of every known lane that has a due or scheduled job, from its published mark on.
 
     Args:
         extra_marks: Lanes that may not be known yet, or whose marks are higher than the published ones.

@@ -82,8 +82,8 @@ select ord, to_char(mark_at at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS.US"+00"')
 --
 -- Params   queues, priorities, mark_at, mark_id: lanes that may not be in the table yet, or whose marks are higher than
 --          the published ones. lookback_s. foreign: kinds that are left to other supervisors.
--- Returns  queue, priority, then the columns of low_water. No row if there is no lane.
-select all_lanes.queues[water.ord], all_lanes.priorities[water.ord],
+-- Returns  queue, priority, then the columns of low_water, for the lanes in which a job is due or scheduled.
+select water.queue, water.priority,
        to_char(water.mark_at at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS.US"+00"'), water.mark_id, water.due, water.next_s, water.cost_ms
   from (select coalesce(array_agg(l.queue), '{}') as queues, coalesce(array_agg(l.priority), '{}') as priorities,
                coalesce(array_agg(l.mark_at), '{}') as mark_at, coalesce(array_agg(l.mark_id), '{}') as mark_id
@@ -93,8 +93,11 @@ select all_lanes.queues[water.ord], all_lanes.priorities[water.ord],
                         select * from unnest(%(queues)s::text[], %(priorities)s::smallint[], %(mark_at)s::timestamptz[],
                                              %(mark_id)s::bigint[])) x
                  order by x.queue, x.priority, x.mark_at desc, x.mark_id desc) l) all_lanes
- cross join lateral {schema}.low_water(all_lanes.queues, all_lanes.priorities, all_lanes.mark_at, all_lanes.mark_id,
-                                       make_interval(secs => %(lookback_s)s), %(foreign)s::text[]) water
+ cross join lateral rows from (
+       unnest(all_lanes.queues), unnest(all_lanes.priorities),
+       {schema}.low_water(all_lanes.queues, all_lanes.priorities, all_lanes.mark_at, all_lanes.mark_id,
+                          make_interval(secs => %(lookback_s)s), %(foreign)s::text[])) as water (queue, priority)
+ where water.due or water.next_s is not null
 
 
 -- publish_marks: raise the published marks of lanes. New workers start to read from there.

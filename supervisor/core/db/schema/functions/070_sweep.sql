@@ -1,21 +1,58 @@
 -- Lane maintenance: finding lanes, computing their low-water marks (both explained in 050_work.sql), and the sweep,
 -- which recovers the jobs of closed sessions and jobs that ended up behind a mark.
 
+-- unknown_lanes: list the lanes that have jobs, other than the given ones.
+--
+-- It searches only the gaps between those lanes, so it never reads dead entries inside one. A gap has up to three parts,
+-- because before PostgreSQL 18, a scan that ends at a row comparison goes on to the end of that queue.
+-- Index    job_lane, at most three times per lane.
+create or replace function {schema}.unknown_lanes(p_queues text[], p_priorities smallint[])
+returns table (queue text, priority smallint)
+language plpgsql stable {pinned_scans} set enable_sort = off as $fn$
+begin
+    return query
+    with recursive gap (queue, priority, end_queue, end_priority, is_new) as (
+        select k.queue, k.priority, lead(k.queue) over by_lane, lead(k.priority) over by_lane, false
+          from (select l.queue collate "C", l.priority from unnest(p_queues, p_priorities) as l (queue, priority)
+                union all
+                select '', 0::smallint) k
+        window by_lane as (order by k.queue, k.priority)
+        union all
+        select n.queue, n.priority, g.end_queue, g.end_priority, true
+          from gap g
+         cross join lateral (
+               (select j.queue, j.priority from {schema}.job j
+                 where j.queue = g.queue and j.priority > g.priority
+                   and j.priority < case when g.queue = g.end_queue then g.end_priority else 32767 end
+                 order by j.priority, j.run_at, j.id + 0 limit 1)
+               union all
+               (select j.queue, j.priority from {schema}.job j
+                 where j.queue > g.queue and j.queue < g.end_queue
+                 order by j.queue, j.priority, j.run_at, j.id + 0 limit 1)
+               union all
+               (select j.queue, j.priority from {schema}.job j
+                 where g.queue < g.end_queue and j.queue = g.end_queue and j.priority < g.end_priority
+                 order by j.priority, j.run_at, j.id + 0 limit 1)
+               union all
+               (select j.queue, j.priority from {schema}.job j
+                 where g.end_queue is null and j.queue > g.queue
+                 order by j.queue, j.priority, j.run_at, j.id + 0 limit 1)
+               limit 1) n)
+    select g.queue, g.priority from gap g where g.is_new;
+end
+$fn$;
+
 -- discover: register lanes that have jobs but no row in `lane`, as after a raw insert or an enqueue without a wake-up.
 --
--- Once a day it also removes empty lanes, so that polling does not cover every queue that was ever used. It searches
--- only the gaps between known lanes, with one index probe each, so it never reads dead entries inside a lane.
+-- Once a day it also removes empty lanes, so that polling does not cover every queue that was ever used.
 -- Returns  the number of lanes that were added.
 -- Rights   those of its owner, because read-only roles call it to list queues while no supervisor is running.
 create or replace function {schema}.discover() returns integer
 language plpgsql security definer
 set search_path = pg_catalog, pg_temp {pinned_scans} set enable_sort = off as $fn$
 declare
-    v_queue    text := '';
-    v_priority smallint := -32768;
-    v_added    integer := 0;
-    v_new_lane record;
-    v_lane     record;
+    v_added integer;
+    v_lane  record;
 begin
     for v_lane in
         select l.queue, l.priority, l.mark_at, l.mark_id from {schema}.lane l where l.seen_at < clock_timestamp() - interval '1 day'
@@ -28,32 +65,13 @@ begin
             delete from {schema}.lane l where l.queue = v_lane.queue and l.priority = v_lane.priority;
         end if;
     end loop;
-    for v_lane in
-        (select l.queue, l.priority, false as is_end from {schema}.lane l order by l.queue, l.priority)
-        union all
-        select null, null, true
-    loop
-        loop
-            if v_lane.is_end then
-                select j.queue, j.priority into v_new_lane from {schema}.job j
-                 where (j.queue, j.priority) > (v_queue, v_priority)
-                 order by j.queue, j.priority, j.run_at, j.id + 0 limit 1;
-            else
-                select j.queue, j.priority into v_new_lane from {schema}.job j
-                 where (j.queue, j.priority) > (v_queue, v_priority) and (j.queue, j.priority) < (v_lane.queue, v_lane.priority)
-                 order by j.queue, j.priority, j.run_at, j.id + 0 limit 1;
-            end if;
-            exit when not found;
-            insert into {schema}.lane (queue, priority) values (v_new_lane.queue, v_new_lane.priority) on conflict do nothing;
-            v_added := v_added + 1;
-            v_queue := v_new_lane.queue;
-            v_priority := v_new_lane.priority;
-        end loop;
-        if not v_lane.is_end then
-            v_queue := v_lane.queue;
-            v_priority := v_lane.priority;
-        end if;
-    end loop;
+    insert into {schema}.lane (queue, priority)
+    select n.queue, n.priority
+      from (select array_agg(l.queue), array_agg(l.priority) from {schema}.lane l) as known (queues, priorities)
+     cross join lateral {schema}.unknown_lanes(known.queues, known.priorities) n
+     order by 1, 2
+        on conflict do nothing;
+    get diagnostics v_added = row_count;
     return v_added;
 end
 $fn$;
@@ -68,50 +86,41 @@ $fn$;
 create or replace function {schema}.low_water(p_queues text[], p_priorities smallint[], p_at timestamptz[], p_id bigint[],
                                               p_lookback interval, p_foreign text[])
 returns table (ord integer, mark_at timestamptz, mark_id bigint, due boolean, next_s float8, cost_ms float8)
-language plpgsql {pinned_scans} set enable_sort = off as $fn$
+language plpgsql {pinned_joins} set enable_sort = off as $fn$
 #variable_conflict use_column
 declare
-    v_now        timestamptz;
-    v_floor      timestamptz;
+    v_now        timestamptz := clock_timestamp();
+    v_floor      timestamptz := v_now - p_lookback;
     v_configured text[];  -- the queues in this call that have settings
     v_paused     text[];
 begin
     select array_agg(q.name), array_agg(q.name) filter (where q.paused_at is not null) into v_configured, v_paused
       from {schema}.queue q where q.name = any (p_queues);
-    for i in 1 .. coalesce(cardinality(p_queues), 0) loop
-        v_now := clock_timestamp();
-        v_floor := v_now - p_lookback;
-        ord := i;
-        select j.run_at, j.id into mark_at, mark_id from {schema}.job j
-         where j.queue = p_queues[i] and j.priority = p_priorities[i] and j.lease is null and j.run_at <= v_now
-           and (j.run_at, j.id + 0) >= (least(p_at[i], v_floor), case when p_at[i] <= v_floor then p_id[i] else 0 end)
-           and j.kind <> all (p_foreign)
-         order by j.run_at, j.id + 0 limit 1;
-        due := found;
-        if not due or mark_at > v_floor then
-            mark_at := v_floor;
-            mark_id := 0;
-        end if;
-        cost_ms := extract(epoch from clock_timestamp() - v_now) * 1000;
-        if due and p_queues[i] = any (v_configured) then
-            -- free_places is how many jobs the limits of the queue allow to start, or null without limits.
-            due := {schema}.free_places(p_queues[i]) is distinct from 0;
-        end if;
-        next_s := null;
-        if p_queues[i] = any (v_paused) then
-            return next;
-            continue;
-        end if;
-        if p_foreign <> '{}' then
-            next_s := extract(epoch from {schema}.next_own(p_queues[i], p_priorities[i], v_now, p_foreign) - clock_timestamp());
-        else
-            select extract(epoch from j.run_at - clock_timestamp()) into next_s from {schema}.job j
-             where j.queue = p_queues[i] and j.priority = p_priorities[i] and j.lease is null
-               and j.run_at > v_now and j.run_at < {schema}.parked_at()
-             order by j.run_at, j.id + 0 limit 1;
-        end if;
-        return next;
-    end loop;
+    -- One statement, because there may be thousands of lanes. Each `offset 0` fixes when the clock is read.
+    return query
+    select s.ord::integer, least(s.run_at, v_floor), case when s.run_at <= v_floor then s.id else 0 end,
+           -- free_places is how many jobs the limits of the queue allow to start, or null without limits.
+           case when s.id is null then false
+                when s.queue = any (v_configured) then {schema}.free_places(s.queue) is distinct from 0
+                else true end,
+           date_part('epoch', case when s.queue = any (v_paused) then null
+                                   when p_foreign <> '{}' then {schema}.next_own(s.queue, s.priority, v_now, p_foreign)
+                                   else (select j.run_at from {schema}.job j
+                                          where j.queue = s.queue and j.priority = s.priority and j.lease is null
+                                            and j.run_at > v_now and j.run_at < {parked_at}
+                                          order by j.run_at, j.id + 0 limit 1) end - clock_timestamp()),
+           date_part('epoch', s.took) * 1000
+      from (select l.ord, l.queue, l.priority, low.run_at, low.id, clock_timestamp() - l.began_at as took
+              from (select x.*, clock_timestamp() as began_at
+                      from unnest(p_queues, p_priorities, p_at, p_id) with ordinality as x (queue, priority, at, id, ord)
+                    offset 0) l
+              left join lateral (
+                   select j.run_at, j.id from {schema}.job j
+                    where j.queue = l.queue and j.priority = l.priority and j.lease is null and j.run_at <= v_now
+                      and (j.run_at, j.id + 0) >= (least(l.at, v_floor), case when l.at <= v_floor then l.id else 0 end)
+                      and j.kind <> all (p_foreign)
+                    order by j.run_at, j.id + 0 limit 1) low on true
+            offset 0) s;
 end
 $fn$;
 
@@ -147,11 +156,7 @@ declare
 begin
     select array_agg(x.id) into v_ids from (
         select j.id from {schema}.job j
-         where j.queue = p_queue and j.priority = p_priority
-           and (j.run_at, j.id + 0) >= (p_lo_at, p_lo_id) and (j.run_at, j.id + 0) < (p_hi_at, p_hi_id)
-           and ((j.lease is null and p_front is not null)
-                or (j.lease is not null
-                    and not exists (select from {schema}.session s where s.id = j.lease and s.closed_at is null)))
+         where {core.needs_sweep(p_queue, p_priority, p_lo_at, p_lo_id, p_hi_at, p_hi_id, p_front)}
          order by j.run_at, j.id + 0 limit p_limit
            for update of j skip locked) x;  -- a weaker lock is not enough: see db/README.md
     -- The rows are locked now. Read them again with new snapshots: while the statement above ran, a job may have been
@@ -244,14 +249,21 @@ create or replace function {schema}.sweep_lanes(
     p_queues text[], p_priorities smallint[], p_lo_at timestamptz[], p_lo_id bigint[], p_hi_at timestamptz[], p_hi_id bigint[],
     p_fronts timestamptz[], p_base_s float8, p_cap_s float8, p_limit integer
 ) returns table (lane integer, id bigint, what text, status text)
-language plpgsql as $fn$
+language plpgsql {pinned_joins} set enable_sort = off as $fn$
 begin
-    for i in 1 .. coalesce(cardinality(p_queues), 0) loop
-        return query
-        select i, s.id, s.what, s.status
-          from {schema}.sweep(p_queues[i], p_priorities[i], p_lo_at[i], p_lo_id[i], p_hi_at[i], p_hi_id[i], p_fronts[i],
-                              p_base_s, p_cap_s, p_limit) s;
-    end loop;
+    -- A call of sweep costs ten times as much as finding that a range needs none.
+    return query
+    select r.ord::integer, s.id, s.what, s.status
+      from (select x.*
+              from unnest(p_queues, p_priorities, p_lo_at, p_lo_id, p_hi_at, p_hi_id, p_fronts)
+                   with ordinality as x (queue, priority, lo_at, lo_id, hi_at, hi_id, front, ord)
+             cross join lateral (
+                   select from {schema}.job j
+                    where {core.needs_sweep(x.queue, x.priority, x.lo_at, x.lo_id, x.hi_at, x.hi_id, x.front)}
+                    order by j.run_at, j.id + 0 limit 1) needed
+            offset 0) r
+     cross join lateral {schema}.sweep(r.queue, r.priority, r.lo_at, r.lo_id, r.hi_at, r.hi_id, r.front,
+                                       p_base_s, p_cap_s, p_limit) s;
 end
 $fn$;
 

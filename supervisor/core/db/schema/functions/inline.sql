@@ -33,6 +33,13 @@ case when {core.was_passed_on($end)} and $job.headers -> {due_by_header} -> 1 = 
      then jsonb_set($job.headers, array[{due_by_header}, '1'], to_jsonb($job.claims)) else $job.headers end
 
 
+-- needs_sweep(queue, priority, lo_at, lo_id, hi_at, hi_id, front): whether a sweep of this range changes the job j.
+j.queue = $queue and j.priority = $priority
+and (j.run_at, j.id + 0) >= ($lo_at, $lo_id) and (j.run_at, j.id + 0) < ($hi_at, $hi_id)
+and ((j.lease is null and $front is not null)
+     or (j.lease is not null and not exists (select from {schema}.session s where s.id = j.lease and s.closed_at is null)))
+
+
 -- id_if_skipped(new, holder): the id of a unique key's holder if the new job is simply skipped for it, otherwise 0.
 --
 -- Uses     the parameters of add_all_keyed.
