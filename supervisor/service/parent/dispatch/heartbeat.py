@@ -80,7 +80,7 @@ class Heartbeat:
         self._handlers_digest: str | None = None
         self._wakeup = asyncio.Event()
         self._idle_at = 0.0
-        self._wants_notify = False
+        self.wants_notify = False
         self._beat_task: asyncio.Task[bool] | None = None
         self.is_registered = False
         """Whether the row was written at least once."""
@@ -103,7 +103,7 @@ class Heartbeat:
     def worker_idle(self) -> None:
         """Record that a worker is idle, and turn on notifications if they are off."""
         self._idle_at = time.monotonic()
-        if self._settings.wake and not self._wants_notify and not self._throttle.paused:
+        if self._settings.wake and not self.wants_notify and not self._throttle.paused:
             self._wakeup.set()
 
     async def run(self) -> None:
@@ -127,7 +127,7 @@ class Heartbeat:
         recent_s = _SLACK_S + 2 * settings.renew_every_s
         has_room = time.monotonic() - self._idle_at < recent_s
         wants_notify = settings.wake and not self._throttle.paused and has_room
-        turned_on = wants_notify and not self._wants_notify
+        turned_on = wants_notify and not self.wants_notify
         workers = [
             (worker.role, {"slot": worker.number, "pid": worker.pid, "state": worker.state, "running": worker.load})
             for worker in self._fleet.live_workers()
@@ -172,7 +172,7 @@ class Heartbeat:
             )
         )
         self.is_registered = True
-        self._wants_notify = wants_notify
+        self.wants_notify = wants_notify
         if slots_set != self._slots_set:
             self._slots_set = slots_set
             self._slots.set(slots_set)

@@ -1,7 +1,7 @@
 """Caches the lanes and their published marks, and sends changes to the workers.
 
-Each maintenance tick reads them from the table `lane`. Notifications also announce new lanes, so that the first job of
-a new queue need not wait for a tick.
+Each maintenance tick reads them from the table `lane`. Notifications and the poller also announce new lanes, so that
+the first job of a new queue need not wait for a tick.
 
 Always true: workers receive no lanes until the foreign kinds are known. Otherwise they would claim jobs that other
 supervisors should run.
@@ -29,7 +29,7 @@ class KnownLanes:
         self._kinds = kinds
         self.known: dict[Lane, Mark] = {}
         self.announced: set[Lane] = set()
-        """Lanes announced by a notification that are not in the table `lane` yet."""
+        """Announced lanes that are not in the table `lane` yet."""
 
     def of_queue(self, queue: str) -> list[Lane]:
         """The known lanes of *queue*."""
@@ -40,7 +40,7 @@ class KnownLanes:
         worker.send(_message(self.known.items(), ()))
 
     def announce(self, lanes: Iterable[Lane]) -> None:
-        """Add the lanes from a notification, and send the new ones to the workers."""
+        """Add *lanes*, and send the new ones to the workers."""
         if not (new_lanes := [lane for lane in lanes if lane not in self.known]):
             return
         self.known.update((lane, Mark()) for lane in new_lanes)

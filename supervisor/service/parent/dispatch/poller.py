@@ -4,6 +4,9 @@
     LISTEN is active (again), or notifications were switched on   -+--> poll --> wake one worker, record due times
     the table has a lane that no notification has announced       -+
 
+Producers send no notifications while every supervisor is busy. So claims that find a backlog then prompt a search for
+new lanes: otherwise the first job of a new priority or queue would wait for a maintenance tick.
+
 Always true: if all workers are busy during a poll, the next worker to become hungry is woken. Its current claim may
 have started before the jobs in question were committed.
 
@@ -32,6 +35,9 @@ from supervisor.service.parent.workers.processes.fleet import Fleet
 from supervisor.service.wire.messages import Wake
 
 _LOOKBACK_S: Final = 1.0
+_SEARCH_EVERY_S: Final = 0.05
+_PAUSE_PER_LANE_S: Final = 0.0003  # so searches take about 2% of a core in the database
+_PAUSE_PER_SEARCH_TIME: Final = 2  # small, because on a busy machine that time is mostly spent waiting
 
 
 class Poller:
@@ -62,6 +68,7 @@ class Poller:
         self._kinds = kinds
         self._own_marks = own_marks
         self._wakeup = asyncio.Event()
+        self._search_requested = asyncio.Event()
         self.polled_at = 0.0
         """When the last successful poll started, in monotonic seconds."""
 
@@ -82,9 +89,30 @@ class Poller:
             if await self._periodic.run(self._poll, "poll"):
                 self.polled_at = started_at
 
+    def search_lanes_soon(self) -> None:
+        """Search for new lanes, as soon as the pause after the last search is over."""
+        self._search_requested.set()
+
+    async def run_searches(self) -> None:
+        """Search for new lanes on request, until cancelled."""
+        while True:
+            await self._search_requested.wait()
+            self._search_requested.clear()
+            started_at = time.monotonic()
+            await self._periodic.run(self._search, "poll")
+            took_s, lanes = time.monotonic() - started_at, len(self._lanes.known)
+            await asyncio.sleep(max(_SEARCH_EVERY_S, _PAUSE_PER_LANE_S * lanes, _PAUSE_PER_SEARCH_TIME * took_s))
+
+    async def _search(self) -> None:
+        schema, lanes = self._settings.schema_, self._lanes
+        if found := await self._link.call(lambda conn: parent_sql.unknown_lanes(conn, schema, lanes.known)):
+            lanes.announce(found)
+            self.poll_now()
+
     async def _poll(self) -> None:
         if not (has_room := any(worker.hungry for worker in self._fleet.ready())):
             self._waker.wake(Wake(), "poll")
+            self.search_lanes_soon()  # with long jobs, claims are rare and ticks slow down
             if not self._fleet.recycling.needs_poll:
                 return
         # Include announced lanes, which are not in the table until the next tick.
