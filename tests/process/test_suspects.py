@@ -235,11 +235,7 @@ def test_a_job_is_not_charged_for_a_timeout_that_passed_while_another_had_frozen
     assert "make the handler synchronous" not in blocked["remedy"]
 
 
-@pytest.mark.parametrize("quarantined", [[], ["a.healthy", "a.fragile"]], ids=["ordinary", "quarantined"])
-def test_short_suspects_do_not_wait_for_the_end_of_a_long_one(db, service, tmp_path, quarantined):
-    db.execute(
-        "insert into supervisor.quarantine select unnest(%s::text[]), 'crash', 600, now() + '600 s'", [quarantined]
-    )
+def test_short_suspects_do_not_wait_for_the_end_of_a_long_one(db, service, tmp_path):
     make_suspects(db, long := enqueue(db, "a.healthy", {"file": str(tmp_path / "end")}))
     start(service, extra_workers=1, concurrency=2, renew_every_s=0.5, poll_every_s=0.5)
     wait_started(db, long)
@@ -256,9 +252,11 @@ def test_short_suspects_do_not_wait_for_the_end_of_a_long_one(db, service, tmp_p
     assert job(db, long[0])["crashes"] == 0
 
 
-@pytest.mark.parametrize("quarantined", ["a.fragile", "a.healthy"])
-def test_suspects_share_no_worker_if_only_one_of_them_is_quarantined(db, service, tmp_path, quarantined):
-    db.execute("insert into supervisor.quarantine values (%s, 'crash', 600, now() + '600 s')", [quarantined])
+@pytest.mark.parametrize("quarantined", [["a.fragile"], ["a.healthy"], ["a.fragile", "a.healthy"]], ids="+".join)
+def test_a_suspect_of_a_quarantined_kind_shares_no_worker_with_another_kind(db, service, tmp_path, quarantined):
+    db.execute(
+        "insert into supervisor.quarantine select unnest(%s::text[]), 'crash', 600, now() + '600 s'", [quarantined]
+    )
     make_suspects(db, long := enqueue(db, "a.healthy", {"file": str(tmp_path / "end")}))
     start(service, extra_workers=1)
     wait_started(db, long)

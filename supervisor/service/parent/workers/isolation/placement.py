@@ -165,7 +165,7 @@ class CallPlacement:
         return False
 
     def _alternatives(self, request: Request, quarantined: Collection[str]) -> list[CallRequirements]:
-        """A suspect of a quarantined kind may well kill its worker, so it never shares one with a healthy kind."""
+        """A suspect of a quarantined kind may well kill its worker, so it never shares one with another kind."""
         hand_over = request.hand_over
         with_its_kind = self._budgets.requirements_for(Role.QUARANTINE, hand_over.needs, jobs=len(hand_over.call.runs))
         if hand_over.role is Role.QUARANTINE:
@@ -173,11 +173,7 @@ class CallPlacement:
         alone = self._budgets.requirements_for(Role.SUSPECT, hand_over.needs)
         if hand_over.needs.kind not in quarantined:
             return [alone._replace(joins=lambda other_kind: other_kind not in quarantined)]
-        return [
-            alone._replace(joins=lambda other_kind: other_kind == hand_over.needs.kind),
-            with_its_kind,
-            alone._replace(joins=lambda other_kind: other_kind in quarantined),
-        ]
+        return [alone._replace(joins=lambda other_kind: other_kind == hand_over.needs.kind), with_its_kind]
 
     def _place_isolated(
         self, budget: Budget, requests: Sequence[Request], line: Sequence[WaitingKind], slots: int, free_slots: int
