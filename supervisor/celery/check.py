@@ -38,7 +38,6 @@ from supervisor.celery.allow_list.settings import (
 )
 from supervisor.celery.allow_list.tasks import SIGNALS, TASK_OPTIONS
 from supervisor.celery.message import REGISTER_TYPES
-from supervisor.celery.transport import larger_priority_runs_first
 from supervisor.core.runtime.formatting import first_few
 from supervisor.core.settings import Settings
 
@@ -48,9 +47,6 @@ _FIRST_SIGNALS: Final = ("celeryd_init", "worker_init", "celeryd_after_setup")
 _REPEATED_SIGNALS_TEXT: Final = (
     "Each new worker imports the application itself and calls these receivers, even while other workers run tasks. "
     "Move work that must happen once, such as resetting locks, to `worker_ready`."
-)
-_REMOTE_CONTROL_TEXT: Final = (
-    "remote control: `revoke`, `ping`, `purge` and the read-only `inspect` calls work. Other commands raise an error."
 )
 
 
@@ -80,9 +76,8 @@ def check_application(
     yield from check_choices(app, settings)
     yield from check_guesses.check_other_applications(app, is_guessed=is_guessed)
     yield from check_guesses.check_scheduler(app)
-    yield from _check_schedules(app)
-    yield NOTE, _REMOTE_CONTROL_TEXT
-    yield NOTE, _priority_order(app)
+    if beat.scheduler_of(app) is not None and not beat.runs_in_supervisors(app):
+        yield NOTE, "beat: Supervisors do not send the scheduled tasks yet, so keep `celery beat` running."
 
 
 def check_choices(app: Any, settings: Settings) -> Iterator[tuple[str, str]]:
@@ -209,23 +204,3 @@ def _check_serializers(app: Any) -> Iterator[FeatureUse]:
             yield FeatureUse(
                 pickle_entry if serializer == "pickle" else custom_entry, call.source, f"the serializer {serializer!r}"
             )
-
-
-def _check_schedules(app: Any) -> Iterator[tuple[str, str]]:
-    if (scheduler := beat.scheduler_of(app)) is None:
-        return
-    if beat.runs_in_supervisors(app):
-        yield NOTE, f"beat: Supervisors run {scheduler}, so `celery beat` refuses to start."
-    else:
-        yield NOTE, "beat: Supervisors do not send the scheduled tasks yet, so keep `celery beat` running."
-
-
-def _priority_order(app: Any) -> str:
-    with app.connection_for_write(transport="supervisor.celery:Transport") as conn:
-        has_max_priority = any(
-            queue.max_priority or "x-max-priority" in (queue.queue_arguments or {})
-            for queue in app.amqp.queues.values()
-        )
-        larger_first = larger_priority_runs_first(conn.hostname, has_max_priority)
-    order, broker = ("larger", "RabbitMQ") if larger_first else ("smaller", "Redis")
-    return f"priorities: A {order} number runs first, as on {broker}."

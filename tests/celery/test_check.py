@@ -31,7 +31,7 @@ def _as_caller():
 
 @pytest.fixture
 def findings(monkeypatch, request):
-    """The findings for an application with the task `job`, without those that every application gets."""
+    """The findings for an application with the task `job`."""
     for signal in vars(signals).values():
         if isinstance(signal, signals.Signal):  # other tests have left receivers
             monkeypatch.setattr(signal, "receivers", [])
@@ -47,8 +47,7 @@ def findings(monkeypatch, request):
         app.task(name="job", shared=False, **dict(task))(job)
         if prepare:
             prepare(app)
-        found = check_application(app, Settings.load(**dict(supervisor)))
-        return [one for one in found if not one[1].startswith(("remote control:", "priorities:", "beat:"))]
+        return list(check_application(app, Settings.load(**dict(supervisor))))
 
     return find
 
@@ -254,6 +253,18 @@ def test_a_time_limit_is_a_warning_with_threads(findings, conf, task):
     assert findings(conf, task) == []
 
 
+def test_beat_is_mentioned_only_while_celery_has_to_run_it(findings):
+    conf = {"beat_schedule": {"a": schedule_of()}}
+    assert findings(conf) == []
+    rule, subject, advice = only(findings({**conf, "broker_transport_options": {"beat": False}}))
+    assert (rule, subject, "keep `celery beat` running" in advice) == (NOTE, "beat", True)
+
+
+def test_each_finding_about_pickle_links_to_its_replacement(findings):
+    found = findings({"task_serializer": "pickle", "accept_content": ["pickle"], "beat_schedule": {"a": schedule_of()}})
+    assert ["`register_type` (docs/reference/celery.md#" in text for _, text in found] == [True] * 3
+
+
 def test_a_custom_serializer_is_a_note(findings):
     assert only(findings({"task_serializer": "sealed"}))[:2] == (NOTE, "the serializer 'sealed' of job")
 
@@ -287,7 +298,7 @@ def test_queues_that_celery_worker_would_skip_are_named(findings, monkeypatch, c
 
 
 def test_a_serializer_of_a_route_or_schedule_is_checked(findings):
-    schedule = {"nightly": {"task": "job", "schedule": 60, "options": {"serializer": "pickle"}}}
+    schedule = {"nightly": schedule_of(serializer="pickle"), "hourly": schedule_of()}
     assert only(findings({"beat_schedule": schedule}))[1] == "the serializer 'pickle' of the schedule 'nightly'"
     routes = {"other.*": {"serializer": "pickle"}}
     assert only(findings({"task_routes": routes}))[1].startswith("the serializer 'pickle' of the route")

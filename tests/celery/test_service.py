@@ -66,7 +66,8 @@ def test_one_supervisor_fires_the_schedules_and_a_deploy_starts_no_task_twice(db
 def test_the_check_names_unsupported_features(db):
     shop.add.delay(1, 1)
     clean = command(db, "check", "--celery", APP)
-    assert (clean.returncode, "remote control" in clean.stdout) == (0, True), clean
+    assert (clean.returncode, "rate_limit" in clean.stdout) == (0, True), clean
+    assert "\n  do " not in clean.stdout, "a note about a difference asks for nothing"
     odd = {"task_serializer": "pickle", "worker_pool": "gevent", "worker_lost_wait": 1, "broker_transport": "memory"}
     odd |= {"task_reject_on_worker_lost": True, "result_backend_transport_options": {"master_name": "old"}}
     said = command(db, "check", "--json", SHOP_SETTINGS=json.dumps(odd), SHOP_SIGNALS="worker_init heartbeat_sent")
@@ -82,6 +83,7 @@ def test_the_check_names_unsupported_features(db):
         "rate_limit": "note",
     }.items():
         assert [one["level"] for one in found if word in one["detail"]] == [level], word
+    assert {one["remedy"] for one in found if one["check"] == "refused"} == {"change it as described above"}
     assert (said.returncode, noted(db, "worker_init")) == (4, 0)
 
 
@@ -120,9 +122,17 @@ def test_a_task_that_another_has_sent_knows_its_cause(db, service):
     assert db.rows("select job_id, parent from supervisor.cause where parent is not null") == [(second, first)]
 
 
-def test_a_worker_of_celery_is_refused_without_a_traceback(db):
+@pytest.mark.parametrize(
+    ("variables", "remedy"),
+    [
+        ({}, "`supervisor run --celery"),
+        ({"DJANGO_SETTINGS_MODULE": "tests.contract.django_settings"}, "`manage.py supervisor run`"),
+    ],
+    ids=["plain", "django"],
+)
+def test_a_worker_of_celery_is_refused_without_a_traceback(db, variables, remedy):
     worker = [sys.executable, "-m", "celery", "-A", APP, "worker", "--pool", "solo", "--without-mingle"]
-    env = Service(db, handlers="", celery=APP).env_of("run")
+    env = Service(db, handlers="", celery=APP).env_of("run") | variables
     refused = subprocess.run(worker, cwd=ROOT, env=env, capture_output=True, text=True, timeout=PATIENCE_S)
     assert (refused.returncode, "Traceback" in refused.stderr) == (1, False), refused.stderr
-    assert "`supervisor run --celery" in refused.stderr
+    assert remedy in refused.stderr

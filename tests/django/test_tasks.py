@@ -179,11 +179,22 @@ def test_system_checks_name_the_cause_and_the_remedy(site: Any) -> None:
         assert said("did you mean SUPERVISOR_PROCESSES")
     with override_settings(DATABASE_ROUTERS=["tests.django.test_tasks.ToLite"]):
         assert said("database 'lite', which is sqlite") == {"supervisor.E001"}
+        with override_settings(CELERY_BROKER_TRANSPORT="supervisor.celery:Transport"):
+            assert said("To stay on sqlite, set Celery's task_always_eager") == {"supervisor.E001"}
     site.cursor().execute("update supervisor.migration set functions = 'old', functions_by = '0.0.1'")
     out = io.StringIO()
     call_command("check", databases=["default"], stderr=out)
     assert "supervisor.W001" in out.getvalue()
     assert "Run manage.py migrate" in out.getvalue()
+
+
+@pytest.mark.parametrize(("options", "warns"), [((), False), (("--plan",), True)])
+def test_migrate_does_not_advise_running_itself(site, monkeypatch, options, warns):
+    site.cursor().execute("update supervisor.migration set functions = 'old', functions_by = '0.0.1'")
+    monkeypatch.setattr("sys.argv", ["manage.py", "migrate", *options])
+    out = io.StringIO()
+    call_command("migrate", *options, skip_checks=False, stdout=out, stderr=out)
+    assert ("supervisor.W001" in out.getvalue(), "Upgraded the job queue" in out.getvalue()) == (warns, not warns)
 
 
 def plain() -> None: ...
