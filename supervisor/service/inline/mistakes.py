@@ -1,5 +1,7 @@
 """Finds mistakes in the source of a workflow that no run would notice. Tests fail on them, and `check` reports them.
 
+For any handler, `check` also reports the mistakes that a run would notice only after the deploy.
+
 Always true: a worker never asks. A name is reported as unknown only if all code that gets the `Job` could be read.
 """
 
@@ -13,18 +15,19 @@ from fnmatch import fnmatchcase
 from functools import cache, partial
 from glob import escape
 from itertools import chain, islice, starmap
-from types import FunctionType, MethodType
+from types import FunctionType, MethodType, UnionType
 from typing import Final
 
 from supervisor.core.model.annotations import inspect_signature
 from supervisor.core.model.codec import Unstorable, why_unusable
-from supervisor.core.model.handler import Handler
+from supervisor.core.model.handler import Handler, registry
 from supervisor.core.model.return_values import ReturnCodec
 from supervisor.core.model.sources import JOB_TYPES, name_of, resolve_global, sources_of
 from supervisor.core.model.steps import USE_RUN_AGENT
 lazy from supervisor.workflows.values.forms import form_of
 
 _STEP_METHODS: Final = ("step", "step_transaction")
+_WAIT_METHODS: Final = ("sleep", "sleep_until", "wait_for", "wait_for_first", "receive", "receive_until", "gather")
 _EFFECTS: Final = ("enqueue", "signal", "send", "publish")
 _ENQUEUE_METHODS: Final = {
     "celery": ("delay", "apply_async"),
@@ -96,6 +99,16 @@ def warnings_in(handler: Handler[...]) -> list[tuple[str, int, str]]:
     return [
         (source.path, *finding) for source in starmap(_Source, own_source) for finding in source.django_clock_calls()
     ]
+
+
+def risks_in(handler: Handler[...]) -> Iterator[str]:
+    """The lines of *handler*, and of the functions of its steps, that probably make a job fail or repeat work."""
+    for own in starmap(_Source, islice(sources_of(handler.written), 1)):
+        if not handler.is_workflow:  # any enqueue outside a step is one of its mistakes
+            yield from (f"{own.path}:{line}: {advice}" for line, advice in own.enqueues_before_waits())
+        for source in (own, *own.steps()):
+            findings = chain(source.mishandled_stops(), source.waits_for_results())
+            yield from (f"{source.path}:{line}: {advice}" for line, advice in findings)
 
 
 class _Source:
@@ -208,6 +221,62 @@ class _Source:
             for node in self._nodes
         )
 
+    def steps(self) -> Iterator[_Source]:
+        """The global functions that it gives to `step` and `step_transaction`."""
+        calls = (call for call in self._calls if name_of(call.func) in _STEP_METHODS and self._has_job([call.func]))
+        callees = (self._resolve_global(argument) for call in calls for argument in call.args[1:2])
+        for function in dict.fromkeys(callee for callee in callees if type(callee) is FunctionType):
+            yield from starmap(_Source, islice(sources_of(function), 1))
+
+    def mishandled_stops(self) -> Iterator[tuple[int, str]]:
+        """Where it carries on after a request to stop. A function that cancels tasks expects their `CancelledError`."""
+        knows_cancellation = any(name_of(call.func) in ("cancel", "uncancel", "restart") for call in self._calls)
+        for block in (node for node in self._nodes if isinstance(node, ast.Try)):
+            for clause in () if knows_cancellation else block.handlers:
+                is_caught = "CancelledError" in map(name_of, ast.walk(clause.type or ast.Pass()))
+                if is_caught and not _contains(clause, ast.Raise):
+                    remedy = "raise it again, or call asyncio.current_task().uncancel() once the work is finished"
+                    yield clause.lineno, f"code that catches CancelledError counts as interrupted: {remedy}"
+            for call in self._job_calls(block.finalbody, ["restart"]):
+                yield call.lineno, "job.restart in `finally` also takes effect if the work was interrupted: move it out"
+
+    def waits_for_results(self) -> Iterator[tuple[int, str]]:
+        """Where it waits for a result after it has enqueued a job."""
+        enqueues = [call.lineno for call in self._calls if self._is_enqueue(call)]
+        for call in (call for call in self._calls if name_of(call.func) in ("result", "result_of") and call.args):
+            if any(line <= call.lineno for line in enqueues) and "timeout=0" not in map(ast.unparse, call.keywords):
+                yield call.lineno, "a job that waits for the result of another job is dead: use job.gather"
+
+    def enqueues_before_waits(self) -> Iterator[tuple[int, str]]:
+        """Where its own function enqueues a job without a unique key, and a later statement of the block waits."""
+        blocks = [getattr(node, name, None) for node in self._nodes for name in ("body", "orelse")]
+        before_waits = {
+            node
+            for block in blocks
+            if isinstance(block, list)
+            for index, statement in enumerate(block, 1)
+            if not _contains(statement, ast.Return | ast.Raise) and self._job_calls(block[index:], _WAIT_METHODS)
+            for node in ast.walk(statement)
+        }
+        for call in self._own_calls():
+            if call in before_waits and self._is_enqueue(call) and not self._may_have_unique_key(call):
+                yield call.lineno, "a job that enqueues and then waits is dead: enqueue in the function of a job.step"
+
+    def _job_calls(self, statements: Iterable[ast.AST], methods: Sequence[str]) -> list[ast.Call]:
+        calls = (node for statement in statements for node in ast.walk(statement) if isinstance(node, ast.Call))
+        return [call for call in calls if name_of(call.func) in methods and self._has_job([call.func])]
+
+    def _is_enqueue(self, call: ast.Call) -> bool:
+        return name_of(call.func) in ("enqueue", "aenqueue") and self._is_effect(call)
+
+    def _may_have_unique_key(self, call: ast.Call) -> bool:
+        """Whether *call* passes a unique key, or names a handler or task that declares one."""
+        names = {node.value if isinstance(node, ast.Constant) else name_of(node) for node in ast.walk(call)}
+        keyed = (handler for handler in registry().values() if handler.unique_key is not None)
+        return any(keyword.arg in ("unique_key", None) for keyword in call.keywords) or any(
+            names & {handler.kind, getattr(handler.written, "__name__", handler.kind)} for handler in keyed
+        )
+
     def in_nested_steps(self) -> Iterator[tuple[int, str]]:
         """The variables of this function that the function of a step, which it defines, changes for other code."""
         nested = {
@@ -302,6 +371,10 @@ class _Source:
             for arg, parameter in zip(args, parameters, strict=False):
                 if getattr(arg, "id", None) in used_later & assigned and parameter in _variables_mutated_by(function):
                     yield call.lineno, f"a replay would miss how {name} changes {parameter!r}: return the new value"
+
+
+def _contains(tree: ast.AST, node_type: type | UnionType) -> bool:
+    return any(isinstance(node, node_type) for node in ast.walk(tree))
 
 
 def _step_advice(text: str, function: object) -> str:

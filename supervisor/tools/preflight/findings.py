@@ -136,7 +136,8 @@ RULES: Final = {
         can_fail=False,
     ),
     "clock": Rule("warning", "may diverge in a replay", "change the workflow as described above", can_fail=False),
-    "refused": Rule("problem", "of Celery would not work", "change it before you move the tasks"),
+    "risk": Rule("warning", "may fail, or repeat or skip work", "change it as described above", can_fail=False),
+    "refused": Rule("problem", "of Celery would not work", "change it as described above"),
     "guess": Rule("problem", "of Celery would be guessed, so some tasks would not run", "add the setting named above"),
     "queues": Rule(
         "warning",
@@ -167,7 +168,7 @@ RULES: Final = {
         "close these resources at the end of the import, or open them in a receiver of worker_process_init",
         can_fail=False,
     ),
-    "differs": Rule("note", "of Celery would behave differently", "nothing, if you accept the difference"),
+    "differs": Rule("note", "of Celery would behave differently", ""),
     "former": Rule(
         "note", "would pass a step's former name to the failure handler", "make the failure handler accept both names"
     ),
@@ -224,7 +225,7 @@ class Group:
 
     @property
     def remedy(self) -> str:
-        """What to do about the finding."""
+        """What to do about the finding. It is empty if the finding only describes a difference."""
         if self.rule == "payload" and self.detail != _OVERFLOW_DETAIL and not _PARAMETER_MISMATCH.search(self.detail):
             return _WRONG_VALUE
         if self.rule in ("step", "order") and _ABOUT_AGENT.search(self.detail):

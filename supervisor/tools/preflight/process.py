@@ -31,7 +31,7 @@ from supervisor.core.model.handler import registry
 from supervisor.core.runtime import encryption, hash_seed, log
 from supervisor.core.runtime.platform import has_proc, loops
 from supervisor.errors import CannotDecrypt, HandlersFailed, PayloadInvalid, SupervisorError
-from supervisor.service.inline.mistakes import mistakes_in, unreadable_types_in, warnings_in
+from supervisor.service.inline.mistakes import mistakes_in, risks_in, unreadable_types_in, warnings_in
 from supervisor.service.worker.starting.fork_hazards import PreImportSnapshot, describe_hazards
 from supervisor.service.worker.starting.handler_import import import_handlers
 from supervisor.service.worker.starting.sharing import ForkSafetyCheck, has_celery
@@ -144,6 +144,8 @@ def _check_handlers(fork_obstacles: list[str]) -> Findings:
             findings.add("handlers", handler.kind, Incompatibility("workflow", mistake), [])
         for file, line, advice in warnings_in(handler):
             findings.add("handlers", handler.kind, Incompatibility("clock", f"{file}:{line}: {advice}"), [])
+        for risk in risks_in(handler):
+            findings.add("handlers", handler.kind, Incompatibility("risk", risk), [])
         for entry in handler.entries:
             if refusal := handler.signature.refusal(json.loads(entry.payload)):
                 findings.add("schedules", handler.kind, Incompatibility("schedule", refusal), [entry.name])
