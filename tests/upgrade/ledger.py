@@ -17,6 +17,8 @@ from tests.support.waiting import wait_until
 CARD = "card-that-only-the-provider-may-see"
 KILLED_IN = ("charge", "django", "pack 1", "celery", "refund", "unpack 0")
 """A call of each kind of job: a saga, its child, its compensations, and the tasks."""
+TICK = "tick"
+"""The call of a schedule that runs every second. It has the Unix time of its run in place of an order."""
 ANSWER_S = 0.05
 DEADLINE_S = 120
 
@@ -37,6 +39,11 @@ def is_rejected(order: int) -> bool:
 def waits(order: int) -> bool:
     """Whether the order waits until the next deploy approves it."""
     return order % 4 >= 2
+
+
+def child_waits(order: int) -> bool:
+    """Whether it is a child job that waits for this approval, between two of its steps."""
+    return order % 8 >= 6
 
 
 def expected(order: int) -> list[str]:
@@ -76,23 +83,29 @@ class Ledger:
         return int(held.name.split()[1])
 
     def wait_for_waiting_orders(self, deploy: int) -> None:
-        """Wait until *deploy* has charged a new order of each outcome that only the next deploy can finish."""
+        """Wait until *deploy* has begun each sort of order that only the next deploy can finish."""
 
-        def outcomes() -> set[bool]:
-            orders = (call.order for call in self.calls() if (call.what, call.deploy) == ("charge", deploy))
-            return {is_rejected(order) for order in orders if waits(order) and order // 10_000 == deploy}
+        def sorts() -> set[tuple[bool, bool]]:
+            orders = (order for order in self._orders_with("pack 0", deploy) if order // 10_000 == deploy)
+            return {(is_rejected(order), child_waits(order)) for order in orders if waits(order)}
 
-        wait_until(lambda: len(outcomes()) == 2, DEADLINE_S, f"deploy {deploy} has begun sagas")
+        wait_until(lambda: len(sorts()) == 4, DEADLINE_S, f"deploy {deploy} has begun sagas")
 
     def wait_for_approved_orders(self, deploy: int) -> None:
-        """Wait until *deploy* has shipped one order and refunded one that the deploy before it has charged."""
+        """Wait until *deploy* has finished each sort of order that the deploy before it has begun."""
 
-        def ends() -> set[str]:
-            calls = self.calls()
-            begun = {call.order for call in calls if (call.what, call.deploy) == ("charge", deploy - 1)}
-            return {call.what for call in calls if call.deploy == deploy and call.order in begun}
+        def sorts() -> set[tuple[bool, bool]]:
+            ended = self._orders_with("ship", deploy) | self._orders_with("refund", deploy)
+            orders = ended & self._orders_with("pack 0", deploy - 1)
+            return {(is_rejected(order), child_waits(order)) for order in orders if waits(order)}
 
-        wait_until(lambda: ends() >= {"ship", "refund"}, DEADLINE_S, f"deploy {deploy} has finished earlier sagas")
+        wait_until(lambda: len(sorts()) == 4, DEADLINE_S, f"deploy {deploy} has finished earlier sagas")
+
+    def wait_for_scheduled_run(self, deploy: int) -> None:
+        wait_until(lambda: self._orders_with(TICK, deploy), DEADLINE_S, f"deploy {deploy} has run the schedule")
+
+    def _orders_with(self, what: str, deploy: int) -> set[int]:
+        return {call.order for call in self.calls() if (call.what, call.deploy) == (what, deploy)}
 
     def repeated(self) -> set[str]:
         arrivals = Counter((call.order, call.what) for call in self.calls() if not call.answered)
@@ -101,6 +114,8 @@ class Ledger:
     def faults(self) -> list[str]:
         """What is lost, unfinished, or done twice."""
         wanted = {(order, what) for order in self.orders() for what in expected(order)}
+        if ticks := [call.order for call in self.calls() if call.what == TICK]:
+            wanted |= {(tick, TICK) for tick in range(min(ticks), max(ticks) + 1)}
         by_effect, by_key = defaultdict(list), defaultdict(set)
         for call in self.calls():
             by_effect[call.order, call.what].append(call)

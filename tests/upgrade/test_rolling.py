@@ -18,7 +18,7 @@ from tests.support.logins import OWNER
 from tests.support.service import ROOT, Service
 from tests.support.sizes import FULL
 from tests.upgrade import releases
-from tests.upgrade.ledger import CARD, KILLED_IN, Call, Ledger, expected, is_rejected
+from tests.upgrade.ledger import CARD, KILLED_IN, TICK, Call, Ledger, expected, is_rejected
 from tests.upgrade.rolling import KILLS, kill_in_a_call
 from tests.upgrade.rolling_handlers import CALLS
 from tests.upgrade.traffic import ANYTHING, Traffic
@@ -117,6 +117,7 @@ def finish(producer):
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("kills", [1, pytest.param(max(KILLS, 12), marks=pytest.mark.slow)], ids=["short", "full"])
 def test_encrypted_sagas_and_tasks_survive_an_upgrade_a_rollback_and_another_upgrade(blank_db, tmp_path, kills):
+    """Each deploy begins while workflows and child jobs are waiting, and nothing prepares the rollback."""
     db, ledger, places = blank_db, Ledger(tmp_path), itertools.cycle(KILLED_IN)
     old, new = releases.previous(), releases.Release(ROOT, "this")
     assert old.command(db, "migrate").returncode == 0
@@ -126,6 +127,7 @@ def test_encrypted_sagas_and_tasks_survive_an_upgrade_a_rollback_and_another_upg
         leaving, producer = shop.supervisor(old, 0), shop.producer(old, 0)
         for deploy, release in enumerate((new, old, new), 1):
             ledger.wait_for_waiting_orders(deploy - 1)
+            ledger.wait_for_scheduled_run(deploy - 1)
             if release is new:
                 migrated = new.command(db, "migrate")
                 assert migrated.returncode == 0, migrated.stderr
@@ -143,6 +145,7 @@ def test_encrypted_sagas_and_tasks_survive_an_upgrade_a_rollback_and_another_upg
             ledger.wait_for_approved_orders(deploy)
         finish(producer)
         finish(shop.producer(new, 3, "only approve"))
+        db.execute("select supervisor.pause_schedule(name) from supervisor.schedule")
         db.wait_for("select count(*) from supervisor.job", 0, 600 if kills > 1 else 120)
         assert leaving.stop() == exit_codes.OK
 
@@ -158,6 +161,7 @@ def test_encrypted_sagas_and_tasks_survive_an_upgrade_a_rollback_and_another_upg
     [
         (None, lambda calls: [*calls, calls[0]]),
         ("never called", lambda calls: calls[2:]),
+        ("never called", lambda calls: [*calls, *(Call(at, TICK, str(at), CARD, 0, True) for at in (7, 9))]),
         ("never answered", lambda calls: [call for call in calls if call.what != "charge" or not call.answered]),
         ("under 2 keys", lambda calls: [*calls, calls[0]._replace(key="another")]),
         ("shares its key", lambda calls: [call._replace(key="one") for call in calls]),
