@@ -73,7 +73,7 @@ services:
     image: postgres:18  # a newer major version cannot open the data in your volume without pg_upgrade
     # The queue's tables need frequent vacuums: docs/postgresql.md. The supervisor's role and schema share a name, so
     # the search path puts "$$user" second. Your own tables are then created in `public`, not in the queue's schema. If
-    # you already have tables in that schema, `migrate` keeps it first in the search path: see CHANGELOG.md.
+    # you already have tables in that schema, `migrate` keeps it first in the search path.
     command:
       - postgres
       - -cmax_connections=${MAX_CONNECTIONS:-100}

@@ -16,6 +16,7 @@ from alembic.migration import MigrationContext
 from alembic.operations import Operations
 from sqlalchemy.ext.asyncio import create_async_engine
 
+from manual.pages import DOCS
 from supervisor.core.db import statements
 from supervisor.core.db.embedded.installation import find_programs, server_account
 from supervisor.core.db.schema import late_indexes
@@ -208,6 +209,15 @@ def test_the_command_prints_the_script_without_a_database() -> None:
         done = run([*words, *wrong], env=env, text=True)
         assert (done.returncode, done.stdout) == (2, "")
         assert reason in done.stderr
+
+
+def test_the_part_that_the_manual_says_to_review_has_the_changes_of_the_tables() -> None:
+    page = (DOCS / "upgrades.md").read_text()
+    [(first, last)] = re.findall(r"(?s)a comment such as `(.*?)`.*?Everything from `(.*?)` on", page)
+    text = script("supervisor")
+    reviewed = text[text.index(first) : text.index(last)]
+    assert all(f"-- {name}\n" in reviewed for name, _ in statements.scripts("schema/migrations"))
+    assert len(reviewed) < len(text) / 5
 
 
 @pytest.mark.slow

@@ -8,9 +8,9 @@ HEADINGS = ["Before you upgrade", "Changed behaviour", "New", "Fixed"]
 
 
 def releases() -> list[list[tuple[str, str]]]:
-    """The headings and texts of each release but the first, which had nothing to upgrade from."""
-    _, *later, _first = (ROOT / "CHANGELOG.md").read_text().split("\n## ")
-    return [[part.partition("\n")[::2] for part in release.split("\n### ")[1:]] for release in later]
+    """The headings and texts of each release, the newest first."""
+    _, *sections = (ROOT / "CHANGELOG.md").read_text().split("\n## ")
+    return [[part.partition("\n")[::2] for part in release.split("\n### ")[1:]] for release in sections]
 
 
 def test_each_release_has_its_headings_in_order():
@@ -26,3 +26,9 @@ def test_more_than_five_things_to_do_before_an_upgrade_are_numbered_steps():
             assert re.findall(r"(?m)^\* .*", text) == [], "put each of these into the step in which a user does it"
         else:
             assert len(re.findall(r"(?m)^ *\* ", text)) <= 5
+
+
+def test_the_steps_before_the_newest_upgrade_stay_short():
+    """Make room by letting `supervisor check` report a break, not by leaving out a step."""
+    newest = next(filter(None, releases()))  # a release adds an empty section
+    assert len(dict(newest).get("Before you upgrade", "").split()) <= 400
