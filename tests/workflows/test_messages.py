@@ -13,6 +13,7 @@ from supervisor.core.model.steps import MAX_MESSAGES
 from supervisor.core.runtime import encryption
 from supervisor.errors import BranchCancelled, InvalidJob, MessageRefused, MessageTimeout
 from supervisor.testing import drain, survives
+from tests.db.budgets.meter import read_so_far
 from tests.support.queue import pruning
 from tests.workflows.stage import DAY, db, key, shared_dbs, stage
 
@@ -21,6 +22,20 @@ __all__ = ["db", "key", "shared_dbs", "stage"]
 ENTRIES_READ = """
 select (select value from supervisor.result where job_id = %s), sum(pg_stat_get_xact_tuples_returned(indexrelid))::int
   from pg_index where indrelid in ('supervisor.message'::regclass, 'supervisor.step'::regclass)
+"""
+BACKLOG = """
+insert into supervisor.message (job_id, topic, value)
+select 1, 't', to_json(repeat('x', 100)) from generate_series(1, %s)
+"""
+# Every other wait is cancelled, so each message is returned once.
+RECEIVE_ALL = """
+do $$ begin
+    for i in 1 .. 2 * (select count(*) from supervisor.message) loop
+        insert into supervisor.step (job_id, name, number, place, kind, state)
+        values (1, 't', i, i, 'message', case when i % 2 = 0 then 'done' else 'woken' end);
+        perform supervisor.offer_messages('{1}', '{t}', array[i]);
+    end loop;
+end $$
 """
 
 
@@ -382,6 +397,31 @@ def test_a_message_costs_the_same_after_many_others_whose_dead_rows_are_kept(db)
         return entries
 
     assert entries_read(300) <= 13 * entries_read(30)
+
+
+def test_ten_times_the_backlog_costs_ten_times_the_buffers(db):
+    def buffers(count):
+        with db.connect() as conn, conn.transaction(force_rollback=True):
+            conn.execute(BACKLOG, [count])
+            before = read_so_far(conn)
+            conn.execute(RECEIVE_ALL)
+            _, read = read_so_far(conn, before)["message"]
+            steps = conn.execute("select step from supervisor.message order by id").fetchall()
+        assert steps == [(2 * number,) for number in range(1, count + 1)]
+        return read
+
+    assert buffers(2_500) <= 13 * buffers(250)
+
+
+def test_a_wait_does_not_read_received_messages_when_the_statistics_show_none(db):
+    with db.connect() as conn, conn.transaction(force_rollback=True):
+        conn.execute(BACKLOG, [2_000])
+        conn.execute("analyze supervisor.message")
+        conn.execute("select supervisor.offer_messages('{2}', '{t}', '{1}')")  # the session keeps this plan
+        conn.execute("update supervisor.message set taken = true")
+        before = read_so_far(conn)
+        conn.execute("select supervisor.offer_messages('{1}', '{t}', '{1}')")
+        assert "message_pkey" not in read_so_far(conn, before)
 
 
 def test_a_job_that_cannot_receive_refuses_and_the_transaction_goes_on(stage):

@@ -9,8 +9,9 @@
 --                  deleted.
 --                  Only a topic's first waiting message is offered, so a message that is returned is still the first.
 --                  An old snapshot keeps received messages ahead of the waiting ones in the index. So one scan lists
---                  many (message.next_ids), and a message that commits after that scan comes after them. A lower bound
---                  for the ids would skip such a message.
+--                  as many as the job has waited for, and a message that commits after that scan comes after them. A
+--                  lower bound for the ids would skip such a message. Each offer copies the list (message.next_ids), so
+--                  the list is cut into parts of 100, and the last message of a part holds the next part.
 --                  A sender locks nothing. It adds a timer, which wakes the job (signals_and_waking.sql).
 -- Rights           those of the caller, unless a function says otherwise.
 
@@ -53,9 +54,9 @@ $fn$;
 -- called by await_steps.
 --
 -- Params   parallel arrays, with one entry per wait.
--- Index    step_pkey, message_pkey, message_waiting.
+-- Index    step_pkey, message_pkey, message_waiting. With `=` for the topic, message_pkey would have the scan's order too.
 create or replace function {schema}.offer_messages(p_jobs bigint[], p_names text[], p_numbers integer[]) returns void
-language plpgsql {pinned_joins} as $fn$
+language plpgsql {pinned_joins} set enable_sort = off as $fn$
 declare
     r     record;
     v_ids bigint[];
@@ -68,13 +69,18 @@ begin
     loop
         update {schema}.message m set taken = r.is_taken, step = case when r.is_taken then m.step end, next_ids = null
          where m.job_id = r.job and m.id = r.id;
-        v_ids := case when r.is_taken then r.next_ids end;
+        v_ids := case when r.is_taken then r.next_ids when r.next_ids is not null then r.id || r.next_ids end;
         if (select m.taken from {schema}.message m where m.job_id = r.job and m.id = v_ids[1]) is not false then
             v_ids := array(select m.id from {schema}.message m
-                            where m.job_id = r.job and m.topic = r.topic and not m.taken order by m.topic, m.id limit 100);
+                            where m.job_id = r.job and m.topic between r.topic and r.topic and not m.taken
+                            order by m.topic, m.id limit greatest(100, r.numbers[1]));
+            for i in 100 .. cardinality(v_ids) - 1 by 100 loop
+                update {schema}.message m set next_ids = v_ids[i + 1 : i + 100] where m.job_id = r.job and m.id = v_ids[i];
+            end loop;
+            v_ids := v_ids[:100];
         end if;
         update {schema}.message m
-           set next_ids = v_ids[2:],
+           set next_ids = coalesce(nullif(v_ids[2:], '{}'), m.next_ids),
                step = (select s.number from {schema}.step s
                         where s.job_id = r.job and s.name = r.topic and s.number = any (r.numbers)
                           and s.kind = 'message' and m.sent_at <= coalesce(s.until, 'infinity')
