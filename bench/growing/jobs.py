@@ -1,11 +1,18 @@
 """The handlers of `bench growth`. Each does as little as its feature allows."""
 
+import asyncio
 import logging
 import os
+import random
 import signal
 from typing import Any, Final
 
-from supervisor import AsyncJob, Batch, Cancel, Ended, Job, Reject, enqueue_many, handler, workflow
+from pydantic import BaseModel
+
+from supervisor import AsyncJob, Batch, Cancel, Ended, Job, NewJob, Reject, enqueue_many, handler, workflow
+
+ARRIVAL_GAP_S: Final = 0.1
+"""The time between signals or child jobs that arrive one by one."""
 
 _log = logging.getLogger(__name__)
 
@@ -108,6 +115,29 @@ async def fan_out(job: Job, count: int) -> None:
         await enqueue_many(conn, [empty.new_job(str(number)) for number in range(count)])
 
 
+class Address(BaseModel):
+    """A model whose jobs set only some fields."""
+
+    street: str = ""
+    city: str = ""
+
+
+@handler("partial", result_for=3600)
+async def partial(addresses: list[Address]) -> list[Address]:
+    """Take and return models."""
+    return addresses
+
+
+@handler("hands_on", timeout=0.01)
+async def hands_on(job: AsyncJob, left: int) -> None:
+    """Do one item in each run, which ends by its timeout."""
+    if left:
+        try:
+            await asyncio.Event().wait()
+        except asyncio.CancelledError:
+            await job.restart(left=left - 1)
+
+
 async def _call(item: int) -> int:
     return item
 
@@ -124,6 +154,14 @@ async def _write(job: Job, count: int) -> None:
 async def _branch(job: AsyncJob, shape: str, item: int) -> None:
     if shape == "gathers":
         await job.gather("part", [empty.new_job(str(item))], item=item)
+    elif shape == "documents":
+        await job.step("call", _call, item, item=item)
+        await job.wait_for(f"go {item}")
+        await job.step("store", _call, item, item=item)
+    elif shape == "late-gathers":
+        await job.gather("part", [NewJob("empty", in_=item * ARRIVAL_GAP_S)], item=item)
+    elif shape == "states":
+        job.set_state({"item": await job.step("call", _call, item, item=item)})
     elif shape == "sleeps":
         await job.sleep("rest", 0.001 * (item % 50), item=item)
     elif shape == "timeouts":
@@ -143,6 +181,16 @@ async def flow(job: AsyncJob, shape: str, count: int, rejects: bool = False) -> 
             await job.step("call", _call, item, item=item)
     elif shape == "children":
         await job.gather("parts", [empty.new_job(str(item)) for item in range(count)])
+    elif shape == "late-children":
+        turns = random.Random(count).sample(range(count), count)
+        await job.gather("parts", [NewJob("empty", in_=turn * ARRIVAL_GAP_S / 5) for turn in turns])
+    elif shape == "waiting-children":
+        await job.gather("flows", [flow.new_job("signal", item) for item in range(count)])
+    elif shape == "dead-children":
+        await job.gather("failures", [fails.new_job(str(item)) for item in range(count)])
+    elif shape == "approval":
+        await job.step("call", _call, count)
+        await job.wait_for(f"approval:{count}")
     elif shape == "messages":
         for _ in range(count):
             await job.receive("topic")

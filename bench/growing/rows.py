@@ -9,7 +9,7 @@ from importlib import import_module
 from typing import Any, Final, NamedTuple
 
 import supervisor
-from bench.growing import jobs
+from bench.growing import jobs, workflows
 from bench.growing.site import Site
 from supervisor import NewEvent, schedules
 from supervisor.testing import drain
@@ -53,6 +53,15 @@ def _finished(action: Action) -> Action:
         with site.service():
             action(site)
             site.wait()
+
+    return prepare
+
+
+def _suspended(action: Action) -> Action:
+    def prepare(site: Site) -> None:
+        with site.service():
+            action(site)
+            site.wait_until_idle()
 
     return prepare
 
@@ -117,10 +126,17 @@ def _backfill(**options: Any) -> Action:
     return backfill
 
 
-def _list_all(site: Site, **conditions: Any) -> None:
+def _list_all(site: Site, **conditions: Any) -> int:
     page = supervisor.list_jobs(site.conn, limit=100, **conditions)
+    count = len(page)
     while page.next_before is not None:
         page = supervisor.list_jobs(site.conn, limit=100, before=page.next_before, **conditions)
+        count += len(page)
+    return count
+
+
+def _list_approvals(site: Site) -> None:
+    site.expect(_list_all(site, step="approval:*"))
 
 
 def _drained(action: Action) -> Action:
@@ -130,6 +146,11 @@ def _drained(action: Action) -> Action:
             drain(site.conn, limit=10 * site.size)
 
     return run
+
+
+def _partial_models(site: Site) -> None:
+    addresses = [jobs.Address(city=site.text()) for _ in range(site.size)]
+    supervisor.enqueue_many(site.conn, [jobs.partial.new_job([address]) for address in addresses])
 
 
 def _enqueue_lines(site: Site) -> None:
@@ -163,6 +184,7 @@ def _one_by_one(site: Site) -> None:
 
 
 _DEAD: Final = _finished(lambda site: site.add("fails"))
+_APPROVALS: Final = _suspended(workflows.start_approvals)
 _SQL_LOOP: Final = (
     "select count(*) from generate_series(1, %s) n, supervisor.enqueue('empty', ordering_key => (n %% 50)::text)"
 )
@@ -203,6 +225,29 @@ ROWS: Final = {
     "saga-children": _running("compensated child jobs", 200, _flow("children", rejects=True)),
     "messages": _running("messages to one workflow", 200, _messages),
     "signals": _running("workflows that wait for a signal", 200, _signals),
+    "documents": _running("branches whose signals arrive one by one", 60, workflows.signal_documents),
+    "late-gathers": _running("branches whose child jobs finish one by one", 30, _flow("late-gathers")),
+    "late-children": _running("child jobs that finish one by one", 100, _flow("late-children")),
+    "states": _running("branches that set a state", 200, _flow("states")),
+    "restarts": _running(
+        "restarts with the remaining work", 30, lambda site: jobs.hands_on.enqueue(site.conn, site.size)
+    ),
+    "unset": _running("jobs with a partly set model", 300, _partial_models),
+    "unset-list": _running(
+        "partly set models in one job",
+        300,
+        lambda site: jobs.partial.enqueue(site.conn, [jobs.Address(city="Graz")] * site.size),
+    ),
+    "summary": Row("Python", "summarize_workflows", 100, workflows.summarize, _APPROVALS),
+    "list-step": Row("Python", "list_jobs by step, all pages", 100, _list_approvals, _APPROVALS),
+    "by-key": Row("Python", "get_job and send by unique key", 100, workflows.use_keys, _APPROVALS),
+    "tree-summary": Row(
+        "Python", "get_job, by child jobs", 100, workflows.count_children, _suspended(_flow("waiting-children"))
+    ),
+    "tree-retry": Row("Python", "retry_jobs, by dead child jobs", 100, workflows.retry_tree, workflows.fail_tree),
+    "tree-erasure": Row(
+        "Python", "delete_jobs by tag, by child jobs", 200, workflows.erase_tree, _finished(workflows.start_tagged_tree)
+    ),
     "stream": _running("chunks of a stream", 1000, _flow("stream")),
     "backfill": _running("a backfill", 100, _backfill()),
     "backfill-keyed": _running("a backfill with a unique key", 50, _backfill(unique_key="report")),
@@ -247,6 +292,7 @@ ROWS: Final = {
     "retry": Row(
         "command line", "jobs retry", 200, lambda site: site.command("jobs", "retry", "--kind", "fails", "--yes"), _DEAD
     ),
+    "confirmed": Row("command line", "jobs cancel of sagas, confirmed", 100, workflows.cancel_approvals, _APPROVALS),
     "story": Row(
         "command line",
         "jobs story, by steps",

@@ -4,6 +4,7 @@ import io
 import json
 import random
 import string
+import sys
 import time
 import urllib.request
 from collections.abc import Callable
@@ -21,6 +22,16 @@ from supervisor.tools.cli.app import app
 
 _DEADLINE_S: Final = 600.0
 _TOKEN: Final = "the-token-of-bench-growth"
+
+
+class _Agreeing(io.StringIO):
+    """A terminal at which the user answers one question with yes."""
+
+    def __init__(self) -> None:
+        super().__init__("y\n")
+
+    def isatty(self) -> bool:
+        return True
 
 
 class Site:
@@ -69,25 +80,46 @@ class Site:
         """Enqueue such jobs."""
         enqueue_many(self.conn, self.jobs(kind, options))
 
-    def wait(self) -> None:
-        """Wait until no job is left. Each query reads one index entry, so it adds little to the figures."""
+    def _wait_while(self, query: str) -> None:
         deadline, pause_s = time.monotonic() + _DEADLINE_S, 0.02
-        while row(self.conn, "select max(id) from supervisor.job")[0] is not None:
+        while row(self.conn, query)[0] is not None:
             if time.monotonic() > deadline:
                 raise RuntimeError(f"jobs are left after {_DEADLINE_S:g} s")
             time.sleep(pause_s := min(0.5, 1.2 * pause_s))
+
+    def wait_until_idle(self) -> None:
+        """Wait until every job has ended or is suspended in a wait."""
+        self._wait_while("select max(id) from supervisor.job where lease is not null or run_at <= now()")
+
+    def wait(self, failing: str = "fails") -> None:
+        """Wait until no job is left. Each query reads one index entry, so it adds little to the figures.
+
+        Raises:
+            RuntimeError: A job is dead, and its kind is neither `fails` nor *failing*.
+        """
+        self._wait_while("select max(id) from supervisor.job")
         [(error,)] = self.conn.execute(
-            "select min(last_error) from supervisor.dead_letter where status = 'dead' and kind <> 'fails'"
+            "select min(last_error) from supervisor.dead_letter where status = 'dead' and kind not in ('fails', %s)",
+            [failing],
         )
         if error is not None:
             raise RuntimeError(f"a job is dead: {error}")
 
     def command(self, *words: object) -> None:
-        """Run a command in this process."""
-        with redirect_stdout(io.StringIO()), redirect_stderr(io.StringIO()) as errors:
-            code = self._command.main([*map(str, words)], "supervisor", standalone_mode=False)
+        """Run a command in this process, and confirm it if it asks."""
+        stdin, sys.stdin = sys.stdin, _Agreeing()
+        try:
+            with redirect_stdout(io.StringIO()), redirect_stderr(io.StringIO()) as errors:
+                code = self._command.main([*map(str, words)], "supervisor", standalone_mode=False)
+        finally:
+            sys.stdin = stdin
         if code:
             raise RuntimeError(f"the command exited with {code}: {errors.getvalue()}")
+
+    def expect(self, count: int, beyond: int = 0) -> None:
+        """Raise unless *count* shows that all the work was done: the size, and *beyond* more."""
+        if count != self.size + beyond:
+            raise RuntimeError(f"the row has handled {count} items instead of {self.size + beyond}")
 
     def page(self, path: str) -> None:
         """Load a page of the dashboard."""
