@@ -6,6 +6,7 @@ import pytest
 
 from supervisor import AsyncJob, cancel_jobs, signal
 from supervisor.core.runtime import exit_codes
+from tests.db.budgets.meter import read_so_far
 from tests.support.needs import look
 from tests.support.queue import Holder, enqueue
 from tests.support.waits import running, waits
@@ -80,6 +81,17 @@ def test_a_clock_that_was_set_back_does_not_lengthen_the_delay(db):
     suspended(db)
     db.execute("update supervisor.job set wake_after = wake_after + interval '1 hour'")
     assert is_woken_by(db, "a")
+
+
+def test_an_arrival_during_the_delay_does_not_read_the_finished_steps(db):
+    job_id = suspended(db)
+    signal(db.connect(), "g")
+    with db.connect() as conn, conn.transaction():
+        conn.execute("update supervisor.job set wake_after = clock_timestamp() + interval '5 seconds'")
+        before = read_so_far(conn)
+        assert conn.execute("select woken from supervisor.end_waits(%s)", [[job_id]]).fetchall() == [(0,)]
+        entries, _ = read_so_far(conn, before)["step_pkey"]
+    assert entries < 50
 
 
 def test_a_cancellation_does_not_wait(db):

@@ -239,9 +239,10 @@ begin
     return query
     with answers as materialized (
         select w.job, w.nth::integer, e.state, e.value::text, extract(epoch from v_now - e.at)::float8,
-               extract(epoch from coalesce(case when e.state = 'done' then {schema}.arrived_at(s.step) end, s.until) - v_now)::float8
+               extract(epoch from coalesce(case when e.state = 'done' and s.kind in ('signal', 'jobs') then {schema}.arrived_at(s.step) end,
+                                           s.until) - v_now)::float8
           from unnest(p_jobs, p_names, p_numbers) with ordinality as w (job, name, number, nth)
-         cross join lateral (select x as step, x.until from {schema}.step x
+         cross join lateral (select x as step, x.kind, x.until from {schema}.step x
                               where x.job_id = w.job and x.name = w.name collate "C" and x.number = w.number offset 0) s
          cross join lateral {schema}.wait_end(s.step, v_now) e
          where w.job = any (v_held)),

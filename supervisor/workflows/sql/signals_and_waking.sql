@@ -106,6 +106,8 @@ $fn$;
 -- Running  A job that is still on its worker is skipped. It adds a timer when it suspends.
 -- Delayed  A job that an operator has postponed becomes due at that time (step.not_before).
 -- Batches  During its wake_delay, a job that has few_waits other open waits gets a timer for the end of the delay instead.
+--          Each arrival searches for those waits. It starts with the first use of each name, as most signals have a name
+--          of their own, and from the end, as the first ones usually arrive first.
 -- Locks    never waits, because a signal's sender may hold a lock on a wait in a long transaction. A job gets a new
 --          timer if its row is locked, or all its completed waits are.
 create or replace function {schema}.end_waits(p_ids bigint[], out woken integer, out due bigint[])
@@ -133,9 +135,12 @@ begin
     end if;
     with collecting as materialized (
         select i.id, c.at from unnest(v_queued) as i (id) cross join lateral (select * from {schema}.collects_until(i.id) offset 0) c
-         where exists (select from {schema}.step s
-                        where s.job_id = i.id and s.state || '' = 'waiting' and s.kind <> 'sleep' and c.at is not null
-                          and not exists (select from {schema}.waits_over(i.id) o
+         where exists (select from (values (0, 1), (2, 2147483647)) as uses (low, high)
+                        cross join lateral (select x.name, x.number from {schema}.step x
+                                             where x.job_id = i.id and x.number between uses.low and uses.high and c.at is not null
+                                               and x.state || '' = 'waiting' and x.kind <> 'sleep'
+                                             order by x.name desc, x.number desc offset 0) s
+                        where not exists (select from {schema}.waits_over(i.id) o
                                            where o.name = s.name collate "C" and o.number = s.number offset 0)
                        offset {few_waits} - 1)),
     later as (
