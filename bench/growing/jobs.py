@@ -123,9 +123,9 @@ class Address(BaseModel):
 
 
 @handler("partial", result_for=3600)
-async def partial(addresses: list[Address]) -> list[Address]:
-    """Take and return models."""
-    return addresses
+async def partial(addresses: tuple[Address, ...]) -> tuple[Address, ...]:
+    """Take models, and return the first."""
+    return addresses[:1]
 
 
 @handler("hands_on", timeout=0.01)

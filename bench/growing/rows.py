@@ -150,7 +150,7 @@ def _drained(action: Action) -> Action:
 
 def _partial_models(site: Site) -> None:
     addresses = [jobs.Address(city=site.text()) for _ in range(site.size)]
-    supervisor.enqueue_many(site.conn, [jobs.partial.new_job([address]) for address in addresses])
+    supervisor.enqueue_many(site.conn, [jobs.partial.new_job((address,)) for address in addresses])
 
 
 def _enqueue_lines(site: Site) -> None:
@@ -236,7 +236,7 @@ ROWS: Final = {
     "unset-list": _running(
         "partly set models in one job",
         300,
-        lambda site: jobs.partial.enqueue(site.conn, [jobs.Address(city="Graz")] * site.size),
+        lambda site: jobs.partial.enqueue(site.conn, (jobs.Address(city="Graz"),) * site.size),
     ),
     "summary": Row("Python", "summarize_workflows", 100, workflows.summarize, _APPROVALS),
     "list-step": Row("Python", "list_jobs by step, all pages", 100, _list_approvals, _APPROVALS),
