@@ -11,6 +11,7 @@ inserts    with the job, or separately      workflows  orders, fan-outs, convers
 celery     its tasks here, on Redis, PGMQ   idle       a service with nothing to do
 drain      a backlog of no-op jobs          options    transactions, keys, steps, logs
 latency    commit to handler start          isolated   jobs in processes of their own
+answers    a fan-out, answered one by one
 
 For contributors:
 
@@ -32,5 +33,6 @@ To add a bench, write a module with HELP, `arguments(parser)` and `run(options, 
 and add a tiny run of it to tests/bench. To give it a section on the page, list it in suite.toml.
 
 Always true: a figure is the median of several rounds, shown with the lowest and the highest. A throughput and its
-baseline are measured in the same run, in turns. The output names the machine and the server's settings.
+baseline are measured in the same run, in turns. Both sides of a comparison are timed between the same two events. The
+output names the machine and the server's settings.
 """

@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 from bench import (
+    answers,
     arrivals,
     celery,
     costs,
@@ -46,6 +47,7 @@ BENCHES: dict[str, Bench] = {
     "pinned": pinned,
     "crash": crash,
     "workflows": workflows,
+    "answers": answers,
     "enqueue": enqueue,
     "idle": idle,
     "sustained": sustained,

@@ -1,11 +1,9 @@
 """How fast a backlog of no-op jobs empties, and what a job costs in processor time and WAL.
 
 A round of the service starts `supervisor run` on a fresh database and waits until it is idle. After a checkpoint,
-enqueue_many adds all jobs with one COPY. The clock runs from the commit to the empty queue, including the wake-up and
-the last acknowledgement.
-
-A bare loop or a peer (another job queue) runs as many jobs on the same server with its own workers. Its clock runs only
-from the start of its first handler to the start of its last, so the timing never favours the service.
+enqueue_many adds all jobs with one COPY. A peer (another job queue) runs as many jobs on the same server with its own
+workers. On both sides, the clock runs from the start of the first handler to the start of the last. The bare loop has
+no handlers, and is timed from its first claim to its last delete.
 
 Plain SQL (pgbench.py) is the upper limit for any queue that needs two commits per batch of 50. Processor time and WAL
 exclude adding the jobs. Only `wal_whole` includes it.
@@ -14,7 +12,7 @@ exclude adding the jobs. Only `wal_whole` includes it.
 import argparse
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from functools import partial
 from typing import Any, Final
 
@@ -22,15 +20,16 @@ import psycopg
 
 from bench.peers.crew import Crew, run_command
 from bench.peers.env import Installed, PeerMissing, install
-from bench.peers.registry import OTHERS, PEERS
+from bench.peers.registry import KEEPERS, OTHERS, PEERS
 from bench.tools import pgbench
 from bench.tools.ground import Ground, in_turns, opened, processes_option, row, server_options, until, until_empty
 from bench.tools.jobs import noop
 from bench.tools.report import Chart, Comparison, Report, Say, Shown, Table
 from bench.tools.server import BenchServer
 from bench.tools.service import BenchService
+from bench.tools.starts import watched_starts
 from bench.tools.stats import Summary, readable
-from bench.tools.workload import NOTHING, Workload
+from bench.tools.workload import NOTHING
 from supervisor.settings import PREFETCH_SHORT
 
 HELP: Final = "how fast workers empty a backlog of no-op jobs, and what a job costs"
@@ -40,6 +39,7 @@ PEER_DEADLINE_S: Final = 60.0
 BARE: Final = "service"
 KEEPING: Final = "service, history"
 PLAIN: Final = "plain SQL"
+TITLES: Final = {KEEPING: "Backlog of empty jobs", BARE: "Backlog of empty jobs, without history"}
 # Slow peers get fewer jobs, so that their rounds end in time. The figures are rates and stay comparable.
 _SLOW: Final = {"procrastinate": 2_000}
 
@@ -125,7 +125,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
     others = peers(options, say)
     with opened(options, say) as ground:
         measure = {
-            **{name: partial(service_round, ground, jobs, settings, name == KEEPING) for name in kept},
+            **{name: partial(_between_starts, ground, jobs, settings, name == KEEPING) for name in kept},
             **{name: partial(peer_round, ground, jobs, other) for name, other in others.items()},
             PLAIN: partial(_plain, ground, jobs),
         }
@@ -150,22 +150,27 @@ def tried(name: str, measure: Callable[[], Round], *, again: bool, say: Say) -> 
         return measure()
 
 
+def _between_starts(ground: Ground, jobs: int, settings: dict[str, int], history: bool, database: str) -> Round:
+    with watched_starts() as starts:
+        return replace(service_round(ground, jobs, settings, history, database, starts.env), seconds=starts.seconds())
+
+
 def service_round(
-    ground: Ground, jobs: int, settings: dict[str, int], history: bool, database: str, workload: Workload = NOTHING
+    ground: Ground, jobs: int, settings: dict[str, int], history: bool, database: str, env: dict[str, str] | None = None
 ) -> Round:
-    """The service empties one backlog."""
+    """The service empties one backlog. It is timed from the commit to the empty queue, as versus.py needs it."""
     with (
         ground.database(database) as url,
         psycopg.connect(url, autocommit=True) as watch,
         psycopg.connect(url) as conn,
-        BenchService(url, workload.env, **settings, **({} if history else {"keep_history_days": 0})) as service,
+        BenchService(url, env, **settings, **({} if history else {"keep_history_days": 0})) as service,
     ):
         # An enqueue wakes the service only after it has registered in supervisor.waiting.
         until(watch, service, "select exists (select from supervisor.waiting)", 30)
         # A checkpoint after the enqueue would cause a full-page write for each page of the queue.
         watch.execute("checkpoint")
         start = _wal(watch)
-        noop.enqueue_many(conn, [{"n": n, "note": workload.note} for n in range(jobs)])
+        noop.enqueue_many(conn, [{"n": n, "note": NOTE} for n in range(jobs)])
         last = row(conn, "select max(id) from supervisor.job")[0]
         before, written = cpu_by_process(ground.server, service), _wal(watch)
         began = time.monotonic()
@@ -297,9 +302,12 @@ def _report(
         "rounds": {name: [asdict(one) for one in found] for name, found in rounds.items()},
     }
     queues = {name: [one.rate for one in rounds[name]] for name in others if name != "bare"}
-    comparisons = []
-    if queues and KEEPING in rounds:
-        comparisons.append(Comparison.of_rates("Backlog of empty jobs", [one.rate for one in rounds[KEEPING]], queues))
+    dropping = {name: found for name, found in queues.items() if name not in KEEPERS}
+    comparisons = [
+        Comparison.of_rates(TITLES[name], [one.rate for one in rounds[name]], rivals, equal_to)
+        for name, rivals, equal_to in ((BARE, dropping, dropping), (KEEPING, queues, KEEPERS))
+        if rivals and name in rounds
+    ]
     return Report(line, figures, [table], chart, _shown(ratios, cpu, wal), comparisons=comparisons)
 
 

@@ -1,8 +1,8 @@
 """Ordered jobs, limits by key, unique keys and Django's tasks, beside the other queues that have the same feature.
 
-The service runs the rows of `bench options`, and its clock runs from the commit to the empty queue. A peer gets as many
-jobs with as many keys. Its clock begins with its first handler. If it has not run all jobs after some seconds, its rate
-so far counts. Bulks are timed from the call to the commit, after one bulk to warm up.
+The service runs the rows of `bench options`, and a peer gets as many jobs with as many keys. Neither warms up, and both
+are timed from the start of their first handler to the start of their last. A peer that is too slow for `--seconds` is
+stopped, and its rate so far counts. Bulks are timed from the call to the commit, after one bulk to warm up.
 
 Elsewhere: how each peer is set up for a feature (its program in peers/).
 """
@@ -20,12 +20,13 @@ import psycopg
 from bench.drain import against, peers
 from bench.peers.crew import Crew, run_command
 from bench.peers.env import Installed
-from bench.peers.registry import PEERS
+from bench.peers.registry import KEEPERS, PEERS
 from bench.tools.ground import Ground, in_turns, opened, processes_option, row, server_options, until_empty
 from bench.tools.option_rows import ROWS
 from bench.tools.report import Comparison, Report, Say, Shown, Table
 from bench.tools.service import BenchService, django_environment
 from bench.tools.stage import staged
+from bench.tools.starts import watched_starts
 from bench.tools.stats import Summary, readable
 from bench.tools.workload import NOTHING
 
@@ -97,7 +98,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--rounds", type=int, default=3, metavar="N", help="rounds per case (default: %(default)s)")
     processes_option(parser)
     parser.add_argument(
-        "--seconds", type=float, default=3, metavar="S", help="how long a peer runs at most (default: %(default)s)"
+        "--seconds", type=float, default=30, metavar="S", help="how long a peer runs at most (default: %(default)s)"
     )
     against(parser, tuple(dict.fromkeys(name for case in CASES.values() for name in case.uses)))
     server_options(parser)
@@ -113,17 +114,16 @@ def run(options: argparse.Namespace, say: Say) -> Report:
         say("left out: the row django needs Django's tasks: pip install '.[dev]'")
         names = [name for name in names if name not in _DJANGO_ROWS]
     others = peers(options, say)
+    emptied: dict[str, list[float]] = {name: [] for name in names}
     with opened(options, say) as ground:
 
         def one(name: str, who: str, number: int) -> float:
             jobs = options.jobs or CASES[name].jobs
             if who != SERVICE:
                 rate = _peer(ground, name, others[who], jobs, options.seconds)
-            elif name in _DJANGO_ROWS:
-                rate = _django(ground, jobs, options.processes, _DJANGO_ROWS[name])
             else:
-                with staged(ground, None, options.processes) as stage:
-                    rate = stage.measure(ROWS[name], jobs).rate
+                rate, whole = _service(ground, name, jobs, options.processes)
+                emptied[name].append(whole)
             say(f"round {number}: {name}, {who} {readable(rate)} jobs/s")
             return rate
 
@@ -131,7 +131,18 @@ def run(options: argparse.Namespace, say: Say) -> Report:
             name: in_turns([SERVICE, *filter(others.get, CASES[name].uses)], options.rounds, partial(one, name))
             for name in names
         }
-        return _report(ground, rates, others, options, say)
+        return _report(ground, rates, emptied, others, options, say)
+
+
+def _service(ground: Ground, name: str, jobs: int, processes: int) -> tuple[float, float]:
+    """The rate that is compared with a peer's, and the rate up to the empty queue, which versus.py compares."""
+    with watched_starts() as starts:
+        if name in _DJANGO_ROWS:
+            whole = _django(ground, jobs, processes, _DJANGO_ROWS[name] | starts.env)
+        else:
+            with staged(ground, None, processes, starts.env) as stage:
+                whole = stage.measure(ROWS[name], jobs, warm=ROWS[name].bulk).rate
+        return whole if CASES[name].feature == "unique" else jobs / starts.seconds(), whole
 
 
 def _peer(ground: Ground, name: str, peer: Installed, jobs: int, seconds: float) -> float:
@@ -172,8 +183,8 @@ def _django(ground: Ground, jobs: int, processes: int, variables: dict[str, str]
 
 
 def _report(
-    ground: Ground, rates: dict[str, dict[str, list[float]]], others: dict[str, Installed],
-    options: argparse.Namespace, say: Say,
+    ground: Ground, rates: dict[str, dict[str, list[float]]], emptied: dict[str, list[float]],
+    others: dict[str, Installed], options: argparse.Namespace, say: Say,
 ) -> Report:  # fmt: skip
     rows, shown, ahead = [], [], {}
     for name, found in rates.items():
@@ -206,13 +217,14 @@ def _report(
             "jobs_per_s": {
                 name: {who: Summary.of(each).as_dict() for who, each in found.items()} for name, found in rates.items()
             },
+            "emptied_per_s": emptied,
             "versions": {name: one.version for name, one in others.items()},
         },
         [table],
         None,
         shown,
         comparisons=[
-            Comparison.of_rates(CASES[name].what, found[SERVICE], queues)
+            Comparison.of_rates(CASES[name].what, found[SERVICE], queues, KEEPERS)
             for name, found in rates.items()
             if (queues := {who: each for who, each in found.items() if who != SERVICE})
         ],

@@ -15,7 +15,7 @@ from typing import Final
 from bench.ordinary import LOADS, OURS, Load, other_queues, queue_options, started
 from bench.peers.env import Installed
 from bench.tools.ground import Ground, in_turns, opened
-from bench.tools.report import EXACTLY_ONCE, Comparison, Report, Say, Shown, Table
+from bench.tools.report import Comparison, Report, Say, Shown, Table
 from bench.tools.slow_server import slow_server
 from bench.tools.stats import Summary, readable
 
@@ -41,13 +41,13 @@ class Form:
 _FORMS: Final = {
     "direct": {
         _SEPARATELY: Form("Jobs with one insert", commits_separately=True),
-        "with the job": Form(f"{EXACTLY_ONCE} insert"),
+        "with the job": Form("Exactly-once insert"),
     },
     "PgBouncer": {
         _SEPARATELY: Form("Jobs with one insert, behind PgBouncer", commits_separately=True),
-        "with the job": Form(f"{EXACTLY_ONCE} insert, behind PgBouncer"),
+        "with the job": Form("Exactly-once insert, behind PgBouncer"),
         "with the job, no cleanup": Form(
-            f"{EXACTLY_ONCE} insert, behind PgBouncer without cleanup", pooler_cleanup=False, target=0.9
+            "Exactly-once insert, behind PgBouncer without cleanup", pooler_cleanup=False, target=0.9
         ),
     },
 }

@@ -1,7 +1,8 @@
 """Empty jobs that run alone in a process: `isolated=True`, `isolated="reuse"`, and RQ's forking worker on Redis.
 
 All sides have the same number of workers. The rate counts from the first start of a backlog to the
-last. Pickup is the time from the enqueue of a single job to its start. Redis writes nothing to disk.
+last. Pickup is the time from the enqueue of a single job to its start. Both queues keep finished jobs.
+Redis writes nothing to disk.
 """
 
 import argparse
@@ -32,7 +33,8 @@ _PICKUPS: Final = 20
 _RATE: Final = "jobs a second"
 _TITLE: Final = "Empty jobs, each in a new process"
 _TARGETS: Final = (("supervisor", "isolated jobs a second", 1), ("reuse", "jobs a second in reused processes", 4))
-_Enqueue = Callable[[Path, int], None]
+_Enqueue = Callable[[Path, int], float]
+"""Adds jobs, and returns the time at which the queue's own function was called."""
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
@@ -63,7 +65,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
     against = f", {shown[0].measured} the rate of RQ" if shown else ""
     line = f"isolated: {rows[0][1]} jobs a second{against} ({options.processes} processes; {ground.where()})"
     rates = {side: [one[_RATE] for one in rounds] for side, rounds in found.items()}
-    compared = [Comparison.of_rates(_TITLE, rates["supervisor"], {"RQ": rates["RQ"]})] if rq else []
+    compared = [Comparison.of_rates(_TITLE, rates["supervisor"], {"RQ": rates["RQ"]}, equal_to=["RQ"])] if rq else []
     return Report(line, {**ground.facts(), "rounds": found}, [table], shown=shown, comparisons=compared)
 
 
@@ -74,8 +76,7 @@ def _measure(ground: Ground, name: str, rq: tuple[str, ...], options: argparse.N
         waits = []
         for number in range(_PICKUPS):
             time.sleep(0.1)  # the previous process has exited
-            began = time.monotonic()
-            enqueue(Path(notes, "pickup"), 1)
+            began = enqueue(Path(notes, "pickup"), 1)
             waits.append(starts(Path(notes, "pickup"), number + 1)[-1] - began)
         enqueue(Path(notes, "backlog"), options.jobs + 1)
         times = starts(Path(notes, "backlog"), options.jobs + 1)
@@ -90,8 +91,10 @@ def _supervisor(ground: Ground, kind: str, processes: int) -> Iterator[_Enqueue]
         psycopg.connect(url, autocommit=True) as conn,
     ):
 
-        def enqueue(notes: Path, count: int) -> None:
+        def enqueue(notes: Path, count: int) -> float:
+            began = time.monotonic()
             enqueue_many(conn, [NewJob(kind, {"notes": str(notes)})] * count)
+            return began
 
         yield enqueue
 
@@ -102,16 +105,20 @@ def _rq(command: tuple[str, ...], processes: int) -> Iterator[_Enqueue]:
 
         def started(role: str) -> subprocess.Popen[str]:
             words = [*command, role, str(port)]
-            process = stack.enter_context(subprocess.Popen(words, cwd=ROOT, stdin=subprocess.PIPE, text=True))
+            output = subprocess.PIPE if role == "enqueue" else None
+            process = stack.enter_context(
+                subprocess.Popen(words, cwd=ROOT, stdin=subprocess.PIPE, stdout=output, text=True)
+            )
             stack.callback(process.kill)  # a worker of RQ does not always exit after SIGTERM
             return process
 
         for _ in range(processes):
             started("work")
-        requests = started("enqueue").stdin
-        assert requests is not None
+        producer = started("enqueue")
 
-        def enqueue(notes: Path, count: int) -> None:
-            print(count, notes, file=requests, flush=True)
+        def enqueue(notes: Path, count: int) -> float:
+            assert producer.stdout is not None
+            print(count, notes, file=producer.stdin, flush=True)
+            return float(producer.stdout.readline())
 
         yield enqueue

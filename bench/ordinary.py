@@ -77,8 +77,8 @@ class Load(NamedTuple):
     pooler_cleanup: bool = True
 
     @property
-    def is_equal_work(self) -> bool:
-        """Whether pg-supervisor does only what the other queues do. They commit a job's writes separately."""
+    def commits_alike(self) -> bool:
+        """Whether pg-supervisor commits a job's writes as the other queues do: separately from the job."""
         return self.commits_separately or "transaction" not in self.jobs
 
     def limit(self, cores: int) -> float:
@@ -343,7 +343,7 @@ def _report(
             compared = Comparison.of_rates(title, rates[OURS], others)
             if load.target:
                 shown.append(Shown.at_least(key, title, load.target, compared.other, compared.speed))
-            if load.is_equal_work and not delay_ms:
+            if load.commits_alike and not delay_ms:
                 comparisons.append(compared)
             ratios[title] = compared.speed.median
     table = Table("ordinary", ("workload", "queue", "jobs/s", "spread", "in a burst", "urgent job, ms"), rows)

@@ -1,8 +1,7 @@
 """Jobs of ten steps: how many steps a second, and how soon a job resumes after its worker is killed.
 
-The first part empties a backlog of jobs whose steps do nothing, so what is left is the cost of storing them. The clock
-of the service runs from the commit of the jobs to the empty queue; that of the others from their first step to their
-last one.
+The first part empties a backlog of jobs whose steps do nothing, so what is left is the cost of storing them. Each
+system is timed from the start of its first step to the start of its last.
 
 In the second part each job has many steps of 100 ms, and half of the slots are free. One worker after the other is
 killed with SIGKILL. The clock runs until each of its jobs has started its next step, in any process. A process of
@@ -32,6 +31,7 @@ from bench.tools.ground import Ground, in_turns, opened, server_options, until
 from bench.tools.jobs import SOCKET, steps, woken
 from bench.tools.report import Chart, Report, Say, Shown, Table
 from bench.tools.service import BenchService
+from bench.tools.starts import watched_starts
 from bench.tools.stats import Summary, percentile, readable
 from supervisor import cancel_jobs
 from supervisor import signal as send
@@ -84,7 +84,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
         def one(name: str, number: int) -> float:
             database = f"steps_{number}"
             rate = (
-                _service(ground, jobs, settings, database)
+                _between_starts(ground, jobs, settings, database)
                 if name == OWN
                 else _peer(ground, others[name], jobs, settings, database)
             )
@@ -117,12 +117,21 @@ def _others(names: str, say: Say) -> dict[str, Installed]:
 # ---- steps a second
 
 
-def _service(ground: Ground, jobs: int, settings: dict[str, int], database: str) -> float:
+def _between_starts(ground: Ground, jobs: int, settings: dict[str, int], database: str) -> float:
+    with watched_starts() as starts:
+        _service(ground, jobs, settings, database, starts.env)
+        return jobs * STEPS / starts.seconds()
+
+
+def _service(
+    ground: Ground, jobs: int, settings: dict[str, int], database: str, env: dict[str, str] | None = None
+) -> float:
+    """Steps a second from the commit to the empty queue, as versus.py needs them."""
     with (
         ground.database(database) as url,
         psycopg.connect(url, autocommit=True) as watch,
         psycopg.connect(url) as conn,
-        BenchService(url, **settings) as service,
+        BenchService(url, env, **settings) as service,
     ):
         until(watch, service, "select exists (select from supervisor.waiting)", 30)
         steps.enqueue_many(conn, [{"n": n, "note": NOTE} for n in range(jobs)])

@@ -25,12 +25,14 @@ from bench.peers.registry import PEERS
 from bench.tools.chart import draw
 from bench.tools.machines_section import Machines
 from bench.tools.readme import with_speed
-from bench.tools.report import EXACTLY_ONCE, Bench, Comparison, Report, Say, as_dict, targets
+from bench.tools.report import Bench, Comparison, Report, Say, as_dict, targets
 
 HELP: Final = "run the benches of the page (about half an hour) and write docs/reference/benchmarks.md"
 _SECTION: Final = re.compile(r"^## ([a-z]+)$.*?(?=^## |\Z)", re.MULTILINE | re.DOTALL)
 _ROW: Final = re.compile(r"^\| \[[^]]+\]\(#([a-z]+)\) \|.*$", re.MULTILINE)
 _COLUMNS: Final = "| pg-supervisor | Compared with | Its result | Relative speed |\n|---|---:|---|---:|---:|"
+_EQUAL: Final = "Equal work"
+_MORE: Final = "More work than the other queue"
 _HERE: Final = Path(__file__).resolve().parent
 
 
@@ -136,15 +138,16 @@ def _parts(pattern: re.Pattern[str], text: str) -> dict[str, str]:
 
 
 def _overview(page: str, order: Sequence[str], reports: dict[str, Report], failed: Collection[str]) -> str:
-    """The tables of equal work and of exactly-once writes. A bench that has not run keeps its rows from *page*."""
-    rows = []
+    """The tables of equal work and of more work. A bench that has not run keeps its rows from *page*."""
+    equal, _, more = page.partition(f"| {_MORE} |")
+    tables: dict[str, list[str]] = {_EQUAL: [], _MORE: []}
     for name in order:
         if name in reports:
-            rows += [_row(name, one) for one in reports[name].comparisons]
+            for one in reports[name].comparisons:
+                tables[_EQUAL if one.is_equal_work else _MORE].append(_row(name, one))
         elif name not in failed:
-            rows += [found[0] for found in _ROW.finditer(page) if found[1] == name]
-    once = [row for row in rows if row.startswith(f"| [{EXACTLY_ONCE}")]
-    tables = {"Equal work": [row for row in rows if row not in once], "More work than the other queue": once}
+            for head, old in ((_EQUAL, equal), (_MORE, more)):
+                tables[head] += [found[0] for found in _ROW.finditer(old) if found[1] == name]
     return "\n\n".join("\n".join([f"| {head} {_COLUMNS}", *found]) for head, found in tables.items() if found)
 
 

@@ -205,7 +205,9 @@ def _whole(bench: str, jobs: int, processes: int) -> dict[str, float]:
     if bench == "workflows":
         return {f"{row['flow']}s/s": row["rate"]["median"] for row in found["rows"]}
     if bench == "features":
-        return {"Django tasks/s": found["jobs_per_s"]["django"]["service"]["median"]}
+        # Up to release 0.11.0, `jobs_per_s` is the rate up to the empty queue.
+        [rate] = found.get("emptied_per_s", {}).get("django") or [found["jobs_per_s"]["django"]["service"]["median"]]
+        return {"Django tasks/s": rate}
     if bench == "inserts":
         rates = found["jobs_per_s"]
         return {f"{place}, {form}/s": rate for place in rates for form, [rate] in rates[place].items()}

@@ -7,7 +7,7 @@
     pgqueuer.py, procrastinate.py, graphile.mjs, pgboss.mjs
     ordinary/                    the programs of the bench `ordinary`, which has commands of its own
     dbos.py                      jobs of many steps, for the bench `steps`
-    flows.py, dbos_flows.py      workflows that wait, for the bench `workflows`
+    flows.py, dbos_flows.py      workflows that wait, for the benches `workflows` and `answers`
     django_db.py                 django-tasks-db, for the bench `features`; django_*.py: its project
 
 A peer is one program with five commands, run in the peer's own environment:
@@ -24,5 +24,5 @@ Times are nanoseconds of CLOCK_MONOTONIC, which all processes of a machine share
 throughput. If these cost latency, the mode `latency` uses the settings for latency.
 
 Always true: connections, preparation and imports are not timed. A peer's clock runs from the start of its first handler
-to the start of its last. Its last acknowledgement is not counted.
+to the start of its last. Its last acknowledgement is not counted. ../tools/starts.py times the service in the same way.
 """

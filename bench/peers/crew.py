@@ -102,16 +102,14 @@ class Crew:
         return (last - first) / 1e9
 
     def rate(self, count: int, most_s: float) -> float:
-        """Jobs a second from the first start on, until *count* jobs have run or *most_s* seconds have passed."""
+        """Jobs a second from the first start to the last, once *count* jobs have run or *most_s* seconds are over."""
         self._wait(lambda: self._progress, _READY_S, "run a job")
-        with self._lock:
-            first = min(one["first"] for one in self._progress.values())
-        while (done := self.done()) < count:
-            if (seconds := (time.monotonic_ns() - first) / 1e9) > most_s:
-                return done / seconds
+        deadline = time.monotonic() + most_s
+        while self.done() < count and time.monotonic() < deadline:
             self._wait(lambda: all(one.poll() is None for one in self._processes), 0, "go on")
             time.sleep(0.01)
-        return count / self.drained(count, 0)
+        done = self.done()
+        return done / self.drained(done, 0)
 
     def done(self) -> int:
         """The number of jobs that the workers have reported so far."""

@@ -1,18 +1,23 @@
-"""DBOS: the workflows of flows.py. `drive URL FLOW COUNT BULK` runs them, and prints the seconds.
+"""DBOS: the workflows of flows.py. `drive URL FLOW COUNT BULK` connects, prints a line, and waits for one. Then it runs
+them, and prints the seconds.
 
 Workflows that wait keep a place of their queue, so that one has no limit.
+
+DBOS's manual asks for a child workflow for each concurrent sequence of steps, so each item of `answers` is one. They
+start in their parent's process, which learns of their ends without polling. Processor time is the figure there, so the
+only queue is polled at the default interval.
 """
 
 import asyncio
 import sys
 from typing import Any
 
-from dbos import DBOS, DBOSClient, SendMessage
+from dbos import DBOS, DBOSClient, SendMessage, SetWorkflowID
 from sqlalchemy import create_engine, text
 
 from bench.peers.dbos import POLL_S, QUEUE, Dbos, config
-from bench.peers.flows import MEMBERS, MESSAGES, drive
-from bench.peers.shell import Clock, main, report
+from bench.peers.flows import ANSWERS, MEMBERS, MESSAGES, drive
+from bench.peers.shell import FEATURE, Clock, main, report
 
 _WAITING = "waiting"
 
@@ -49,6 +54,23 @@ async def conversation(n: int) -> None:
         await work(await DBOS.recv_async("conversation", 3600))
 
 
+@DBOS.workflow(name="item")  # type: ignore[untyped-decorator]
+async def item(n: int) -> Any:
+    await work(n)
+    await DBOS.recv_async(ANSWERS, 3600)
+    return await work(n)
+
+
+@DBOS.workflow(name=ANSWERS)  # type: ignore[untyped-decorator]
+async def answers(n: int) -> None:
+    handles = []
+    for number in range(n):
+        with SetWorkflowID(f"item-{number}"):
+            handles.append(await DBOS.start_workflow_async(item, number))
+    if [await handle.get_result() for handle in handles] != list(range(n)):
+        raise RuntimeError("the items have returned other values")
+
+
 class _Workers(Dbos):
     async def work(self, url: str, concurrency: int, clock: Clock) -> None:
         DBOS(config=config(url))
@@ -59,6 +81,9 @@ class _Workers(Dbos):
 
 def _launch(concurrency: int) -> None:
     DBOS.launch()
+    if FEATURE == ANSWERS:
+        DBOS.register_queue(_WAITING)
+        return
     DBOS.register_queue(QUEUE, worker_concurrency=concurrency, polling_interval_sec=POLL_S)
     DBOS.register_queue(_WAITING, polling_interval_sec=POLL_S)
 
@@ -71,6 +96,10 @@ class _Driver:
 
     def start(self, flow: str, count: int) -> None:
         options: Any = {"queue_name": _WAITING, "workflow_name": flow, "app_version": "1"}
+        if flow == ANSWERS:
+            self._client.enqueue(options, count)
+            self._ids = [f"item-{number}" for number in range(count)]
+            return
         with self._engine.begin() as conn:
             self._ids = [self._client.enqueue_in_transaction(conn, options, n).workflow_id for n in range(count)]
 
@@ -87,7 +116,7 @@ class _Driver:
         return not self._count("workflow_status where status not in ('SUCCESS', 'ERROR')")
 
     def succeeded(self) -> int:
-        return self._count("workflow_status where status = 'SUCCESS'")
+        return self._count("workflow_status where status = 'SUCCESS' and name <> 'item'")
 
     def _count(self, rows: str) -> int:
         with self._engine.connect() as conn:
@@ -96,6 +125,10 @@ class _Driver:
 
 if __name__ == "__main__":
     if sys.argv[1] == "drive":
-        report({"seconds": drive(_Driver(sys.argv[2]), sys.argv[3], int(sys.argv[4]), sys.argv[5] == "1")})
+        driver = _Driver(sys.argv[2])
+        driver.are_over()  # opens its connection
+        report({"ready": True})
+        sys.stdin.readline()
+        report(drive(driver, sys.argv[3], int(sys.argv[4]), sys.argv[5] == "1")._asdict())
     else:
         main(_Workers())

@@ -17,9 +17,10 @@ class Peer:
         left: A query for the number of jobs that are not finished.
         processes, concurrency: Its workers in `drain`, and what each runs at once.
         bulk: The maximum number of jobs in one bulk call.
-        durable: Its jobs have steps; only the benches `workflows` and `steps` run it.
+        durable: Its jobs have steps; only the benches `workflows`, `answers` and `steps` run it.
         django: It runs Django's tasks; only the bench `features` runs it.
         redis: Its broker is Redis; `drain` and `latency` do not run it.
+        keeps: It keeps finished jobs, as it is set up here. pgqueuer does not: its log has no payloads.
     """
 
     name: str
@@ -33,6 +34,7 @@ class Peer:
     durable: bool = False
     django: bool = False
     redis: bool = False
+    keeps: bool = False
 
 
 _ALL: Final = (
@@ -45,7 +47,7 @@ _ALL: Final = (
     ),
     Peer(
         "pg-boss", "node", "pgboss.mjs", "select count(*) from pgboss.job where state < 'completed'",
-        ("pg-boss",), concurrency=500,
+        ("pg-boss",), concurrency=500, keeps=True,
     ),
     Peer(
         "pgqueuer", "python", "pgqueuer", "select count(*) from pgqueuer",
@@ -64,12 +66,12 @@ _ALL: Final = (
     Peer(
         "dbos", "python", "dbos",
         "select count(*) from dbos.workflow_status where status in ('ENQUEUED', 'PENDING')",
-        ("dbos", "psycopg[binary]", "uvloop"), concurrency=50, durable=True,
+        ("dbos", "psycopg[binary]", "uvloop"), concurrency=50, durable=True, keeps=True,
     ),
     Peer(
         "django-tasks-db", "python", "django_db",
         "select count(*) from django_tasks_database_dbtaskresult where status in ('READY', 'RUNNING')",
-        ("django-tasks-db", "django-tasks", "psycopg[binary]"), django=True,
+        ("django-tasks-db", "django-tasks", "psycopg[binary]"), django=True, keeps=True,
     ),
 )  # fmt: skip
 
@@ -77,4 +79,5 @@ PEERS: Final[Mapping[str, Peer]] = MappingProxyType({peer.name: peer for peer in
 OTHERS: Final = tuple(
     peer.name for peer in _ALL if peer.kind != "here" and not (peer.durable or peer.django or peer.redis)
 )
+KEEPERS: Final = tuple(peer.name for peer in _ALL if peer.keeps)
 DURABLE: Final = tuple(peer.name for peer in _ALL if peer.durable)

@@ -1,6 +1,10 @@
-"""RQ for the bench `isolated`: `work PORT` is a forking worker, and `enqueue PORT` reads lines of `COUNT NOTES`."""
+"""RQ for the bench `isolated`: `work PORT` is a forking worker, and `enqueue PORT` reads lines of `COUNT NOTES`.
+
+It answers each line with the time at which it began to enqueue.
+"""
 
 import sys
+import time
 
 import redis
 import rq
@@ -14,4 +18,6 @@ if role == "work":
 else:
     for line in sys.stdin:
         count, notes = line.rstrip("\n").split(" ", 1)
+        began = time.monotonic()
         queue.enqueue_many([queue.prepare_data(note_start, (notes,)) for _ in range(int(count))])
+        print(began, flush=True)

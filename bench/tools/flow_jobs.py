@@ -1,6 +1,6 @@
 """The workflows of bench/peers/flows.py as handlers, and the application that drives them."""
 
-from bench.peers.flows import MEMBERS, MESSAGES
+from bench.peers.flows import ANSWERS, MEMBERS, MESSAGES
 from bench.tools.ground import Conn, row
 from supervisor import Job, handler, send, signal, signal_many, workflow
 
@@ -40,6 +40,19 @@ async def conversation(job: Job, n: int) -> None:
         await job.step("answer", work, await job.receive("conversation"))
 
 
+@workflow("bench.answers")
+async def answers(job: Job, n: int) -> None:
+    """A branch for each of *n* items, which waits for its own answer."""
+
+    async def item(number: int) -> int:
+        await job.step("load", work, number)
+        await job.wait_for(f"answer:{number}")
+        return await job.step("store", work, number)
+
+    if await job.wait_all([job.spawn("item", item, number, item=number) for number in range(n)]) != list(range(n)):
+        raise RuntimeError("the items have returned other values")
+
+
 class OwnDriver:
     """Drives them over *conn*, which commits each statement."""
 
@@ -49,6 +62,9 @@ class OwnDriver:
 
     def start(self, flow: str, count: int) -> None:
         """Add the jobs."""
+        if flow == ANSWERS:
+            answers.enqueue(self._conn, count)
+            return
         [chosen] = [one for one in (order, fan_out, conversation) if one.kind == f"bench.{flow}"]
         self._ids = [job.id for job in chosen.enqueue_many(self._conn, [{"n": n} for n in range(count)])]
 
@@ -56,6 +72,8 @@ class OwnDriver:
         """Send one signal or message."""
         if flow == "order":
             signal(self._conn, f"approval:{number}", 1)
+        elif flow == ANSWERS:
+            signal(self._conn, f"answer:{number}", 1)
         else:
             send(self._conn, self._ids[number], flow, 1)
 

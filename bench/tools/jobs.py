@@ -8,6 +8,7 @@ import time
 from datetime import UTC, datetime
 
 from bench.peers.shell import LONG_S, LONG_STEPS, MARKS, STEPS
+from bench.tools.starts import IS_WATCHED, mark_start
 from bench.tools.workload import EFFECT
 from supervisor import Job, handler, workflow
 
@@ -19,6 +20,8 @@ log = logging.getLogger("bench")
 @handler("bench.noop")
 async def noop(n: int, note: str) -> None:
     """Do nothing: what is left is the cost of the queue."""
+    if IS_WATCHED:
+        mark_start()
 
 
 @handler("bench.mark")
@@ -30,6 +33,8 @@ async def mark(n: int, note: str) -> None:
 @handler("bench.account")
 async def for_account(n: int, account: int, note: str) -> None:
     """Do nothing. Keys can name the account."""
+    if IS_WATCHED:
+        mark_start()
 
 
 @handler("bench.write")
@@ -61,6 +66,8 @@ def _report(word: str) -> None:
 
 async def step(n: int, number: int) -> int:
     """Do nothing, unless the bench listens. Then send it the start time and sleep."""
+    if IS_WATCHED:
+        mark_start()
     if SOCKET in os.environ:
         _report(f"{n * MARKS + number} {time.monotonic_ns()} {os.getpid()}")
         await asyncio.sleep(LONG_S)

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 _ENTRY: Final = re.compile(r"^\* Machine (\d+): (.*)$", re.MULTILINE)
 _USE: Final = re.compile(r"on\s+\[machine\s+(\d+)\]")
+_CORES: Final = re.compile(r"\bcores (\d+)")
 _OF_THE_RUN: Final = ("load_1min", "fdatasync_ms")
 
 
@@ -25,6 +26,12 @@ class Machines:
         unused = next(number for number in itertools.count(1) if number not in self._numbers.values())
         number = self._numbers.setdefault(", ".join(f"{key} {value}" for key, value in facts.items()), unused)
         return f"Measured with release {release} on [machine {number}](#machines){of_run}."
+
+    def cores(self, section: str) -> int | None:
+        """The cores of the machine on which *section* was measured, or None if the page does not give them."""
+        used = {int(number) for number in _USE.findall(section)}
+        found = _CORES.search(" ".join(text for text, number in self._numbers.items() if number in used))
+        return int(found[1]) if found else None
 
     def section(self, others: Iterable[str]) -> str:
         """The list of the machines that the *others* name."""

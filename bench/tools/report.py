@@ -4,16 +4,14 @@ Elsewhere: drawing charts (chart.py); the page with all reports (suite.py).
 """
 
 import argparse
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from statistics import median
-from typing import Any, Final, Literal, Protocol, Self
+from typing import Any, Literal, Protocol, Self
 
 from bench.tools.stats import Summary, readable
 
 Say = Callable[[str], None]
-EXACTLY_ONCE: Final = "Exactly-once"
-"""The first word of each comparison in which pg-supervisor does more than the other queue."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,6 +91,8 @@ class Comparison:
     Attributes:
         ours, theirs: The two results as text, with their unit.
         speed: How many times as fast pg-supervisor is, by round.
+        is_equal_work: Both sides keep finished jobs or both drop them, and both commit the same writes. Otherwise
+            pg-supervisor does more. The constructors take the names of the queues for which it holds, as *equal_to*.
     """
 
     what: str
@@ -100,20 +100,27 @@ class Comparison:
     other: str
     theirs: str
     speed: Summary
+    is_equal_work: bool
 
     @classmethod
-    def of_rates(cls, what: str, ours: Sequence[float], others: Mapping[str, Sequence[float]]) -> Self:
+    def of_rates(
+        cls, what: str, ours: Sequence[float], others: Mapping[str, Sequence[float]], equal_to: Collection[str] = ()
+    ) -> Self:
         """Compare rates per second. Each sequence has one value per round."""
         best = max(others, key=lambda name: median(others[name]))
         speed = Summary.of([own / other for own, other in zip(ours, others[best], strict=True)])
-        return cls(what, f"{readable(median(ours))}/s", best, f"{readable(median(others[best]))}/s", speed)
+        return cls(
+            what, f"{readable(median(ours))}/s", best, f"{readable(median(others[best]))}/s", speed, best in equal_to
+        )
 
     @classmethod
-    def of_times(cls, what: str, ours: Sequence[float], others: Mapping[str, Sequence[float]]) -> Self:
+    def of_times(
+        cls, what: str, ours: Sequence[float], others: Mapping[str, Sequence[float]], equal_to: Collection[str] = ()
+    ) -> Self:
         """Compare times in milliseconds. Each sequence has one value per round."""
         best = min(others, key=lambda name: median(others[name]))
         speed = Summary.of([other / max(own, 1e-3) for own, other in zip(ours, others[best], strict=True)])
-        return cls(what, f"{median(ours):.2f} ms", best, f"{median(others[best]):.2f} ms", speed)
+        return cls(what, f"{median(ours):.2f} ms", best, f"{median(others[best]):.2f} ms", speed, best in equal_to)
 
 
 @dataclass(frozen=True, slots=True)

@@ -42,14 +42,16 @@ class Measured:
 
 
 @contextmanager
-def staged(ground: Ground, proxy: Distance | None, processes: int) -> Iterator[Stage]:
-    """Yield a stage with a fresh database. Its service starts with the first row that needs one."""
+def staged(
+    ground: Ground, proxy: Distance | None, processes: int, env: dict[str, str] | None = None
+) -> Iterator[Stage]:
+    """Yield a stage with a fresh database. Its service starts with the first row that needs one, and gets *env*."""
     with ExitStack() as stack:
         url = stack.enter_context(ground.database("options"))
         watch = stack.enter_context(psycopg.connect(url, autocommit=True))
         watch.execute(pgbench.TABLE)
         watch.execute(EFFECTS)
-        yield Stage(ground, proxy, processes, url, watch, stack)
+        yield Stage(ground, proxy, processes, url, watch, stack, env)
 
 
 @dataclass
@@ -62,13 +64,14 @@ class Stage:
     url: str
     watch: Conn
     stack: ExitStack
+    env: dict[str, str] | None
     pids: list[int] = field(default_factory=list)
 
-    def measure(self, one: Row, jobs: int) -> Measured:
-        """Warm up, then measure *jobs* of the row."""
+    def measure(self, one: Row, jobs: int, *, warm: bool = True) -> Measured:
+        """Warm up if *warm*, then measure *jobs* of the row."""
         way = self._add if one.bulk else self._loop if one.floor else self._run
         with way(one) as measure:
-            for count in (-(-jobs // _WARM_PART), jobs):
+            for count in (-(-jobs // _WARM_PART), jobs) if warm else (jobs,):
                 self.watch.execute("truncate effect")
                 found = measure(count)
         self.watch.execute("vacuum")  # the next row does not pay for what this one has left
@@ -76,7 +79,7 @@ class Stage:
 
     @cached_property
     def _service(self) -> BenchService:
-        service = self.stack.enter_context(BenchService(self._far(self.url), processes=self.processes))
+        service = self.stack.enter_context(BenchService(self._far(self.url), self.env, processes=self.processes))
         self.pids = [service.pid, *service.worker_pids()]
         return service
 

@@ -9,7 +9,7 @@ class Workload:
     """The text in each payload.
 
     Attributes:
-        feature: What the jobs of a peer use: order, limit or unique. Empty: nothing.
+        feature: What the jobs of a peer use: order, limit, unique, or a flow of peers/flows.py. Empty: nothing.
         keys, limit: How many keys the jobs share, and how many jobs of one key may run at once.
     """
 

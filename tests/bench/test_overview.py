@@ -3,13 +3,12 @@
 import argparse
 import re
 import tomllib
-from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
-from bench import suite
+from bench import drain, features, suite
 from bench.__main__ import BENCHES
 from bench.tools.machines_section import Machines
 from bench.tools.readme import BEGIN, END, speeds, with_speed
@@ -18,8 +17,8 @@ from manual.pages import DOCS, README
 
 PAGE = DOCS / "reference/benchmarks.md"
 PLAN = tomllib.loads(Path(suite.__file__).with_suffix(".toml").read_text())
-BACKLOG = Comparison.of_rates("Backlog", [100, 90, 120], {"slow": [10, 10, 10], "fast": [200, 100, 200]})
-PICKUP = Comparison.of_times("Pickup", [1, 1, 1], {"slow": [9, 9, 9], "fast": [3, 2, 4]})
+BACKLOG = Comparison.of_rates("Backlog", [100, 90, 120], {"slow": [10, 10, 10], "fast": [200, 100, 200]}, ["fast"])
+PICKUP = Comparison.of_times("Pickup", [1, 1, 1], {"slow": [9, 9, 9], "fast": [3, 2, 4]}, ["fast"])
 BACKLOG_ROW = "| [Backlog](#drain) | 100/s | fast | 200/s | **0.60 x** (0.50 to 0.90) |"
 PICKUP_ROW = "| [Pickup](#latency) | 1.00 ms | fast | 3.00 ms | **3.0 x** (2.0 to 4.0) |"
 
@@ -56,14 +55,14 @@ def rows_after(place, **results):
 def test_the_readme_judges_its_chosen_rows_by_their_range(tmp_path, rates, speed):
     chosen = Comparison.of_rates("Backlog of empty jobs", rates, {"fast": [10, 10, 10]})
     _, readme = rows_after(tmp_path, latency=PICKUP, drain=chosen, ordinary=BACKLOG)
-    assert f"---:| | Empty jobs | fast | {speed} | | Backlog | fast | 0.60x | {END}" in readme
+    assert f"---:| | Empty jobs | fast | {speed} | - | | Backlog | fast | 0.60x | - | {END}" in readme
 
 
 def test_the_readme_ends_with_the_worst_row_although_nobody_chose_it():
     rows = [("Bad jobs", 0.3), ("Good jobs", 0.9), ("Other jobs", 0.5)]
     page = "\n".join(f"| [{what}](#drain) | 1/s | fast | 2/s | **{x} x** ({x} to {x}) |" for what, x in rows)
     _, _, table, _ = with_speed(BEGIN + END, page, {"Good jobs": "Good"}).split("\n\n")
-    assert table.splitlines()[2:] == ["| Good | fast | 0.9x |", "| Bad jobs | fast | 0.3x |"]
+    assert table.splitlines()[2:] == ["| Good | fast | 0.9x | - |", "| Bad jobs | fast | 0.3x | - |"]
 
 
 def test_the_first_burst_and_celerys_results_are_read_from_their_sections():
@@ -79,13 +78,44 @@ def test_the_first_burst_and_celerys_results_are_read_from_their_sections():
     assert [row[1:3] for row in speeds(page)] == [("Celery on Redis", "0.80"), ("fast", "0.75")]
 
 
-def test_exactly_once_rows_have_a_table_of_their_own(tmp_path):
-    rows_after(tmp_path, inserts=replace(BACKLOG, what="Exactly-once insert"))
+def test_a_cost_is_the_time_of_one_core_without_what_the_handler_computes():
+    page = """
+| [Jobs that compute for 200 ms](#ordinary) | 8.00/s | celery | 9/s | **0.90 x** (0.90 to 0.90) |
+| [Empty](#drain) | 80,000/s | fast | 1/s | **0.80 x** (0.80 to 0.80) |
+| [Pickup](#latency) | 1.00 ms | fast | 0.70 ms | **0.70 x** (0.70 to 0.70) |
+| [A mix of jobs](#ordinary) | 300/s | fast | 500/s | **0.60 x** (0.60 to 0.60) |
+
+## ordinary
+
+Measured on [machine 1](#machines).
+
+## drain
+
+Measured on [machine 2](#machines).
+
+## Machines
+
+* Machine 1: cpu small, cores 2
+* Machine 2: cpu large, cores 4
+"""
+    phrases = {"Jobs that compute for 200 ms": "Computing", "Empty": "Empty", "Pickup": "Pickup"}
+    assert with_speed(BEGIN + END, page, phrases).split("\n\n")[2].splitlines()[2:] == [
+        "| Computing | Celery | 0.90x | 50 |",
+        "| Empty | fast | 0.80x | 0.050 |",
+        "| Pickup | fast | 0.70x | 1.0 |",
+        "| A mix of jobs | fast | 0.60x | - |",
+    ]
+
+
+def test_a_row_is_equal_work_only_if_the_fastest_queue_does_the_same_and_keeps_its_table(tmp_path):
+    rows_after(tmp_path, inserts=Comparison.of_rates("Kept", [2], {"keeps": [1], "drops": [3]}, equal_to=["keeps"]))
     rows_after(tmp_path, drain=BACKLOG)
+    rows_after(tmp_path, latency=PICKUP)
     equal, _, more = (tmp_path / "page.md").read_text().partition("| More work than the other queue |")
     assert BACKLOG_ROW in equal
-    assert "[Exactly-once insert]" not in equal
-    assert "[Exactly-once insert]" in more
+    assert BACKLOG_ROW not in more
+    assert "[Kept]" not in equal
+    assert "[Kept]" in more
 
 
 def test_a_section_that_the_suite_no_longer_lists_leaves_the_page(tmp_path):
@@ -113,7 +143,8 @@ def test_each_machine_that_is_still_named_is_described_once():
 
 
 def test_the_readme_chooses_rows_that_exist():
-    assert PLAN["readme_rows"].keys() <= {row.title for row in speeds(PAGE.read_text())}
+    declared = {*drain.TITLES.values(), *(case.what for case in features.CASES.values())}
+    assert PLAN["readme_rows"].keys() <= {row.title for row in speeds(PAGE.read_text())} | declared
 
 
 @pytest.mark.parametrize("name", PLAN["run"])

@@ -44,6 +44,7 @@ SMALL: dict[str, tuple[str, set[str] | None]] = {
     "pinned": ("--jobs 3000 --probes 20 --processes 1", {"pinned-ratio", "pinned-rate", "pinned-p99"}),
     "fleet": ("--sizes 1,2 --seconds 0.5 --settle 0.2 --versus none", set()),
     "workflows": ("--orders 10 --rounds 1 --processes 1", set()),
+    "answers": ("--items 3 --rounds 1 --processes 1", set()),
     "enqueue": (
         "--singles 20 --bulk 500 --rounds 1 --writers 1 --seconds 1",
         {"enqueue-writers", "enqueue-copy"},
@@ -201,7 +202,7 @@ def test_the_suite_makes_the_page_of_what_it_measured(
     short = readme.read_text()
     assert short.startswith(f"before\n{BEGIN}\n")
     assert re.search(
-        r"\| Empty jobs \| kept \| 0\.50x \| When idle, a supervisor with \d+ workers uses "
+        r"\| Empty jobs \| kept \| 0\.50x \| - \| When idle, a supervisor with \d+ workers uses "
         rf"\d+ MB of memory, \d+ connections and .* queries a second\. {END} after$",
         " ".join(short.split()),
     )
