@@ -48,22 +48,17 @@ def _flow(shape: str, *, rejects: bool = False) -> Action:
     return start
 
 
-def _finished(action: Action) -> Action:
+def _finished(action: Action, wait: Action = Site.wait) -> Action:
     def prepare(site: Site) -> None:
         with site.service():
             action(site)
-            site.wait()
+            wait(site)
 
     return prepare
 
 
 def _suspended(action: Action) -> Action:
-    def prepare(site: Site) -> None:
-        with site.service():
-            action(site)
-            site.wait_until_idle()
-
-    return prepare
+    return _finished(action, Site.wait_until_idle)
 
 
 def _messages(site: Site) -> None:
