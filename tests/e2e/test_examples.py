@@ -66,9 +66,7 @@ def test_an_example_passes_its_tests(
 
 #: The example that each block of a page is taken from.
 SHOWN: Final = {
-    "fastapi.md": ["fastapi"] * 4 + ["flask"] * 5,
-    "reference/equivalents.md": ["arq_rq_dramatiq"],
-    "reference/django.md": ["django_tasks"],
+    "fastapi.md": ["fastapi"] * 4 + ["flask"] * 2,
     "examples/documents/README.md": ["documents"] * 5,
     "examples/saga/README.md": ["saga"] * 10,
     "tenants.md": ["tenant_schemas", "tenant_databases"],

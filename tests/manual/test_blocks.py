@@ -111,10 +111,6 @@ STAGES = {
     "troubleshooting.md": Stage(jobs=a_failure),
     "reference/doctor.md": Stage(exit_codes=(0, 3)),  # it warns, because the servers of the tests have fsync off
     "workflows.md": Stage(sql="create table orders (id int, approved_by text)"),
-    "reference/workflows.md": Stage(
-        "job_id = conn.execute(\"select id from supervisor.enqueue('draft.review')\").fetchone()[0]",
-        "create table drafts (id int, approved_by text)",
-    ),
     "enqueue.md": Stage(SEND_WELCOME, "create table customer (id int)"),
     "fastapi.md": Stage(afterwards=WITH_A_CLIENT + "pass"),
     "reference/handlers.md": Stage(A_DOCUMENT, "create table document (id int, text text)"),

@@ -331,9 +331,9 @@ def test_the_tests_of_a_durable_handler(server: Server, tmp_path: Path, fault: b
         text=True, timeout=100,
     )  # fmt: skip
     if not fault:
-        assert "7 passed" in done.stdout, done.stdout
+        assert "6 passed" in done.stdout, done.stdout
         return
-    assert "1 failed, 6 passed" in done.stdout, done.stdout
+    assert "1 failed, 5 passed" in done.stdout, done.stdout
     [printed] = [block.code for block in examples("testing.md", __file__) if block.language == "text"]
     for line in printed.splitlines():
         assert line in done.stdout

@@ -121,7 +121,7 @@ def result_of(
         JobCancelled: The job was cancelled.
         JobUnknown: The job does not exist. Its transaction may not have committed, or it may have been deleted.
         ResultGone: The job succeeded, but its result has expired. This is a subclass of `JobUnknown`.
-        ResultNotStored: The job succeeded, but its handler has no `result_for`, or returned its value after
+        ResultNotStored: The job succeeded, but its handler has no `result_for`, or its worker died after
             `job.transaction()` had committed. This is a subclass of `ResultGone`.
         ResultMismatch: The job succeeded, but its result does not fit `type`.
         TimeoutError: The job did not finish in time, or the pool had no free connection. The job itself is not
