@@ -1,5 +1,6 @@
 """A large workflow collects arrivals for a moment, so that one replay handles many of them."""
 
+import time
 from datetime import timedelta
 
 import pytest
@@ -125,5 +126,16 @@ def test_until_idle_waits_for_a_delayed_wake(db, service):
     enqueue(db.connect(), kind="t.effect")  # the idle period begins again
     db.execute("update supervisor.job set wake_after = now() + interval '5 seconds'")
     signal(db.connect(), "a")
+    assert one.wait_exit() == exit_codes.OK
+    assert db.rows("select name from supervisor.step where state = 'woken'") == [("a",)]
+
+
+def test_until_idle_waits_for_a_wake_that_is_overdue(db, service):
+    suspended(db, steps=0)
+    signal(db.connect(), "a")
+    with db.connect() as conn, conn.transaction():
+        conn.execute("select from supervisor.gate_note for update")  # as if the check of the timers were slow
+        one = service(until_idle_s=0.1, processes=1)
+        time.sleep(2)
     assert one.wait_exit() == exit_codes.OK
     assert db.rows("select name from supervisor.step where state = 'woken'") == [("a",)]

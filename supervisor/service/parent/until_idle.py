@@ -6,7 +6,7 @@
 
 Only jobs that a worker can claim, or that wait for an extra worker, count as work. That excludes jobs that are not due,
 blocked, held back by a concurrency limit, in a paused queue, or of a foreign kind. The supervisor does wait
-for a large workflow whose wake is delayed.
+for a workflow that is about to be woken, even if that wake is delayed.
 
 Always true: a supervisor that cannot run jobs, for example during a database outage, is not idle.
 """
@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from supervisor.core.db.queries.parent import wake_delay_left
+from supervisor.core.db.queries.parent import wake_is_pending
 from supervisor.service.parent.common import Common
 from supervisor.service.parent.dispatch.dispatch import Dispatch
 from supervisor.service.parent.health import Degraded
@@ -53,7 +53,6 @@ class UntilIdle:
         self._ran_at = 0.0  # unlike `_worked_at`, this ignores claims of jobs that then get no process
         self._ended_runs = 0
         self._outage_at = 0.0
-        self._wake_delay_s = 0.0
         self._fleet.on_hand_over.add(lambda _, message: self._on_hand_over(message))
         self._fleet.on_full_claim.add(lambda _: self._note_work())
         self._fleet.on_hungry.add(lambda _, message: self._on_hungry(message))
@@ -116,16 +115,26 @@ class UntilIdle:
             or any(worker.board.read_summary().holds_jobs for worker in self._fleet.live_workers())
         )
 
-    async def _read_wake_delay(self) -> None:
-        common = self._common
-        self._wake_delay_s = await common.links.call(lambda conn: wake_delay_left(conn, common.schema))
+    async def _wait_for_wakes(self) -> bool:
+        """Wait until whatever has arrived by now has woken its workflow. Return False if a query has failed."""
+        common, began_at, is_pending = self._common, time.monotonic(), False
+
+        async def read() -> None:
+            nonlocal is_pending
+            ago_s = time.monotonic() - began_at
+            is_pending = await common.links.call(lambda conn: wake_is_pending(conn, common.schema, ago_s=ago_s))
+
+        while await common.periodic.run(read, "idle"):
+            if not is_pending:
+                return True
+            await asyncio.sleep(_CHECK_EVERY_S)
+        return False
 
     async def _nothing_is_due(self) -> bool:
         """Poll once more, because a notification may have been lost or delayed."""
         worked_at = self._worked_at
-        if not await self._common.periodic.run(self._read_wake_delay, "idle"):
+        if not await self._wait_for_wakes():
             return False
-        await asyncio.sleep(self._wake_delay_s)
         poll_requested_at = time.monotonic()
         self._poller.poll_now()
         while self._poller.polled_at < poll_requested_at or not self._waiting_line.was_read_since(poll_requested_at):

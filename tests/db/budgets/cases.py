@@ -48,14 +48,14 @@ DEFAULTS = {
     **dict.fromkeys(("foreign", "running", "found", "errors", "agains", "pauses_s", "items", "identities", "untils",
                      "fors_s", "signals", "gone", "living", "detail", "payload", "headers", "options"), "{}"),
     **dict.fromkeys(("tids", "backlog", "since", "at", "kill_after_s", "upto", "among", "service", "text"), None),
-    "unset": None, "notes": "{}", "tags": "{t}",
+    "ago_s": 0, "unset": None, "notes": "{}", "tags": "{t}",
     "of_kind": None, "every_s": None, "from_step": None, "jitter_s": None, "pooled": False, "ddl": True,
 }
 
 PLAIN = """
     add_lanes ask_stack await_claims cancels_of claimed_ids close_need close_session debezium_state discover
     doctor_due doctor_gated doctor_keys doctor_kinds doctor_leases doctor_names doctor_presence doctor_queues
-    kinds_with_priority declare_key_ageing doctor_restarts items_set_aside wake_delay_left
+    kinds_with_priority declare_key_ageing doctor_restarts items_set_aside wake_is_pending
     drop_events drop_partitions forget_awaited gather_members give_parts health_lanes health_running held_keys holder
     job_logs journal_of keys_of_services kind_declared declared_for lanes leased_of look_at_leases low_water
     settled_pauses sweep_state low_water_of_all named_jobs need_of_job needs next_lapse open_need open_stack_questions

@@ -382,10 +382,10 @@ async def process_timers(conn: AsyncConnection, schema: str, *, since: float, li
     return TimerResult(*row)
 
 
-async def wake_delay_left(conn: AsyncConnection, schema: str) -> float:
-    """Return the seconds until the large workflows whose wake is now delayed have been woken."""
-    [(seconds,)] = await rows(conn, schema, "wake_delay_left")
-    return max(0.0, float(seconds or 0))
+async def wake_is_pending(conn: AsyncConnection, schema: str, *, ago_s: float) -> bool:
+    """Return whether a signal, message or child job that arrived *ago_s* or more ago has yet to wake its workflow."""
+    [(is_pending,)] = await rows(conn, schema, "wake_is_pending", ago_s=ago_s)
+    return bool(is_pending)
 
 
 async def set_timer_aside(conn: AsyncConnection, schema: str, *, since: float) -> str | None:

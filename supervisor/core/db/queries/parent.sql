@@ -195,13 +195,16 @@ select looked, let_in, next_s, read_ms, expired, needs, overdue, nullif(current_
   from {schema}.pass_gates(to_timestamp(%(since)s::float8), %(most)s)
 
 
--- wake_delay_left: the seconds until the workflows that now collect arrivals have been woken, or null.
+-- wake_is_pending: whether something that arrived for a workflow before a given time has yet to wake it.
 --
+-- Params   ago_s: that time. Later arrivals do not count, so that a steady stream of them cannot prolong a wait.
 -- Index    gate_note_pkey, job_pkey.
-select extract(epoch from max(n.at) - clock_timestamp())::float8 from {schema}.gate_note n
- where n.at > now() and n.at <= now() + {max_wake_delay} and n.gate = {step_gate}
-   and case when starts_with(n.key, {job_prefix})
-            then n.at = (select j.wake_after from {schema}.job j where j.id = substr(n.key, length({job_prefix}) + 1)::bigint) end
+select exists (
+    select from {schema}.gate_note n, (select now() - make_interval(secs => %(ago_s)s::float8)) as since (at)
+     where n.at <= since.at + {max_wake_delay} and n.gate = {step_gate}
+       and case when n.at <= since.at then true
+                when starts_with(n.key, {job_prefix})
+                then n.at = (select j.wake_after from {schema}.job j where j.id = substr(n.key, length({job_prefix}) + 1)::bigint) end)
 
 
 -- set_note_aside: set aside what a check of the gates does first. See functions/046_timers.sql.
