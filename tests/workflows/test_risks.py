@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from supervisor import AsyncJob, SyncJob, enqueue, handler, result_of
+from supervisor import AsyncJob, Results, SyncJob, enqueue, handler, result_of
 from supervisor.service.inline.mistakes import risks_in
 from tests.support.checked_application import shop  # noqa: F401
 from tests.support.cli import cli  # noqa: F401
@@ -15,6 +15,7 @@ from tests.workflows.stage import stage  # noqa: F401
 # ruff: noqa: F811 - the fixtures
 
 conn = None
+results = Results("postgresql:///unused")
 
 
 @handler("risks.mail")
@@ -55,6 +56,18 @@ def waits_by_id() -> None:
 
 def enqueues_and_waits(job: SyncJob, is_new: bool) -> None:
     if is_new:
+        mail.enqueue(conn)
+    job.wait_for("confirmed")
+
+
+def waits_on_a_shared_connection() -> None:
+    results.wait(mail.enqueue(conn))
+
+
+def enqueues_in_a_block_that_may_raise(job: SyncJob, is_known: bool) -> None:
+    with conn.transaction():
+        if not is_known:
+            raise LookupError
         mail.enqueue(conn)
     job.wait_for("confirmed")
 
@@ -122,6 +135,8 @@ def enqueues_once(job: SyncJob, is_new: bool) -> None:
         (restarts_in_finally, "job.restart in `finally`"),
         (waits_for_a_result, "use job.gather"),
         (waits_by_id, "use job.gather"),
+        (waits_on_a_shared_connection, "use job.gather"),
+        (enqueues_in_a_block_that_may_raise, "enqueue in the function of a job.step"),
         (enqueues_and_waits, "enqueue in the function of a job.step"),
     ],
 )

@@ -243,21 +243,25 @@ class _Source:
     def waits_for_results(self) -> Iterator[tuple[int, str]]:
         """Where it waits for a result after it has enqueued a job."""
         enqueues = [call.lineno for call in self._calls if self._is_enqueue(call)]
-        for call in (call for call in self._calls if name_of(call.func) in ("result", "result_of") and call.args):
+        for call in filter(self._is_result_call, self._calls):
             if any(line <= call.lineno for line in enqueues) and "timeout=0" not in map(ast.unparse, call.keywords):
                 yield call.lineno, "a job that waits for the result of another job is dead: use job.gather"
 
+    def _is_result_call(self, call: ast.Call) -> bool:
+        if isinstance(call.func, ast.Attribute) and call.func.attr in ("of", "wait"):
+            return type(self._resolve_global(call.func.value)).__name__ == "Results"
+        return name_of(call.func) in ("result", "result_of") and bool(call.args)
+
     def enqueues_before_waits(self) -> Iterator[tuple[int, str]]:
         """Where its own function enqueues a job without a unique key, and a later statement of the block waits."""
-        blocks = [getattr(node, name, None) for node in self._nodes for name in ("body", "orelse")]
-        before_waits = {
-            node
-            for block in blocks
-            if isinstance(block, list)
-            for index, statement in enumerate(block, 1)
-            if not _contains(statement, ast.Return | ast.Raise) and self._job_calls(block[index:], _WAIT_METHODS)
-            for node in ast.walk(statement)
-        }
+        parts = (getattr(node, name, None) for node in self._nodes for name in ("body", "orelse"))
+        before_waits: set[ast.AST] = set()
+        for block in (part for part in parts if isinstance(part, list)):  # outer blocks come first
+            for index, statement in enumerate(block, 1):
+                if self._job_calls(block[index:], _WAIT_METHODS):
+                    before_waits.update(ast.walk(statement))
+                elif isinstance(block[-1], ast.Return | ast.Raise):
+                    before_waits.difference_update(ast.walk(statement))
         for call in self._own_calls():
             if call in before_waits and self._is_enqueue(call) and not self._may_have_unique_key(call):
                 yield call.lineno, "a job that enqueues and then waits is dead: enqueue in the function of a job.step"
