@@ -17,6 +17,7 @@ from supervisor import (
     Cancel,
     Ended,
     Job,
+    Reject,
     SyncJob,
     answer_step,
     cancel_jobs,
@@ -220,27 +221,30 @@ def test_an_interrupted_step_is_asked_about_after_the_others_are_compensated(sta
     assert last(stage).status == "done"
 
 
-@pytest.mark.parametrize("plain", [False, True])
-def test_a_step_that_raises_because_it_was_told_to_stop_is_asked_about(stage, shop, plain):
+@pytest.mark.parametrize(
+    ("plain", "error", "reason"), [(False, OSError, "in_doubt"), (True, OSError, "in_doubt"), (True, Reject, None)]
+)
+def test_a_step_that_raises_when_told_to_stop_is_asked_about_unless_it_rejects(stage, shop, plain, error, reason):
     async def charge() -> Receipt:
         try:
             return await hangs()
         except asyncio.CancelledError as cancellation:
-            raise ConnectionAbortedError from cancellation
+            raise error("stopped") from cancellation
 
     def charge_plainly(job: Job) -> Receipt:
         wait_until(lambda: job.cancelled)
-        raise ConnectionAbortedError
+        raise error("stopped")
 
-    async def fulfil(job: AsyncJob):
+    async def fulfil(job: AsyncJob, order_id: int, note: str = "usual"):
+        await job.step("reserve", shop.reserve)
         await job.step("charge", charge)
 
-    def fulfil_plainly(job: SyncJob):
+    def fulfil_plainly(job: SyncJob, order_id: int, note: str = "usual"):
+        job.step("reserve", shop.reserve)
         job.step("charge", charge_plainly, job)
 
-    options = {"declare": workflow, "compensate": {"charge": shop.refund}, "max_attempts": 1, "timeout": 2}
-    stage.play(fulfil_plainly if plain else fulfil, **options)
-    assert (last(stage).status, last(stage).reason) == ("dead", "in_doubt")
+    stage.play(fulfil_plainly if plain else fulfil, {"order_id": 7}, **shop.options, max_attempts=1, timeout=2)
+    assert (stage.effects, last(stage).reason) == (["reserve", COMPENSATED[-1]], reason)
 
 
 def test_a_step_that_is_cancelled_while_it_waits_to_ask_find_is_asked_about(stage, shop):
