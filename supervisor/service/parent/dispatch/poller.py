@@ -99,7 +99,7 @@ class Poller:
             await self._search_requested.wait()
             self._search_requested.clear()
             started_at = time.monotonic()
-            await self._periodic.run(self._search, "poll")
+            await self._periodic.run(self._search, "lanes")
             took_s, lanes = time.monotonic() - started_at, len(self._lanes.known)
             await asyncio.sleep(max(_SEARCH_EVERY_S, _PAUSE_PER_LANE_S * lanes, _PAUSE_PER_SEARCH_TIME * took_s))
 
