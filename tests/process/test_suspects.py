@@ -258,11 +258,12 @@ def test_a_suspect_of_a_quarantined_kind_shares_no_worker_with_another_kind(db, 
         "insert into supervisor.quarantine select unnest(%s::text[]), 'crash', 600, now() + '600 s'", [quarantined]
     )
     make_suspects(db, long := enqueue(db, "a.healthy", {"file": str(tmp_path / "end")}))
-    start(service, extra_workers=1)
+    start(service, extra_workers=1, renew_every_s=0.5, poll_every_s=0.5)
     wait_started(db, long)
 
     make_suspects(db, guilty := enqueue(db, "a.fragile", {"how": "crash"}, delay=3600))
-    db.wait_for("select claims > 1 from supervisor.jobs where id = %s", True, DEADLINE_S, guilty)
+    db.wait_for("select claims > 2 from supervisor.jobs where id = %s", True, DEADLINE_S, guilty)
+    db.wait_for("select detail -> 'bottlenecks' from supervisor.parent", ["suspects"], DEADLINE_S)  # between two tries
     assert pids(db, guilty) == []
     (tmp_path / "end").touch()
 

@@ -51,6 +51,7 @@ from supervisor.service.wire.messages import Ready
 from supervisor.service.wire.worker_config import Role
 
 _SEND_BACK_AFTER_S: Final = 0.5
+_PAUSE_AFTER_SEND_BACK_S: Final = 5.0  # or suspects that may join no worker would be claimed in a loop
 _URGENT_TURN_S: Final = 2.0  # for a more urgent job to take a free process, before the suspects go on
 
 log = get_logger("fleet")
@@ -91,6 +92,7 @@ class ExtraWorkers:
         self._quarantined_kinds: tuple[str, ...] = ()
         self._suspects_wait: tuple[str, ...] = ()
         self._last_suspects: dict[str, _LastSuspect] = {}
+        self._no_sharing_until = 0.0
         self._update_scheduled = False
         self._log_throttle = LogThrottle(600.0)
         self.quarantine.on_change.add(self._update)
@@ -118,7 +120,8 @@ class ExtraWorkers:
     @property
     def suspects_are_long(self) -> bool:
         """Whether the next suspect should not wait for those that run."""
-        return self.count(Role.SUSPECT) > 0 and self.placement.suspects_may_share()
+        is_worth_trying = self.count(Role.SUSPECT) > 0 and time.monotonic() >= self._no_sharing_until
+        return is_worth_trying and self.placement.suspects_may_share()
 
     def bottlenecks_by_kind(self) -> dict[str, Bottleneck]:
         """The kinds whose jobs are left in the queue for lack of an extra worker, each with the cause."""
@@ -256,6 +259,8 @@ class ExtraWorkers:
         return self._fleet.starting > 0 or self._room.isolated_would_free_enough()
 
     def _send_back(self, request: Request) -> None:
+        if request.hand_over.role is Role.SUSPECT:
+            self._no_sharing_until = time.monotonic() + _PAUSE_AFTER_SEND_BACK_S
         request.origin.send(HandedOver(request.hand_over.call.key, ()))
         self.loans.end(request.hand_over.call.key)
 
