@@ -3,6 +3,7 @@
 import asyncio
 import inspect
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import pytest
 
@@ -31,6 +32,18 @@ async def swallows() -> None:
         await asyncio.sleep(1)
     except TimeoutError, asyncio.CancelledError:
         print("stopped")
+
+
+async def swallows_everything() -> None:
+    try:
+        await asyncio.sleep(1)
+    except:  # noqa: E722
+        print("stopped")
+
+
+async def suppresses() -> None:
+    with suppress(asyncio.CancelledError):
+        await asyncio.sleep(1)
 
 
 async def swallows_in_a_step(job: AsyncJob) -> None:
@@ -78,6 +91,23 @@ async def raises_again() -> None:
     except asyncio.CancelledError:
         print("stopped")
         raise
+    except BaseException:
+        print("failed")
+
+
+def restarts_unless_stopped(job: SyncJob, page: int) -> None:
+    try:
+        print(page)
+    except BaseException:
+        print("failed")
+    finally:
+        if not job.cancelled:
+            job.restart(page=page + 1)
+
+
+def catches_everything_without_awaiting() -> None:
+    with suppress(BaseException):
+        print("work")
 
 
 async def finishes_its_work() -> None:
@@ -131,13 +161,15 @@ def enqueues_once(job: SyncJob, is_new: bool) -> None:
     ("function", "remedy"),
     [
         (swallows, "uncancel()"),
+        (swallows_everything, "uncancel()"),
+        (suppresses, "uncancel()"),
         (swallows_in_a_step, "uncancel()"),
         (restarts_in_finally, "job.restart in `finally`"),
         (waits_for_a_result, "use job.gather"),
         (waits_by_id, "use job.gather"),
         (waits_on_a_shared_connection, "use job.gather"),
-        (enqueues_in_a_block_that_may_raise, "enqueue in the function of a job.step"),
-        (enqueues_and_waits, "enqueue in the function of a job.step"),
+        (enqueues_in_a_block_that_may_raise, "enqueue in a job.step"),
+        (enqueues_and_waits, "enqueue in a job.step"),
     ],
 )
 def test_a_risk_is_reported_once_with_its_remedy(stage, function, remedy):
@@ -147,7 +179,17 @@ def test_a_risk_is_reported_once_with_its_remedy(stage, function, remedy):
 
 
 @pytest.mark.parametrize(
-    "function", [raises_again, finishes_its_work, hands_on_the_rest, cancels_its_own_task, reads_results, enqueues_once]
+    "function",
+    [
+        raises_again,
+        restarts_unless_stopped,
+        catches_everything_without_awaiting,
+        finishes_its_work,
+        hands_on_the_rest,
+        cancels_its_own_task,
+        reads_results,
+        enqueues_once,
+    ],
 )
 def test_right_code_is_not_reported(stage, function):
     assert list(risks_in(handler("right")(function))) == []

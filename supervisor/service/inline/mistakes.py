@@ -230,22 +230,22 @@ class _Source:
 
     def mishandled_stops(self) -> Iterator[tuple[int, str]]:
         """Where it carries on after a request to stop. A function that cancels tasks expects their `CancelledError`."""
-        knows_cancellation = any(name_of(call.func) in ("cancel", "uncancel", "restart") for call in self._calls)
+        if not any(name_of(call.func) in ("cancel", "uncancel", "restart") for call in self._calls):
+            remedy = "raise it again, or call asyncio.current_task().uncancel() once the work is finished"
+            for line in chain.from_iterable(map(_lines_that_swallow_cancellation, self._nodes)):
+                yield line, f"code that catches CancelledError counts as interrupted: {remedy}"
         for block in (node for node in self._nodes if isinstance(node, ast.Try)):
-            for clause in () if knows_cancellation else block.handlers:
-                is_caught = "CancelledError" in map(name_of, ast.walk(clause.type or ast.Pass()))
-                if is_caught and not _contains(clause, ast.Raise):
-                    remedy = "raise it again, or call asyncio.current_task().uncancel() once the work is finished"
-                    yield clause.lineno, f"code that catches CancelledError counts as interrupted: {remedy}"
-            for call in self._job_calls(block.finalbody, ["restart"]):
-                yield call.lineno, "job.restart in `finally` also takes effect if the work was interrupted: move it out"
+            unguarded = (node for node in block.finalbody if "cancelled" not in map(name_of, ast.walk(node)))
+            remedy = "move it out, unless it hands on exactly the remaining work"
+            for call in self._job_calls(unguarded, ["restart"]):
+                yield call.lineno, f"job.restart in `finally` also takes effect if the work was interrupted: {remedy}"
 
     def waits_for_results(self) -> Iterator[tuple[int, str]]:
         """Where it waits for a result after it has enqueued a job."""
         enqueues = [call.lineno for call in self._calls if self._is_enqueue(call)]
         for call in filter(self._is_result_call, self._calls):
             if any(line <= call.lineno for line in enqueues) and "timeout=0" not in map(ast.unparse, call.keywords):
-                yield call.lineno, "a job that waits for the result of another job is dead: use job.gather"
+                yield call.lineno, "a job that waits for the result of another job would become dead: use job.gather"
 
     def _is_result_call(self, call: ast.Call) -> bool:
         if isinstance(call.func, ast.Attribute) and call.func.attr in ("of", "wait"):
@@ -264,7 +264,7 @@ class _Source:
                     before_waits.difference_update(ast.walk(statement))
         for call in self._own_calls():
             if call in before_waits and self._is_enqueue(call) and not self._may_have_unique_key(call):
-                yield call.lineno, "a job that enqueues and then waits is dead: enqueue in the function of a job.step"
+                yield call.lineno, "a job that enqueues and then waits would become dead: enqueue in a job.step"
 
     def _job_calls(self, statements: Iterable[ast.AST], methods: Sequence[str]) -> list[ast.Call]:
         calls = (node for statement in statements for node in ast.walk(statement) if isinstance(node, ast.Call))
@@ -375,6 +375,27 @@ class _Source:
             for arg, parameter in zip(args, parameters, strict=False):
                 if getattr(arg, "id", None) in used_later & assigned and parameter in _variables_mutated_by(function):
                     yield call.lineno, f"a replay would miss how {name} changes {parameter!r}: return the new value"
+
+
+def _lines_that_swallow_cancellation(block: ast.AST) -> Iterator[int]:
+    """The `except` clauses and `suppress` calls of *block* that catch `CancelledError` and do not raise again."""
+    if not isinstance(block, ast.Try | ast.With):
+        return
+    awaits = any(_contains(statement, ast.Await | ast.AsyncFor | ast.AsyncWith) for statement in block.body)
+    catching = {"CancelledError", "BaseException"} if awaits else {"CancelledError"}
+    if isinstance(block, ast.With):
+        for call in (item.context_expr for item in block.items):
+            if (
+                isinstance(call, ast.Call)
+                and name_of(call.func) == "suppress"
+                and catching & {*map(name_of, call.args)}
+            ):
+                yield call.lineno
+        return
+    for clause in block.handlers:
+        if catching & {*map(name_of, ast.walk(clause.type or ast.Name("BaseException")))}:
+            yield from () if _contains(clause, ast.Raise) else (clause.lineno,)
+            return  # later clauses do not get it
 
 
 def _contains(tree: ast.AST, node_type: type | UnionType) -> bool:
