@@ -77,7 +77,7 @@ begin
             for i in 100 .. cardinality(v_ids) - 1 by 100 loop
                 update {schema}.message m set next_ids = v_ids[i + 1 : i + 100] where m.job_id = r.job and m.id = v_ids[i];
             end loop;
-            v_ids := v_ids[:100];
+            v_ids := v_ids[1 : 100];
         end if;
         update {schema}.message m
            set next_ids = coalesce(nullif(v_ids[2:], '{}'), m.next_ids),
