@@ -34,16 +34,20 @@ def sample():
     return cells
 
 
-def test_a_sample_is_the_same_as_on_the_last_release(server):
-    cells = sample()
+@pytest.mark.parametrize("frameworks", [(), ("django",), ("celery",), ("django", "celery")], ids="+".join)
+def test_a_sample_is_the_same_as_on_the_last_release(server, frameworks):
+    cells = [cell for cell in sample() if cell.needs & {"django", "celery"} == {*frameworks}]
+    assert cells
 
     old, new = observe_all(server, [releases.of(releases.PUBLISHED).root, ROOT], cells)
 
     assert [str(found) for found in differences(cells, old, new) if not found.listed] == []
     plain = {cell.place.name: new[cell.module] for cell in cells if cell.form is PLAIN}
-    assert [
-        place.name for place in PLACES if not any("run called" in call for call in plain[place.name]["calls"])
-    ] == []
+    assert [place for place, seen in plain.items() if not any("run called" in call for call in seen["calls"])] == []
+
+
+def test_the_sample_has_the_plain_form_in_each_place():
+    assert {cell.place.name for cell in sample() if cell.form is PLAIN} == {place.name for place in PLACES}
 
 
 def test_the_table_finds_what_0_9_0_has_broken(server):
