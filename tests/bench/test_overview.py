@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from bench import drain, features, suite
+from bench import suite
 from bench.__main__ import BENCHES
 from bench.tools.machines_section import Machines
 from bench.tools.readme import BEGIN, END, speeds, with_speed
@@ -143,8 +143,7 @@ def test_each_machine_that_is_still_named_is_described_once():
 
 
 def test_the_readme_chooses_rows_that_exist():
-    declared = {*drain.TITLES.values(), *(case.what for case in features.CASES.values())}
-    assert PLAN["readme_rows"].keys() <= {row.title for row in speeds(PAGE.read_text())} | declared
+    assert PLAN["readme_rows"].keys() <= {row.title for row in speeds(PAGE.read_text())}
 
 
 @pytest.mark.parametrize("name", PLAN["run"])
