@@ -28,18 +28,21 @@ def works(job: Job, seconds: float) -> None:
     time.sleep(seconds)
 
 
-@handler("bad.hangs", timeout=1, kill_after=1, max_attempts=2)
 def hangs(job: Job) -> None:
     record(job, "start")
     ours, _theirs = socket.socketpair()
     ours.recv(1)
 
 
-@handler("bad.crashes")
 def crashes(job: Job) -> None:
     record(job, "start")
     time.sleep(0.1)
     ctypes.string_at(0)
+
+
+for _number in range(5):
+    handler(f"bad.hangs{_number}", timeout=1, kill_after=1, max_attempts=2)(hangs)
+    handler(f"bad.crashes{_number}")(crashes)
 
 
 @handler("bad.leaks", **_ISOLATED)

@@ -1,9 +1,10 @@
-"""Healthy jobs next to kinds that hang, crash and leak: how often does a healthy job have to start again?
+"""Healthy jobs next to kinds that hang, crash and leak: how often does one start again, and what does it cost?
 
     python -m tests.chaos.neighbours --seconds 600 --processes 1 4 --release 0.11.0          (make bad-neighbours)
 
-Healthy jobs take from 10 ms to two minutes, and fill about half of the slots. Only the leaking kind is declared with
-`isolated=True`. On a release without that option, SUPERVISOR_MAX_RSS_MB recycles its workers. All runs go on at once.
+Healthy jobs take from 10 ms to two minutes, and fill about half of the slots. Five kinds hang, and five crash.
+Only the leaking kind is declared with `isolated=True`. On a release without that option, SUPERVISOR_MAX_RSS_MB recycles
+its workers. All runs go on at once.
 """
 
 import argparse
@@ -15,6 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
+from bench.tools import machine
 from tests.support import proc
 from tests.support.database import Database
 from tests.support.jobs import enqueue
@@ -22,7 +24,6 @@ from tests.support.servers import Servers
 from tests.support.service import ROOT, Service
 from tests.upgrade import releases
 
-_BAD = ("bad.hangs", "bad.crashes", "bad.leaks")
 _BUSY_SLOTS = 5
 _SHORTEST_S = 0.01
 _CALM_S = 240.0  # how long healthy jobs may take after the last one was enqueued
@@ -44,6 +45,7 @@ select array(select array[b.kind, extract(epoch from b.claimed_at)::text] from e
   from (select *, lead(at) over (partition by job_id order by at) as next_at from effects) e
  where e.kind like 'healthy.%%' and e.next_at is not null
 """
+_CHARGED = "select count(*)::int from supervisor.jobs where kind like 'healthy.%%' and (crashes > 0 or attempts > 1)"
 _LEFT = "select count(*) from supervisor.job where kind like 'healthy.%%'"
 
 
@@ -54,8 +56,12 @@ class Counts:
     repeated_starts: int
     by_kinds_kept_apart: int
     """Repeated starts in whose process a job had started whose kind was isolated, or quarantined before its claim."""
+    charged: int
+    """Healthy jobs that have lost an attempt, or have been blamed for a crash."""
     bad_starts: int
     most_connections: int
+    processor_ms: int
+    """The time of all the supervisor's processes, including those that have ended, for each healthy job."""
 
 
 def run(
@@ -66,13 +72,15 @@ def run(
     longest_s: float,
     bad_every_s: float,
     seed: int,
+    bad_pairs: int = 1,
     root: Path = ROOT,
     memory_group: Path | None = None,
 ) -> Counts:
     """Run the scenario on *db* with the package in *root*, in the control group *memory_group* if given."""
     rng = random.Random(seed)
     mean_s = longest_s / math.log(longest_s / _SHORTEST_S)
-    plan = [(rng.uniform(0, seconds), kind, {}) for kind in _BAD for _ in range(round(seconds / bad_every_s))]
+    bad_kinds = [*(f"bad.{how}{number}" for number in range(bad_pairs) for how in ("hangs", "crashes")), "bad.leaks"]
+    plan = [(rng.uniform(0, seconds), kind, {}) for kind in bad_kinds for _ in range(round(seconds / bad_every_s))]
     for _ in range(healthy := round(seconds * processes * _BUSY_SLOTS / mean_s)):
         length = _SHORTEST_S * (longest_s / _SHORTEST_S) ** rng.random()
         plan.append((rng.uniform(0, seconds), rng.choice(["healthy.waits", "healthy.works"]), {"seconds": length}))
@@ -89,6 +97,7 @@ def run(
         while db.value(_LEFT, []) and time.monotonic() < began + seconds + _CALM_S:
             time.sleep(0.2)
         assert service.alive, service.tail()
+        processor_s = sum(machine.cpu_s(process.pid) for process in service.processes())
         apart = {
             event["kind"]: db.value("select extract(epoch from %s::timestamptz)::float8", [event["timestamp"]])
             for event in reversed(service.events("kind.quarantined"))
@@ -102,8 +111,10 @@ def run(
         finished=db.value("select count(*)::int from supervisor.history where kind like 'healthy.%%'", []),
         repeated_starts=len(repeated),
         by_kinds_kept_apart=sum(any(float(at) > apart.get(kind, math.inf) for kind, at in bad) for bad in repeated),
+        charged=db.value(_CHARGED, []),
         bad_starts=db.value("select count(*)::int from effects where kind like 'bad.%%'", []),
         most_connections=connections,
+        processor_ms=round(1000 * processor_s / healthy),
     )
 
 
@@ -130,7 +141,8 @@ def main() -> int:
                     processes=processes,
                     seconds=asked.seconds,
                     longest_s=min(120.0, asked.seconds / 2),
-                    bad_every_s=15.0,
+                    bad_every_s=50.0,
+                    bad_pairs=5,
                     seed=asked.seed,
                     root=root,
                     memory_group=asked.memory_group if root == ROOT else None,
@@ -144,7 +156,7 @@ def main() -> int:
     for (name, processes), one in counts.items():
         print(f"{name}, {processes} worker{'s' * (processes > 1)}: {one}")
     ours = [one for (name, _), one in counts.items() if name == "this tree"]
-    return int(any(one.finished < one.healthy or one.by_kinds_kept_apart for one in ours))
+    return int(any(one.finished < one.healthy or one.by_kinds_kept_apart or one.charged for one in ours))
 
 
 if __name__ == "__main__":
