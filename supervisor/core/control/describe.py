@@ -5,7 +5,8 @@ Each front end says how much of the long values it can show.
 Elsewhere: the event history in words (story.py); the steps in words (handler_steps.py); `get_job` (reading.py).
 """
 
-from typing import TYPE_CHECKING, Any, NamedTuple
+from datetime import datetime
+from typing import Any, NamedTuple
 
 from supervisor.core.adapters.psycopg import PsycopgAdapter
 from supervisor.core.control.children import ChildTree, read_trees
@@ -15,11 +16,7 @@ from supervisor.core.control.story import Story, tell, when_dead_label
 from supervisor.core.db.queries import messages as messages_sql
 from supervisor.core.db.queries import operator as operator_sql
 from supervisor.core.features.failure_handlers import queries as failure_handlers_sql
-
-if TYPE_CHECKING:
-    from datetime import datetime
-
-    from supervisor.core.model.connections import SyncConn
+lazy from supervisor.core.model.connections import SyncConn
 
 
 class JobDescription(NamedTuple):

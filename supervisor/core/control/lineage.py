@@ -10,17 +10,15 @@ from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from supervisor.core.control.children import STATES, ChildTree
 from supervisor.core.control.handler_steps import format_utc
 from supervisor.core.db.queries import operator as operator_sql
 from supervisor.core.features.causes import queries as causes_sql
+from supervisor.core.features.causes.queries import CauseRow
 from supervisor.core.runtime.formatting import count, format_duration
-
-if TYPE_CHECKING:
-    from supervisor.core.features.causes.queries import CauseRow
-    from supervisor.core.model.connections import SyncConn
+lazy from supervisor.core.model.connections import SyncConn
 
 MAX_RELATIVES: Final = 25
 NOT_KEPT: Final = "no longer kept"

@@ -17,14 +17,12 @@ from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
+from supervisor.core.adapters.operation import Operation
 from supervisor.core.db.queries import finding
 from supervisor.core.db.queries.finding import JobRow
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation
-    from supervisor.core.control.selection import Selection
+lazy from supervisor.core.control.selection import Selection
 
 BATCH: Final = 1_000
 """The most jobs that one statement of a command changes."""

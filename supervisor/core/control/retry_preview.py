@@ -5,15 +5,13 @@ The preview reads only the database. It cannot know that the handler's code has 
 Elsewhere: how a run chooses keys (workflows/journal/keys.py); the plan (features/failure_handlers/sql/retry_plan.sql).
 """
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
+from supervisor.core.adapters.operation import Operation
 from supervisor.core.control.handler_steps import steps_of
 from supervisor.core.db.queries import job_commands as commands
 from supervisor.core.db.queries import operator as operator_sql
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation
-    from supervisor.core.model.connections import SyncConn
+lazy from supervisor.core.model.connections import SyncConn
 
 NO_PLAIN_RETRY: Final = ("handled", "committed")
 """The reasons of dead jobs that a plain retry cannot help."""

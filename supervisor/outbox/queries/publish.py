@@ -8,13 +8,11 @@ Elsewhere: checks (core/model/new_event.py); the caller of this module (core/cli
 """
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from supervisor.core.adapters.operation import Operation, RunAtomically
 from supervisor.core.db.sending import send
-
-if TYPE_CHECKING:
-    from supervisor.core.model.new_event import NewEvent
+lazy from supervisor.core.model.new_event import NewEvent
 
 type PublishAnswer = tuple[int, str]
 

@@ -3,15 +3,13 @@
 Elsewhere: what they do (functions/083_edit_job.sql); their order (core/control/correction.py).
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from supervisor.core.adapters.operation import Operation, Row, database_message, sqlstate
 from supervisor.core.db.fetch import rows_sync
 from supervisor.core.db.sending import ask
 from supervisor.errors import InvalidJob
-
-if TYPE_CHECKING:
-    from supervisor.core.model.connections import SyncConn
+lazy from supervisor.core.model.connections import SyncConn
 
 _INVALID_PARAMETER: Final = "22023"
 

@@ -8,14 +8,12 @@ Elsewhere: the public types (core/control/reading.py).
 
 import json
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
+from supervisor.core.adapters.operation import Operation
 from supervisor.core.db.arrays import numbers
 from supervisor.core.db.queries.lookups import may_look_up
 from supervisor.core.db.sending import parse_timestamp, positional_statement, send
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation
 
 _TIME_SUFFIXES: Final = ("_at", "until", "start_by", "finish_by")
 _JSON_COLUMNS: Final = ("payload", "headers", "result", "state")

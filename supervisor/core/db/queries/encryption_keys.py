@@ -12,17 +12,15 @@ Elsewhere: the stores (db/schema/constants.py); the format (runtime/encryption.p
 from collections.abc import Collection, Iterator
 from itertools import groupby
 from string import Template
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
+
+from psycopg import Connection
 
 from supervisor.core.db.fetch import FetchedRow, rows_sync
 from supervisor.core.db.schema.constants import ENCRYPTED, ENCRYPTED_NOTES, EncryptedColumn
 from supervisor.core.db.statements import statement
 from supervisor.errors import CannotDecrypt
-
-if TYPE_CHECKING:
-    from psycopg import Connection
-
-    from supervisor.core.runtime.encryption import Keyring
+lazy from supervisor.core.runtime.encryption import Keyring
 
 _PAGES_PER_SCAN: Final = 128
 _BATCH_ROWS: Final = 200

@@ -17,24 +17,18 @@ Elsewhere: running the operations (supervisor/core/adapters); running handlers (
 """
 
 import json
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from supervisor.core.adapters.operation import Statement
+from supervisor.core.adapters import Adapter
+from supervisor.core.adapters.operation import Operation, Rows, Statement
 from supervisor.core.db.arrays import numbers
 from supervisor.core.db.queries.commits import forbid_commit
 from supervisor.core.db.queries.run_ends import finish_with_results_parameters
 from supervisor.core.db.sending import array, ask, send
-from supervisor.core.model.claims import ClaimedJob, Lane, Mark, SettledJob
-from supervisor.workflows.queries.steps import EndOfJob, store_steps_parameters, with_decrypted_value
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
-
-    from supervisor.core.adapters import Adapter
-    from supervisor.core.adapters.operation import Operation, Rows
-    from supervisor.core.model.claims import Ack, Settlement
-    from supervisor.workflows.queries.steps import StepNote
+from supervisor.core.model.claims import Ack, ClaimedJob, Lane, Mark, SettledJob, Settlement
+from supervisor.workflows.queries.steps import EndOfJob, StepNote, store_steps_parameters, with_decrypted_value
 
 _LEASE_S: Final = 3600.0
 KEEP_ALL: Final = 2
