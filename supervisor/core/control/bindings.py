@@ -164,15 +164,12 @@ def preview(
 ) -> Operation[tuple[consequences.Preview, Binding]]:
     """The consequences of *command* for the jobs *ids*, and their binding. With *more*, it may reach other jobs too."""
     all_rows, all_facts, all_kinds = list[Row](), set[Fact](), set[str]()
-
-    def read(batch: list[int]) -> Operation[None]:
+    for batch in paging.split_ids(ids):
         rows = yield from _effects(schema, command, batch)
         facts, kinds = yield from _read_facts(schema, command, batch, rows)
         all_rows.extend(rows)
         all_facts.update(facts)
         all_kinds.update(kinds.values())
-
-    yield from paging.batches(schema, ids, read)
     named_kinds = None if more or len(all_kinds) > _MAX_KINDS else frozenset(all_kinds)
     shown = consequences.summarize(all_rows, len(ids) if more and command.affects_steps else None)
     return shown, Binding(frozenset(all_facts), named_kinds, not more)
@@ -204,11 +201,8 @@ def _read_facts(
 
 def _progress(schema: str, ids: list[int]) -> Operation[list[JobProgress]]:
     jobs: list[JobProgress] = []
-
-    def read(batch: list[int]) -> Operation[None]:
-        jobs.extend((yield from job_commands.progress(schema, batch)))
-
-    yield from paging.batches(schema, ids, read)
+    for batch in paging.split_ids(ids):
+        jobs += yield from job_commands.progress(schema, batch)
     return jobs
 
 

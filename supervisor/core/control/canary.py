@@ -74,14 +74,11 @@ class Canary:
             self.state = "done"
             return
         next_ids, self._pending_ids = self._pending_ids[: self._round_size], self._pending_ids[self._round_size :]
-
-        def retry_batch(ids: list[int]) -> Operation[None]:
+        for ids in paging.split_ids(next_ids):
             requeued, _ = yield from commands.retry(schema, ids)
             self._round_ids += requeued
             self.retried += len(requeued)
             self.left += len(ids) - len(requeued)
-
-        yield from paging.batches(schema, next_ids, retry_batch)
 
     @property
     def text(self) -> str:

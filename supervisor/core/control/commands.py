@@ -201,9 +201,7 @@ class JobCommand(ABC):
         all_ids = {*blocked_ids, *(yield from paging.count(schema, selection, start, kept=None)).ids}
         if len(all_ids) <= paging.BATCH:
             return [self.restrict_to_ids(selection, all_ids)]
-        blocked_batches = (
-            blocked_ids[offset : offset + paging.BATCH] for offset in range(0, len(blocked_ids), paging.BATCH)
-        )
+        blocked_batches = paging.split_ids(blocked_ids)
         return [self.restrict_to_ids(selection, ids) for ids in (*blocked_batches, all_ids.difference(blocked_ids))]
 
     def dependents_first(self, schema: str, ids: list[int]) -> Operation[list[int]]:

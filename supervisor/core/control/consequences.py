@@ -188,14 +188,11 @@ class Preview(NamedTuple):
 
 def preview(schema: str, command: JobCommand, ids: list[int], *, more: bool = False) -> Operation[Preview]:
     """Find the consequences of *command* for the jobs *ids*. With *more*, it may reach other jobs too."""
-    rows: list[Row] = []
-
-    def read(batch: list[int]) -> Operation[None]:
-        rows.extend((yield from command.consequences(schema, batch)))
-
     if not command.affects_steps:
         return Preview([])
-    yield from paging.batches(schema, ids, read)
+    rows: list[Row] = []
+    for batch in paging.split_ids(ids):
+        rows += yield from command.consequences(schema, batch)
     return summarize(rows, len(ids) if more else None)
 
 

@@ -91,14 +91,11 @@ class RetryJobs(JobCommand):
     def orphans_among(self, schema: str, ids: list[int]) -> Operation[set[int]]:
         """Return the jobs that `skip_orphans` leaves out of a retry of *ids*."""
         retried_ids = set(ids)
-
-        def drop_orphans(batch: list[int]) -> Operation[None]:
+        for batch in paging.split_ids(ids):
             rows = yield from commands.orphaned_child_jobs(schema, batch, self.start)
             if outside_workflows := retried_ids.intersection(workflow for _, workflow in rows).difference(batch):
                 rows = yield from commands.orphaned_child_jobs(schema, [*outside_workflows, *batch], self.start)
             retried_ids.difference_update(job_id for job_id, _ in rows)
-
-        yield from paging.batches(schema, ids, drop_orphans)
         return set(ids) - retried_ids
 
     def apply(self, schema: str, batch: list[int], answer: JobCommandResult) -> Operation[None]:
@@ -281,15 +278,13 @@ class DeleteJobs(JobCommand):
 
     def kept_among(self, schema: str, ids: list[int]) -> Operation[set[int]]:
         """Return the jobs that `keep_cleanups` and `keep_children` leave out of a deletion of *ids*."""
+        if not self.keep_cleanups:
+            return set()
         kept_ids, ancestors = set[int](), list[Sequence[Any]]()
-
-        def read(batch: list[int]) -> Operation[None]:
+        for batch in paging.split_ids(ids):
             kept_ids.update((yield from commands.needed_by_cleanups(schema, batch)))
             if self.keep_children:
                 ancestors.extend((yield from commands.workflows_above(schema, batch)))
-
-        if self.keep_cleanups:
-            yield from paging.batches(schema, ids, read)
         taken_ids = set(ids) - kept_ids
         return kept_ids.union(
             job_id
@@ -361,15 +356,13 @@ class DeleteJobs(JobCommand):
         )
 
     def apply(self, schema: str, batch: list[int], answer: JobCommandResult) -> Operation[None]:
-        def erase(ids: list[int]) -> Operation[None]:
-            function = "delete_without_cleanup" if self.skip_compensation else "delete_job"
+        function = "delete_without_cleanup" if self.skip_compensation else "delete_job"
+        ordered = yield from self.dependents_first(schema, batch)  # the Python API may pass any number of ids
+        for ids in paging.split_ids(ordered):
             kept_ids = yield from self.kept_among(schema, ids)
             rows = yield from commands.call(schema, function, [job_id for job_id in ids if job_id not in kept_ids])
             skipped = sorted(kept_ids.union(row[0] for row in rows if not row[1]))
             answer.add_batch(ids, [row[0] for row in rows if row[1]], skipped)
-
-        ordered = yield from self.dependents_first(schema, batch)  # the Python API may pass any number of ids
-        yield from paging.batches(schema, ordered, erase)
 
 
 def _signal_tags(selection: Selection) -> list[str]:

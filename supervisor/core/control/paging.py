@@ -191,6 +191,11 @@ def next_batch(
     return scan.ids, place._replace(round=1, after=0) if queued_first else None
 
 
+def split_ids(ids: list[int]) -> list[list[int]]:
+    """Divide *ids* into batches for one statement each."""
+    return [ids[offset : offset + BATCH] for offset in range(0, len(ids), BATCH)]
+
+
 def batches(
     schema: str,
     jobs: Selection | list[int],
@@ -199,8 +204,8 @@ def batches(
 ) -> Operation[None]:
     """Call *process_batch* for each batch of *jobs*: ids, or all jobs that match from the place *start* on."""
     if isinstance(jobs, list):
-        for offset in range(0, len(jobs), BATCH):
-            yield from process_batch(jobs[offset : offset + BATCH])
+        for batch in split_ids(jobs):
+            yield from process_batch(batch)
         return
     place: BatchCursor | None = start or (yield from initial_cursor(schema))
     while place is not None:
