@@ -139,12 +139,7 @@ async def schema_ready(settings: Settings, database_url: str, stop: asyncio.Even
         SchemaMissing, CitusUnsupported: As their names say.
         SettingsInvalid: The database has another name.
     """
-    link = Link(
-        database_url,
-        name="pg-supervisor relay start",
-        statement_timeout_s=settings.statement_timeout_s,
-        connect_timeout_s=settings.connect_timeout_s,
-    )
+    link = Link.from_settings(database_url, settings, name="pg-supervisor relay start")
     log_throttle = LogThrottle(every_s=5.0)
     pauses = RetryDelays(0.1, 2.0)
     try:

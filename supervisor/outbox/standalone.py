@@ -198,12 +198,7 @@ async def _tick(health: RoleHealth) -> None:
 async def _watch(role: Role, settings: Settings, database_url: str, health: RoleHealth, gauges: metrics.Gauges) -> None:
     log = _logger(role)
     log_throttle = LogThrottle(_LOG_EVERY_S)
-    link = Link(
-        database_url,
-        name=f"pg-supervisor {role} watch",
-        statement_timeout_s=settings.statement_timeout_s,
-        connect_timeout_s=settings.connect_timeout_s,
-    )
+    link = Link.from_settings(database_url, settings, name=f"pg-supervisor {role} watch")
     interval_s = settings.watch_every_s
     read_at = time.monotonic()
 
@@ -220,11 +215,9 @@ async def _watch(role: Role, settings: Settings, database_url: str, health: Role
         while True:
             try:
                 state = await link.call(lambda conn: outbox_sql.state_async(conn, settings.schema_))
-            except DatabaseUnavailable as error:
-                health.database_up = False
-                log_throttle.emit(log.warning, f"{role}.unwatched", reason=first_line(error), did="trying again")
-            except DatabaseError as error:  # the database answers, but the schema is missing or the query too slow
-                health.database_up = True
+            except (DatabaseUnavailable, DatabaseError) as error:
+                # After a DatabaseError the database answers, but the schema is missing or the query too slow.
+                health.database_up = isinstance(error, DatabaseError)
                 log_throttle.emit(log.warning, f"{role}.unwatched", reason=first_line(error), did="trying again")
             else:
                 health.database_up = True

@@ -34,7 +34,7 @@ async def settle(
     unknown_limit_s: float,
 ) -> list[SettledJob]:
     """Store unsuccessful outcomes, or release jobs. A job that is missing from the result has lost its lease."""
-    settled_rows = await rows(conn, schema, "settle", **_settle_parameters(session, settlements, keep, unknown_limit_s))
+    settled_rows = await rows(conn, schema, "settle", **settle_parameters(session, settlements, keep, unknown_limit_s))
     return [SettledJob(*row) for row in settled_rows]
 
 
@@ -49,14 +49,15 @@ async def settle_prepared(
 ) -> list[SettledJob]:
     """Do what `settle` does, outside of a transaction and without a cursor."""
     settled_rows = await conn.fetch(
-        prepared_statement("settle", schema), _settle_parameters(session, settlements, keep, unknown_limit_s)
+        prepared_statement("settle", schema), settle_parameters(session, settlements, keep, unknown_limit_s)
     )
     return [SettledJob(*row) for row in settled_rows]
 
 
-def _settle_parameters(
+def settle_parameters(
     session: int, settlements: Sequence[Settlement], keep: int, unknown_limit_s: float
 ) -> dict[str, object]:
+    """The parameters of settle."""
     outcomes = [item.outcome for item in settlements]
     return {
         "session": session,

@@ -25,7 +25,7 @@ from supervisor.core.adapters import Adapter
 from supervisor.core.adapters.operation import Operation, Rows, Statement
 from supervisor.core.db.arrays import numbers
 from supervisor.core.db.queries.commits import forbid_commit
-from supervisor.core.db.queries.run_ends import finish_with_results_parameters
+from supervisor.core.db.queries.run_ends import finish_with_results_parameters, settle_parameters
 from supervisor.core.db.sending import array, ask, send
 from supervisor.core.model.claims import Ack, ClaimedJob, Lane, Mark, SettledJob, Settlement
 from supervisor.workflows.queries.steps import EndOfJob, StepNote, store_steps_parameters, with_decrypted_value
@@ -495,22 +495,7 @@ def error_of_paused_step(schema: str, job_id: int) -> Operation[str | None]:
 
 def settle(schema: str, session: int, settlement: Settlement) -> Operation[SettledJob | None]:
     """Store how a run ended. None if the session no longer holds the job."""
-    outcome = settlement.outcome
-    rows = yield from ask(
-        schema,
-        "settle",
-        session=session,
-        ids=numbers([settlement.id]),
-        claims=numbers([settlement.token]),
-        events=array([outcome.event]),
-        errors=array([outcome.error]),
-        reasons=array([outcome.sql_reason]),
-        delays_s=numbers([outcome.delay]),
-        bases_s=numbers([settlement.base_s]),
-        caps_s=numbers([settlement.cap_s]),
-        keep=KEEP_ALL,
-        limit_s=_UNKNOWN_LIMIT_S,
-    )
+    rows = yield from ask(schema, "settle", **settle_parameters(session, [settlement], KEEP_ALL, _UNKNOWN_LIMIT_S))
     return SettledJob(*rows[0]) if rows else None
 
 
