@@ -19,7 +19,7 @@ import itertools
 import json
 import re
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Final
 from urllib.parse import quote
 
@@ -30,7 +30,7 @@ from supervisor.core.db.connections.link import first_line
 from supervisor.core.model.new_event import RESERVED_RULE, is_reserved
 from supervisor.outbox.brokers.nats_connection import ERRORS, NatsConnection, NoAnswer, NotAllowed
 from supervisor.outbox.brokers.nats_subscriber import NatsSubscriber
-from supervisor.outbox.driver import Address
+from supervisor.outbox.driver import Address, BuiltInDriver
 from supervisor.outbox.event import Event, EventRefused, TopicDown
 
 _SUBJECT: Final = re.compile(r"[^\s.*>\x00-\x1f\x7f]+(\.[^\s.*>\x00-\x1f\x7f]+)*")
@@ -186,16 +186,4 @@ def _check_size(event: Event, headers: Mapping[str, str], max_bytes: int) -> Non
         raise EventRefused(f"it has {size} bytes with its headers, but the server's max_payload is {max_bytes}")
 
 
-class NatsDriver:
-    """See Driver."""
-
-    def publisher(self, address: Address, *, source: str) -> NatsPublisher:
-        """See Driver."""
-        return NatsPublisher(address, source)
-
-    def subscriber(self, address: Address, *, topics: Sequence[str], consumer: str) -> NatsSubscriber:
-        """See Driver."""
-        return NatsSubscriber(address, topics, consumer)
-
-
-DRIVER: Final = NatsDriver()
+DRIVER: Final = BuiltInDriver(NatsPublisher, NatsSubscriber)

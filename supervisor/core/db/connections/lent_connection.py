@@ -29,7 +29,7 @@ from psycopg.generators import execute, fetch_many
 
 from supervisor.core.adapters.psycopg import raise_first_error
 from supervisor.core.db.connections import session_state
-from supervisor.core.db.connections.link import set_session_timeouts, set_session_timeouts_sync
+from supervisor.core.db.connections.link import set_up_session, set_up_session_sync
 from supervisor.core.db.connections.server_choice import AsyncServerConnection, ServerConnection
 from supervisor.core.db.connections.service_connection import PreparedStatement, shut_down_socket, wait_or_close
 from supervisor.core.patches import connection_twin, statement_hook
@@ -315,7 +315,7 @@ class AsyncLentConnection(_LoanMixin, AsyncServerConnection):
         """Set up a new connection."""
         self._io_lock = getattr(self, "lock", None) or asyncio.Lock()  # psycopg does not document its lock
         await self.set_autocommit(True)
-        await set_session_timeouts(self, "0")
+        await set_up_session(self, "0", for_service=False)
         await self._run(self._snapshot_gen(schema, pooler_cleanup=pooler_cleanup))
         await self.set_autocommit(False)
         await self.set_isolation_level(IsolationLevel.READ_COMMITTED)
@@ -392,7 +392,7 @@ class LentConnection(_LoanMixin, ServerConnection):
         """Set up a new connection."""
         self._io_lock = getattr(self, "lock", None) or threading.Lock()
         self.autocommit = True
-        set_session_timeouts_sync(self, "0")
+        set_up_session_sync(self, "0", for_service=False)
         self._run(self._snapshot_gen(schema, pooler_cleanup=pooler_cleanup))
         self.autocommit = False
         self.isolation_level = IsolationLevel.READ_COMMITTED

@@ -63,15 +63,10 @@ class LabDatabase:
     """The demo's schema, used over one connection."""
 
     def __init__(self, conn: Connection, conninfo: str) -> None:
-        self._conn = conn
+        self.connection = conn
         self.conninfo = conninfo
         self.calls_conninfo = _with_setting(conninfo, f"search_path={SCHEMA}")
         """The conninfo for handlers. Its search_path finds the table `lab_call` without the schema's name."""
-
-    @property
-    def connection(self) -> Connection:
-        """The connection, for enqueueing."""
-        return self._conn
 
     async def another_connection(self) -> ServiceConnection:
         """Open another connection, with the settings of a worker's connection."""
@@ -79,7 +74,7 @@ class LabDatabase:
         return await connect(conninfo, statement_timeout_s=15.0, connect_timeout_s=5.0)
 
     def _rows(self, query: LiteralString, parameters: Sequence[object] = ()) -> list[tuple[Any, ...]]:
-        return self._conn.execute(sql.SQL(query).format(schema=_SCHEMA_IDENTIFIER), parameters).fetchall()
+        return self.connection.execute(sql.SQL(query).format(schema=_SCHEMA_IDENTIFIER), parameters).fetchall()
 
     def statuses(self) -> dict[str, int]:
         """The number of jobs in each status."""

@@ -332,8 +332,7 @@ class DoctorQueries:
 
     async def often_interrupted_jobs(self, *, limit: int) -> list[tuple[str, int, list[int]]]:
         """Jobs that keep being interrupted: each kind, the number of its jobs, and some ids."""
-        rows = await self._rows("doctor_restarts", pin_plans=True, limit=await self._per_lane(limit))
-        return [(kind, count, ids) for kind, count, ids in rows]
+        return await self._rows("doctor_restarts", pin_plans=True, limit=await self._per_lane(limit))
 
     async def oldest_due_s_by_queue(self) -> dict[str, float]:
         """For each queue, the seconds that its first due job has waited."""
@@ -351,8 +350,7 @@ class DoctorQueries:
             The kind, its jobs, how many of these were put back as unknown, the ids of keys that workers lacked,
             and how many jobs were put back because of their arguments.
         """
-        rows = await self._rows("doctor_kinds", pin_plans=True, limit=await self._per_lane(limit))
-        return [(row[0], row[1], row[2], row[3], row[4]) for row in rows]
+        return await self._rows("doctor_kinds", pin_plans=True, limit=await self._per_lane(limit))
 
     async def queues(self) -> list[QueueFacts]:
         """Queues that are paused, or whose running jobs are not counted yet."""

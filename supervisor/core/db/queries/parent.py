@@ -80,10 +80,9 @@ async def find_leased_runs(
     """
     # Wrong statistics must not make the server scan and sort each lane.
     await conn.execute("select set_config('enable_seqscan', 'off', true), set_config('enable_sort', 'off', true)")
-    result = await rows(
+    return await rows(
         conn, schema, "leased_of", sessions=numbers(sessions), most=_MAX_LEASED_ROWS, foreign=quoted(foreign)
     )
-    return [(row[0], row[1]) for row in result]
 
 
 async def begin_lease_check(conn: AsyncConnection, schema: str) -> datetime | None:
@@ -105,8 +104,7 @@ async def reap(
         gone: Supervisors whose processes are known to be dead. All of their sessions are closed.
         living: Sessions that stay open in any case.
     """
-    result = await rows(conn, schema, "reap", at=at, gone=numbers(gone), living=numbers(living))
-    return [(row[0], row[1]) for row in result]
+    return await rows(conn, schema, "reap", at=at, gone=numbers(gone), living=numbers(living))
 
 
 async def discover_lanes(conn: AsyncConnection, schema: str) -> int:
