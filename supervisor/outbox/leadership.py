@@ -65,9 +65,8 @@ class Leadership:
         on_change: Callable[[], None],
         has_unfinished_events: Callable[[int], bool],
         detail: Callable[[], dict[str, Any]],
-        relay: int | None = None,
     ) -> None:
-        self.id = relay or secrets.randbits(63) or 1
+        self.id = secrets.randbits(63) or 1
         self._link = link
         self._settings = settings
         self._buffer = buffer

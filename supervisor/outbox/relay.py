@@ -71,12 +71,9 @@ class Relay:
 
     Args:
         broker: The broker's address without secrets, for operators.
-        relay: The id of this relay; None means a random one.
     """
 
-    def __init__(
-        self, settings: Settings, database_url: str, publisher: Publisher, *, broker: str, relay: int | None = None
-    ) -> None:
+    def __init__(self, settings: Settings, database_url: str, publisher: Publisher, *, broker: str) -> None:
         self._settings = settings
         self._buffer = EventBuffer(hold=settings.outbox_after_parking == "hold")
         self._lead_link = _link(database_url, settings, "lead", timeout_s=settings.outbox_lease_s / 3)
@@ -90,7 +87,6 @@ class Relay:
             on_change=self._read_soon,
             has_unfinished_events=self._has_unfinished_events,
             detail=self.figures,
-            relay=relay,
         )
         self._reader = Reader(self._read_link, settings, self._buffer, relay=self.leadership.id)
         self._wakeup = asyncio.Event()

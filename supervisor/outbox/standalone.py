@@ -17,7 +17,7 @@ Elsewhere: the server (supervisor/core/runtime/health_server.py); the work itsel
 import asyncio
 import os
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final, Literal, Protocol
 
@@ -64,10 +64,9 @@ class RelayOrConsumer(Protocol):
 class RoleHealth:
     """The answers of /livez and /readyz. Any thread may ask; only the event loop writes."""
 
-    def __init__(self, role: Role, *, now: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, role: Role) -> None:
         self._role = role
-        self._now = now
-        self._tick = now()
+        self._tick = time.monotonic()
         self._component: RelayOrConsumer | None = None
         self._stopped = False
         self.database_up = True
@@ -75,7 +74,7 @@ class RoleHealth:
 
     def tick(self) -> None:
         """Note that the event loop runs."""
-        self._tick = self._now()
+        self._tick = time.monotonic()
 
     def started(self, component: RelayOrConsumer) -> None:
         """Note that the relay or consumer has started."""
@@ -97,7 +96,7 @@ class RoleHealth:
 
     def live(self) -> tuple[bool, dict[str, Any]]:
         """Whether the event loop runs, and the answer of /livez."""
-        age = self._now() - self._tick
+        age = time.monotonic() - self._tick
         ok = age < STALE_S
         return ok, {"status": "ok" if ok else "stuck", "pid": os.getpid(), "tick_age_s": round(age, 3)}
 
@@ -110,7 +109,7 @@ class RoleHealth:
             state = "starting"
         else:
             state = "working"
-        reasons = [] if self.live()[0] else [f"the event loop has not run for {self._now() - self._tick:.0f} s"]
+        reasons = [] if self.live()[0] else [f"the event loop has not run for {time.monotonic() - self._tick:.0f} s"]
         if component is None or self._stopped:
             reasons.append(f"the {self._role} is {state}")
         else:

@@ -175,5 +175,5 @@ class Cluster:
             return subprocess.CompletedProcess(argv, code, "", output.read())
 
 
-def _tail(text: str, limit: int = 400) -> str:
-    return " / ".join(text.strip().splitlines()[-4:])[-limit:] or "it printed nothing"
+def _tail(text: str) -> str:
+    return " / ".join(text.strip().splitlines()[-4:])[-400:] or "it printed nothing"

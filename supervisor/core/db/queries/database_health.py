@@ -153,12 +153,11 @@ class TableHealth:
         )
 
 
-async def table_health(conn: AsyncConnection, schema: str, *, holders: int = MAX_HOLDERS) -> TableHealth:
+async def table_health(conn: AsyncConnection, schema: str) -> TableHealth:
     """Read the state of the queue's tables, and what keeps them from being vacuumed.
 
     Args:
         conn: In autocommit mode. Otherwise its own snapshot may be among the oldest.
-        holders: The most holders to return.
 
     Raises:
         psycopg.Error: The server refused a statement. If a table is locked exclusively, the statement waits.
@@ -169,7 +168,7 @@ async def table_health(conn: AsyncConnection, schema: str, *, holders: int = MAX
         indexes=await indexes(conn, schema),
         holders=tuple(
             SnapshotHolder(HolderKind(kind), name or "", *columns)
-            for kind, name, *columns in await rows(conn, schema, "health_horizon", limit=holders)
+            for kind, name, *columns in await rows(conn, schema, "health_horizon", limit=MAX_HOLDERS)
         ),
         slots=tuple(ReplicationSlot(*row) for row in await rows(conn, schema, "health_slots")),
         notification_queue=server[0],

@@ -117,13 +117,11 @@ def count_waiting(conn: Connection, schema: str, *, timeout_s: float = COUNT_TIM
         return None
 
 
-async def count_waiting_async(
-    conn: AsyncConnection, schema: str, *, timeout_s: float = COUNT_TIMEOUT_S
-) -> WaitingCounts | None:
+async def count_waiting_async(conn: AsyncConnection, schema: str) -> WaitingCounts | None:
     """Do what `count_waiting` does, on an async connection."""
     try:
         async with conn.transaction():
-            await conn.execute(plans_with_timeout(timeout_s))
+            await conn.execute(plans_with_timeout(COUNT_TIMEOUT_S))
             return _parse_gates(await rows(conn, schema, "gates", limit=MAX_COUNTED))
     except errors.QueryCanceled:
         return None
