@@ -42,21 +42,16 @@ from supervisor.errors import DatabaseUnavailable
 _RETRY_PAUSE_S: Final = 0.02
 _DOWN_AFTER_FAILURES: Final = 3
 
-
-class _OnceASecond(logging.Filter):
-    """Limits each log message about these pools to once a second, since every failed connection attempt logs one."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self._throttle = LogThrottle()
-
-    def filter(self, record: logging.LogRecord) -> bool:
-        """Whether the message is logged."""
-        text = record.getMessage()
-        return repr(POOL_NAME) not in text or self._throttle.allow(text) is not None
+_log_throttle = LogThrottle()
 
 
-logging.getLogger("psycopg.pool").addFilter(_OnceASecond())
+def _once_a_second(record: logging.LogRecord) -> bool:
+    """Limit each log message about these pools to once a second, since every failed connection attempt logs one."""
+    text = record.getMessage()
+    return repr(POOL_NAME) not in text or _log_throttle.allow(text) is not None
+
+
+logging.getLogger("psycopg.pool").addFilter(_once_a_second)
 
 
 class _Loan:

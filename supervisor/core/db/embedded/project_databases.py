@@ -18,18 +18,18 @@ from psycopg import sql
 
 _PROJECT_MARKERS: Final = ("pyproject.toml", "setup.py", "manage.py", ".git")
 _SHARED_DATABASE: Final = "postgres"
+_ANY_QUEUE: Final = (
+    "select from pg_class j join pg_class s on s.relnamespace = j.relnamespace and s.relname = 'session'"
+    " where j.relname = 'job' and j.relkind = 'r' limit 1"
+)
 
 
 def root_of(path: Path) -> Path:
     """The directory of the project that *path* belongs to."""
-    return next(
-        (
-            directory
-            for directory in (path, *path.parents)
-            if any((directory / marker).exists() for marker in _PROJECT_MARKERS)
-        ),
-        path,
-    )
+    for directory in (path, *path.parents):
+        if any((directory / marker).exists() for marker in _PROJECT_MARKERS):
+            return directory
+    return path
 
 
 def name_of(project: Path) -> str:
@@ -48,21 +48,10 @@ def get_or_create_database(server_url: str, project: Path) -> str:
     with psycopg.connect(server_url, autocommit=True) as conn:
         if conn.execute("select from pg_database where datname = %s", [name]).fetchone() is not None:
             return name
-        if _has_queue_tables(conn):
+        if conn.execute(_ANY_QUEUE).fetchone() is not None:
             return _SHARED_DATABASE
         conn.execute(sql.SQL("create database {} template template0").format(sql.Identifier(name)))
         conn.execute(
             sql.SQL("comment on database {} is {}").format(sql.Identifier(name), sql.Literal(f"jobs of {project}"))
         )
     return name
-
-
-def _has_queue_tables(conn: psycopg.Connection[tuple[object, ...]]) -> bool:
-    """Whether some schema of this database has the queue's tables."""
-    return (
-        conn.execute(
-            "select from pg_class j join pg_class s on s.relnamespace = j.relnamespace and s.relname = 'session'"
-            " where j.relname = 'job' and j.relkind = 'r' limit 1"
-        ).fetchone()
-        is not None
-    )

@@ -165,13 +165,8 @@ def answer_step(schema: str, job_id: int, step: str, value: str | None) -> Opera
 
     Raises InvalidJob if it has no such step that can be answered.
     """
-    return bool(
-        (
-            yield from _run_step_command(
-                ask(schema, "answer_step", id=job_id, step=step, value=None if value is None else seal(value))
-            )
-        )
-    )
+    sealed = None if value is None else seal(value)
+    return bool((yield from _run_step_command(ask(schema, "answer_step", id=job_id, step=step, value=sealed))))
 
 
 def _run_step_command[T](operation: Operation[T]) -> Operation[T]:

@@ -9,7 +9,7 @@ import itertools
 import os
 import re
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from typing import Any, Final
 from urllib.parse import quote, urlencode
 
@@ -94,12 +94,9 @@ def _url(parameters: dict[str, Any]) -> str:
 @contextmanager
 def rollback_connection(url: str) -> Iterator[psycopg.Connection[Any]]:
     """Open a connection, and roll its transaction back at the end."""
-    conn = psycopg.connect(url)
-    try:
+    with closing(psycopg.connect(url)) as conn:
         yield conn
         conn.rollback()
-    finally:
-        conn.close()
 
 
 def disable_durability(url: str) -> None:
