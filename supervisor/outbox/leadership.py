@@ -87,7 +87,6 @@ class Leadership:
 
     @property
     def has_valid_lease(self) -> bool:
-        """Whether the lease is still valid."""
         return time.monotonic() < self._lease_until
 
     def renew_soon(self) -> None:

@@ -111,11 +111,9 @@ class Sender:
 
     @property
     def in_flight(self) -> int:
-        """How many events are in flight."""
         return len(self._in_flight)
 
     def in_flight_in_part(self, part: int) -> int:
-        """How many events of one part are in flight."""
         return self._in_flight_by_part[part]
 
     # ---- events
@@ -133,7 +131,6 @@ class Sender:
             self._in_flight[event] = create_task(self._send(event)), now
 
     async def wait_for_in_flight(self) -> None:
-        """Wait until no event is in flight."""
         while self._in_flight:
             await asyncio.wait([task for task, _ in self._in_flight.values()], return_when=asyncio.FIRST_COMPLETED)
             for event in [event for event, (task, _) in self._in_flight.items() if task.done()]:

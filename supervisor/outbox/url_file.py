@@ -42,34 +42,25 @@ class _FromFile[Client: Publisher | Subscriber]:
 
 
 class PublisherFromFile(_FromFile[Publisher]):
-    """See Publisher."""
-
     async def connect(self) -> None:
-        """See Publisher."""
         self._reload_url()
         self._client = self._next_client
         await self._client.connect()
 
     async def publish(self, event: Event) -> None:
-        """See Publisher."""
         await self._client.publish(event)
 
     async def check(self) -> None:
-        """See Publisher."""
         await self._client.check()
 
 
 class SubscriberFromFile(_FromFile[Subscriber]):
-    """See Subscriber."""
-
     _topics: Sequence[str] = ()
 
     def note_topics(self, topics: Sequence[str]) -> None:
-        """See Subscriber."""
         self._topics = topics
 
     async def connect(self) -> None:
-        """See Subscriber."""
         self._reload_url()
         self._client = self._next_client
         if hasattr(self._client, "note_topics"):
@@ -77,17 +68,14 @@ class SubscriberFromFile(_FromFile[Subscriber]):
         await self._client.connect()
 
     async def receive(self, limit: int, wait_s: float) -> list[Delivery]:
-        """See Subscriber."""
         if self._next_client is not self._client:
             raise BrokerDown("its URL has changed")
         return await self._client.receive(limit, wait_s)
 
     async def ack(self, deliveries: Sequence[Delivery]) -> None:
-        """See Subscriber."""
         await self._client.ack(deliveries)
 
     async def check(self) -> None:
-        """See Subscriber."""
         try:
             await self._client.check()
         except BrokerDown, TopicDown:

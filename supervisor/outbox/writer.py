@@ -72,7 +72,6 @@ class Writer:
 
     @property
     def unstored_count(self) -> int:
-        """How many answers are not stored yet."""
         return len(self._confirmed) + len(self._refused)
 
     def unstored_count_of(self, part: int) -> int:
@@ -95,7 +94,6 @@ class Writer:
         self._wakeup.set()
 
     async def wait_until_stored(self) -> None:
-        """Wait until all answers are stored."""
         await self._idle.wait()
 
     async def run(self) -> None:

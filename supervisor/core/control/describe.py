@@ -43,7 +43,6 @@ class JobDescription(NamedTuple):
 
     @property
     def is_unfinished(self) -> bool:
-        """Whether the job is queued or running."""
         return self.row["status"] in ("queued", "running")
 
     @property

@@ -202,7 +202,6 @@ def call_wait_text(step: Mapping[str, Any]) -> str | None:
 
 
 def _wait_text(step: Mapping[str, Any]) -> str:
-    """What a step waits for, in words."""
     deadline = format_utc(step["until"]) if step["until"] else ""
     if step["signal"]:
         return f"the signal {step['signal']!r}" + (f", until {deadline}" if deadline else "")
@@ -222,7 +221,6 @@ def _postponed_wait_text(step: Mapping[str, Any]) -> str:
 
 
 def _failure_text(step: Mapping[str, Any]) -> str:
-    """Why a step has failed."""
     if (failed_jobs := step["failed"]) is None:
         return str(step["last_error"] or _TIMEOUT_TEXTS.get(step["kind"], ""))
     examples = ", ".join(f"job {job_id} ({kind}) is {status}" for job_id, kind, status in failed_jobs["jobs"])

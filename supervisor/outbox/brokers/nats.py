@@ -65,7 +65,6 @@ class NatsPublisher:
         self._stream_cache: dict[str, tuple[float, bool]] = {}
 
     async def connect(self) -> None:
-        """See Publisher."""
         await self._connection.connect()
         self._stream_cache.clear()
         try:
@@ -76,11 +75,9 @@ class NatsPublisher:
             raise self._connection.broker_down_error(first_line(error)) from error
 
     async def check(self) -> None:
-        """See Publisher."""
         _ = self._connection.client
 
     async def publish(self, event: Event) -> None:
-        """See Publisher."""
         client = self._connection.client
         if not _SUBJECT.fullmatch(event.topic):
             raise EventRefused("its topic is not a valid subject: it has spaces, wildcards or empty parts")
@@ -172,7 +169,6 @@ class NatsPublisher:
         return has_stream
 
     async def close(self) -> None:
-        """See Publisher."""
         await self._connection.close()
 
 

@@ -81,7 +81,7 @@ class NatsSubscriber:
         self._in_order = True
 
     async def connect(self) -> None:
-        """See Subscriber. A topic that cannot be consumed does not delay the others; `check` reports it."""
+        """A topic that cannot be consumed does not delay the others; `check` reports it."""
         await self._connection.connect()
         await self._refresh_consumers()
         self._refresh_task = asyncio.create_task(self._refresh_loop())
@@ -142,7 +142,6 @@ class NatsSubscriber:
                 await pull.unsubscribe()
 
     async def receive(self, limit: int, wait_s: float) -> list[Delivery]:
-        """See Subscriber."""
         if self._refresh_task is not None and self._refresh_task.done():
             self._refresh_task.result()  # a bug: end the consumer, rather than never notice new streams
         self._connection.client  # noqa: B018 - raises if the connection is gone
@@ -173,7 +172,6 @@ class NatsSubscriber:
         return [_delivery(message, encoded=self._connection.uses_encoded_headers) for message in messages]
 
     async def ack(self, deliveries: Sequence[Delivery]) -> None:
-        """See Subscriber."""
         try:
             for delivery in deliveries:
                 message: Any = delivery.handle
@@ -183,12 +181,11 @@ class NatsSubscriber:
             raise self._connection.broker_down_error(first_line(error)) from error
 
     async def check(self) -> None:
-        """See Subscriber. This reports topics that are not consumed; `receive` notices a lost connection."""
+        """Report topics that are not consumed; `receive` notices a lost connection."""
         if self._problems:
             raise TopicDown("; ".join(self._problems.values()))
 
     async def close(self) -> None:
-        """See Subscriber."""
         refresh_task, self._refresh_task = self._refresh_task, None
         if refresh_task is not None:
             await cancel_until_done([refresh_task])

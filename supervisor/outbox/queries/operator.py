@@ -46,7 +46,6 @@ class OutboxState(NamedTuple):
 
 
 def state(conn: Connection, schema: str) -> OutboxState:
-    """Read the state of the outbox."""
     [row] = rows_sync(conn, schema, "outbox_state", most=MAX_COUNTED_PER_PART)
     return OutboxState(*row)
 

@@ -116,7 +116,6 @@ class AsyncPool(Pool[AsyncLentConnection, _QueuedRequest]):
         return bool(self._requests)
 
     def grow(self) -> None:
-        """Open connections if handlers are waiting and the size allows it."""
         if self._needs_connection() and (self._connect_task is None or self._connect_task.done()):
             # The task outlives the requesting job, so it must not be a branch of it or inherit its context variables.
             self._connect_task = asyncio.Task(self._open(), context=contextvars.Context())

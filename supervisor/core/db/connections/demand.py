@@ -31,7 +31,6 @@ class DjangoDatabase(NamedTuple):
 
     @property
     def has_pool(self) -> bool:
-        """Whether Django has a pool for it."""
         return bool(self.pool_sizes)
 
     def is_at(self, host: str, port: int) -> bool:

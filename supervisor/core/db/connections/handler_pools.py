@@ -228,7 +228,6 @@ class HandlerPools:
         return self._async.waiters() + self._sync.waiters()
 
     async def close(self) -> None:
-        """Close both pools."""
         if self._sizer is not None:
             self._sizer.close()
         self._sync.close()

@@ -389,7 +389,6 @@ class LentConnection(_LoanMixin, ServerConnection):
     """The sync form of `AsyncLentConnection`."""
 
     def configure(self, schema: str, *, pooler_cleanup: bool = True) -> None:
-        """Set up a new connection."""
         self._io_lock = getattr(self, "lock", None) or threading.Lock()
         self.autocommit = True
         set_up_session_sync(self, "0", for_service=False)
@@ -422,19 +421,16 @@ class LentConnection(_LoanMixin, ServerConnection):
         raise_first_error(self, (yield from fetch_many(self.pgconn)))
 
     def execute(self, *args: Any, **kwargs: Any) -> Any:
-        """Execute a statement, and note whether the server says that it was a write."""
         cursor = super().execute(*args, **kwargs)
         self.has_just_written = (cursor.statusmessage or "")[:6] in _WRITE_TAGS
         return cursor
 
     def commit_after(self, last: PreparedStatement, parameters: Mapping[str, object], schema: str) -> int:
-        """Run *last*, commit unless it fails, and count its rows."""
         with self._io_lock:
             count: int = self.wait(self._commit_after_gen(last, parameters, schema), of_cursor=False)
         return count
 
     def end_loan(self, *, commit: bool) -> None:
-        """End the transaction, unless `commit_after` has."""
         try:
             for end in self._end_steps(commit=commit):
                 end()
@@ -442,17 +438,14 @@ class LentConnection(_LoanMixin, ServerConnection):
             self._failed_to_end(error, commit=commit)
 
     def commit(self) -> None:
-        """Commit, unless a handler calls this."""
         self._check_not_lent("commit")
         Connection.commit(self)
 
     def rollback(self) -> None:
-        """Roll back, unless a handler calls this."""
         self._check_not_lent("rollback")
         Connection.rollback(self)
 
     def close(self) -> None:
-        """Close it, unless a handler calls this after its loan."""
         if not self._is_returned:
             super().close()
 

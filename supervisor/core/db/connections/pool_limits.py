@@ -149,5 +149,4 @@ type AnyPool = Pool[Any, Any]
 
 
 def warn_of_failure(error: Exception) -> None:
-    """Log a failed attempt to connect."""
     _log.warning("error connecting in %r: %s", POOL_NAME, str(error) or type(error).__name__)

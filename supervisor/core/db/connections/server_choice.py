@@ -94,7 +94,6 @@ class AsyncServerConnection(AsyncConnection[tuple[Any, ...]]):
 
     @classmethod
     async def connect(cls, conninfo: str = "", **options: Any) -> Self:
-        """Do what `ServerConnection.connect` does."""
         if (source := _source_of(conninfo)) is not None:
             await source.renew_async()
         target, options = _target(conninfo, options)

@@ -95,7 +95,6 @@ class ThreadPool(Pool[LentConnection, _Request]):
             self.grow()
 
     def grow(self) -> None:
-        """Open connections if handlers are waiting and the size allows it."""
         with self._lock:
             if self._is_connecting or not self._needs_connection():
                 return
@@ -126,7 +125,6 @@ class ThreadPool(Pool[LentConnection, _Request]):
                 self.give_back(conn)
 
     def _expire(self) -> None:
-        """Expire idle connections."""
         with self._lock:
             self._drop_expired_idle()
             self._expiry_scheduled = bool(self._idle)

@@ -140,7 +140,6 @@ class TableHealth:
     server_now: float
 
     def table(self, name: str) -> Table | None:
-        """The table of that name."""
         return next((table for table in self.tables if table.name == name), None)
 
     @property

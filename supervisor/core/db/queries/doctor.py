@@ -190,7 +190,6 @@ class DoctorQueries:
 
     @property
     def host_and_port(self) -> tuple[str, int]:
-        """Where the connection leads."""
         return self._conn.info.host, self._conn.info.port
 
     async def pooled(self) -> bool:
@@ -255,7 +254,6 @@ class DoctorQueries:
             return await fetch.rows(self._conn, self._schema, "citus_crossing")
 
     async def outbox(self) -> OutboxState:
-        """The state of the outbox."""
         [row] = await self._rows("outbox_state", most=MAX_COUNTED_PER_PART)
         return OutboxState(*row)
 
@@ -286,7 +284,6 @@ class DoctorQueries:
         return str(source)
 
     async def schedules(self) -> list[Schedule]:
-        """Every schedule."""
         return read_schedules(await self._rows("schedules", prefix=None, most=None))
 
     async def supervisors(self) -> list[ParentRow]:
@@ -304,7 +301,6 @@ class DoctorQueries:
         return bool(is_open)
 
     async def storage_parameters(self) -> dict[str, dict[str, str]]:
-        """The storage parameters of each table."""
         return {
             table: dict(option.split("=", 1) for option in options)
             for table, options in await self._rows("doctor_options")
@@ -423,7 +419,6 @@ class DoctorQueries:
         return best
 
     async def stuck_jobs(self) -> list[stuck_sql.StuckJob]:
-        """The running jobs that seem to be stuck."""
         return stuck_sql.from_rows(await self._rows("silent_jobs", **stuck_sql.PARAMETERS))
 
     async def held_jobs(self) -> list[tuple[Any, ...]]:
