@@ -8,7 +8,6 @@
 Elsewhere: all other messages, and the rules for every message (messages.py).
 """
 
-from collections.abc import Hashable
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal, NamedTuple
 
@@ -63,10 +62,6 @@ class Offer:
     suspects_wait: tuple[str, ...] = ()  # the kinds whose suspects must not be claimed now
     t: Literal["offer"] = "offer"
 
-    @property
-    def key(self) -> Hashable:
-        return self.t
-
 
 @dataclass(frozen=True, slots=True)
 class Takes:
@@ -74,10 +69,6 @@ class Takes:
 
     calls: int
     t: Literal["takes"] = "takes"
-
-    @property
-    def key(self) -> Hashable:
-        return self.t
 
 
 STUCK_THREAD: Final = "stuck_thread"
@@ -90,20 +81,12 @@ class Stuck:
 
     t: Literal["stuck"] = "stuck"
 
-    @property
-    def key(self) -> Hashable:
-        return self.t
-
 
 @dataclass(frozen=True, slots=True)
 class Resume:
     """Claim again after a Retire for STUCK_THREAD, because the replacement could not start after all."""
 
     t: Literal["resume"] = "resume"
-
-    @property
-    def key(self) -> Hashable:
-        return self.t
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,10 +95,6 @@ class Retire:
 
     limit: str
     t: Literal["retire"] = "retire"
-
-    @property
-    def key(self) -> Hashable:
-        return self.t
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,10 +109,6 @@ class HandOver:
     priority: int = 0
     t: Literal["hand_over"] = "hand_over"
 
-    @property
-    def key(self) -> Hashable:
-        return (self.t, self.call.key)
-
 
 @dataclass(frozen=True, slots=True)
 class TakeOver:
@@ -142,10 +117,6 @@ class TakeOver:
     call: HandlerCall
     session: int
     t: Literal["take_over"] = "take_over"
-
-    @property
-    def key(self) -> Hashable:
-        return (self.t, self.call.key)
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,10 +127,6 @@ class TookOver:
     jobs: tuple[int, ...]
     t: Literal["took_over"] = "took_over"
 
-    @property
-    def key(self) -> Hashable:
-        return (self.t, self.call)
-
 
 @dataclass(frozen=True, slots=True)
 class HandedOver:
@@ -169,10 +136,6 @@ class HandedOver:
     jobs: tuple[int, ...]
     t: Literal["handed_over"] = "handed_over"
 
-    @property
-    def key(self) -> Hashable:
-        return (self.t, self.call)
-
 
 @dataclass(frozen=True, slots=True)
 class Lent:
@@ -181,10 +144,6 @@ class Lent:
     call: HandlerCall
     t: Literal["lent"] = "lent"
 
-    @property
-    def key(self) -> Hashable:
-        return (self.t, self.call.key)
-
 
 @dataclass(frozen=True, slots=True)
 class CallEnded:
@@ -192,10 +151,6 @@ class CallEnded:
 
     call: CallKey
     t: Literal["call_ended"] = "call_ended"
-
-    @property
-    def key(self) -> Hashable:
-        return (self.t, self.call)
 
 
 @dataclass(frozen=True, slots=True)
@@ -206,10 +161,6 @@ class Retiring:
     limit: str | None = None  # the limit that it has reached; None if it is draining
     t: Literal["retiring"] = "retiring"
 
-    @property
-    def key(self) -> Hashable:
-        return self.t
-
 
 @dataclass(frozen=True, slots=True)
 class ForwardQuery:
@@ -219,10 +170,6 @@ class ForwardQuery:
     arguments: dict[str, Any]
     t: Literal["forward_query"] = "forward_query"
 
-    @property
-    def key(self) -> Hashable:
-        return self.t
-
 
 @dataclass(frozen=True, slots=True)
 class QueryAnswer:
@@ -231,10 +178,6 @@ class QueryAnswer:
     result: str | None
     unsure: bool = False
     t: Literal["query_answer"] = "query_answer"
-
-    @property
-    def key(self) -> Hashable:
-        return self.t
 
 
 HandOverMessage = (
