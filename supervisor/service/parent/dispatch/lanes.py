@@ -8,23 +8,17 @@ supervisors should run.
 """
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Protocol
 
 from supervisor.core.model.claims import Lane, Mark, epoch_us
 from supervisor.service.parent.kinds import Kinds
+from supervisor.service.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.service.wire import messages
-
-
-class Recipient(Protocol):
-    """A worker that gets lanes."""
-
-    def send(self, message: messages.Lanes, /) -> None: ...
 
 
 class KnownLanes:
     """The lanes and their marks. *workers* returns the workers that may claim, and know what they must not."""
 
-    def __init__(self, *, workers: Callable[[], Iterable[Recipient]], kinds: Kinds) -> None:
+    def __init__(self, *, workers: Callable[[], Iterable[WorkerProcess]], kinds: Kinds) -> None:
         self._workers = workers
         self._kinds = kinds
         self.known: dict[Lane, Mark] = {}
@@ -35,7 +29,7 @@ class KnownLanes:
         """The known lanes of *queue*."""
         return [lane for lane in self.known if lane.queue == queue]
 
-    def send_all(self, worker: Recipient) -> None:
+    def send_all(self, worker: WorkerProcess) -> None:
         """Send all lanes to *worker*, which knows none yet."""
         worker.send(_message(self.known.items(), ()))
 

@@ -26,12 +26,13 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import reduce
-from typing import Final, Protocol
+from typing import Final
 from weakref import WeakSet
 
 from supervisor.core.metrics import metrics
 from supervisor.core.model.claims import Lane
 from supervisor.core.runtime.clock import DbClock, remaining
+from supervisor.service.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.service.wire.messages import SetBack, Wake
 
 _ANSWER_TIMEOUT_S: Final = 0.1
@@ -45,20 +46,6 @@ _LATE_COMMIT_S: Final = 0.2
 _MAX_TIMER_S: Final = 3600.0
 
 
-class Wakeable(Protocol):
-    """A worker that can be woken."""
-
-    hungry: bool
-    woken_at: float
-
-    @property
-    def load(self) -> int:
-        """How many jobs it runs."""
-
-    def wake(self, message: Wake) -> None:
-        """Tell it to claim jobs."""
-
-
 class Waker:
     """Wakes workers.
 
@@ -70,7 +57,7 @@ class Waker:
     def __init__(
         self,
         *,
-        workers: Callable[[], Iterable[Wakeable]],
+        workers: Callable[[], Iterable[WorkerProcess]],
         clock: DbClock,
     ) -> None:
         self._workers = workers
@@ -78,10 +65,10 @@ class Waker:
         self._permit_timer: asyncio.TimerHandle | None = None
         self._pending_wake: Wake | None = None
         self._batched_wakes: list[Wake] | None = None
-        self._paced_workers: WeakSet[Wakeable] = WeakSet()
+        self._paced_workers: WeakSet[WorkerProcess] = WeakSet()
         self._has_leftover_jobs = False  # whether a paced worker has left jobs that no other worker was woken for
         self._set_back_wake = Wake()  # the latest wake with set-backs
-        self._set_back_workers: list[Wakeable] = []  # workers that received it; cleared when one runs out of jobs
+        self._set_back_workers: list[WorkerProcess] = []  # workers that received it; cleared when one runs out of jobs
         self._repeated_set_backs: deque[Wake] = deque(maxlen=16)  # the set-backs of the latest unanswered wakes
         self._due_times: list[float] = []
         self._timer: asyncio.TimerHandle | None = None
@@ -190,8 +177,8 @@ class Waker:
             return
         self._send(least_busy, message, reason)
 
-    def _least_busy(self, *, paced: bool) -> Wakeable | None:
-        least_busy: Wakeable | None = None
+    def _least_busy(self, *, paced: bool) -> WorkerProcess | None:
+        least_busy: WorkerProcess | None = None
         min_load = 0
         for worker in self._workers():
             if worker.hungry and (worker in self._paced_workers) == paced:
@@ -202,7 +189,7 @@ class Waker:
                     break
         return least_busy
 
-    def _send(self, worker: Wakeable, message: Wake, reason: str) -> None:
+    def _send(self, worker: WorkerProcess, message: Wake, reason: str) -> None:
         if message.set_back or message.all_back_to_us is not None:
             if self._set_back_workers:
                 message = _merge_wakes(self._set_back_wake, message)
@@ -216,10 +203,10 @@ class Waker:
         metrics().wakes.labels(reason).inc()
         asyncio.get_running_loop().call_later(_ANSWER_TIMEOUT_S, self._check_answered, worker, worker.woken_at, message)
 
-    def _has_received_set_back(self, worker: Wakeable) -> bool:
+    def _has_received_set_back(self, worker: WorkerProcess) -> bool:
         return any(recipient is worker for recipient in self._set_back_workers)
 
-    def _check_answered(self, worker: Wakeable, woken_at: float, message: Wake) -> None:
+    def _check_answered(self, worker: WorkerProcess, woken_at: float, message: Wake) -> None:
         """Wake another worker if this one has not answered: it may be stopped or blocked."""
         if worker.woken_at != woken_at:
             return
@@ -231,7 +218,7 @@ class Waker:
             self._repeated_set_backs.append(set_backs)
         self.wake(message, "no_answer")
 
-    def mark_hungry(self, worker: Wakeable, next_s: float | None, blocked: bool = False) -> None:
+    def mark_hungry(self, worker: WorkerProcess, next_s: float | None, blocked: bool = False) -> None:
         """Record that *worker* has claimed, and still has room for more jobs.
 
         Args:
@@ -255,7 +242,7 @@ class Waker:
             self.wake(Wake(), "more")
         self._has_leftover_jobs = False
 
-    def mark_paced(self, worker: Wakeable, found: bool) -> None:
+    def mark_paced(self, worker: WorkerProcess, found: bool) -> None:
         """Record that *worker* has room only for some kinds. If it was woken or has *found* a job, it may have left
         others, so wake a worker that is not paced.
         """
@@ -276,7 +263,7 @@ class Waker:
         self._permit_timer = None
         self.wake(Wake(), "place")
 
-    def wake_another(self, worker: Wakeable) -> None:
+    def wake_another(self, worker: WorkerProcess) -> None:
         """Wake another worker, because *worker* claimed all it could take and there may be more jobs."""
         worker.woken_at = 0.0
         worker.hungry = False

@@ -23,7 +23,7 @@ Elsewhere: reaping sessions that others failed to renew (service/parent/maintena
 import asyncio
 import time
 from collections.abc import Callable, Iterable
-from typing import Final, Protocol
+from typing import Final
 
 from supervisor.core.db.connections.link import DatabaseError, first_line
 from supervisor.core.db.connections.shared_links import AnyLink
@@ -32,6 +32,7 @@ from supervisor.core.runtime.log import LogThrottle, get_logger
 from supervisor.core.runtime.platform.machine import Suspensions
 from supervisor.core.settings import Settings
 from supervisor.errors import DatabaseUnavailable
+from supervisor.service.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.service.parent.workers.recovery import lease_renewal
 from supervisor.service.wire.messages import FENCE_AT
 
@@ -41,23 +42,6 @@ _SLEEP_STEP: Final = 0.05  # fraction of a lease
 _MIN_SUSPENSION_S: Final = 0.1
 
 log = get_logger("leases")
-
-
-class LeaseHolder(Protocol):
-    """A worker with leases."""
-
-    @property
-    def must_be_fenced(self) -> bool:
-        """Whether it has a run that another worker would repeat, even one that only waits for its threads to end."""
-
-    @property
-    def runs_at_most_once(self) -> bool:
-        """Whether it runs a task that no other worker would run again."""
-
-    def sessions(self) -> list[int]: ...
-    def renewed(self, until: float) -> None: ...
-    def fence(self) -> None: ...
-    def kill(self, reason: str) -> None: ...
 
 
 class Leases:
@@ -76,8 +60,8 @@ class Leases:
         link: AnyLink,
         settings: Settings,
         *,
-        holders: Callable[[], Iterable[LeaseHolder]],
-        on_closed: Callable[[LeaseHolder, int], None],
+        holders: Callable[[], Iterable[WorkerProcess]],
+        on_closed: Callable[[WorkerProcess, int], None],
         on_fenced: Callable[[bool], None],
         direct: AnyLink | None = None,
     ) -> None:
