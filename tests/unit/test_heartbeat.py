@@ -32,10 +32,18 @@ class Cut:
 
 def heartbeat_on(link: Any) -> Heartbeat:
     health = HealthState()
-    return Heartbeat(
-        link, Settings(lease_s=3600, renew_every_s=1000), 7,
-        periodic=Periodic(health), fleet=cast("Fleet", SimpleNamespace(live_workers=list)), health=health,
+    settings = Settings(lease_s=3600, renew_every_s=1000)
+    common = SimpleNamespace(
+        links=link,
+        settings=settings,
+        schema=settings.schema_,
+        id=7,
+        periodic=Periodic(health),
+        health=health,
         clock=DbClock(),
+    )
+    return Heartbeat(
+        cast("Any", common), fleet=cast("Fleet", SimpleNamespace(live_workers=list)),
         throttle=cast("Any", SimpleNamespace(paused=False)), on_notifications_enabled=lambda: None,
         slots=cast("Any", SimpleNamespace(count=10, set=lambda _: None)),
         quarantine=Quarantine(600),

@@ -18,13 +18,10 @@ import time
 from collections.abc import Callable, Container, Iterable
 from typing import Final, NamedTuple
 
-from supervisor.core.db.connections.shared_links import AnyLink
 from supervisor.core.db.queries import parent as parent_sql
 from supervisor.core.runtime.log import get_logger
 from supervisor.core.runtime.pauses import wait_at_most
-from supervisor.core.settings import Settings
-from supervisor.service.parent.health import HealthState
-from supervisor.service.parent.periodic import Periodic
+from supervisor.service.parent.common import Common
 from supervisor.service.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.service.parent.workers.processes.worker_states import ProcessState
 from supervisor.service.wire.messages import CancelJob
@@ -49,25 +46,12 @@ class _CancelledRun(NamedTuple):
 class Cancellations:
     """The cancelled runs of this parent's workers.
 
-    Args:
-        workers: Returns the workers whose processes exist.
-        health: Says whether notifications arrive. Call `poll_now` when that changes.
+    *workers* returns the workers whose processes exist. Call `poll_now` when `health.listening` changes.
     """
 
-    def __init__(
-        self,
-        link: AnyLink,
-        settings: Settings,
-        *,
-        periodic: Periodic,
-        workers: Callable[[], Iterable[WorkerProcess]],
-        health: HealthState,
-    ) -> None:
-        self._link = link
-        self._settings = settings
-        self._periodic = periodic
+    def __init__(self, common: Common, workers: Callable[[], Iterable[WorkerProcess]]) -> None:
+        self._common = common
         self._workers = workers
-        self._health = health
         self._pending_kills: dict[_CancelledRun, tuple[WorkerProcess, float]] = {}  # the worker, and when to kill it
         self._spared_at: dict[_CancelledRun, float] = {}
         self._kill_scheduled = asyncio.Event()
@@ -119,12 +103,12 @@ class Cancellations:
     async def poll(self) -> None:
         """Ask the database for cancellations after each reconnect, and regularly while no notifications arrive."""
         while True:
-            if self._health.listening:
+            if self._common.health.listening:
                 await self._query_requested.wait()
             else:
-                await wait_at_most(self._query_requested, self._settings.poll_without_listen_s)
+                await wait_at_most(self._query_requested, self._common.settings.poll_without_listen_s)
             self._query_requested.clear()
-            await self._periodic.run(self._query_cancellations, "cancels")
+            await self._common.periodic.run(self._query_cancellations, "cancels")
 
     async def _query_cancellations(self) -> None:
         runs = {
@@ -134,11 +118,11 @@ class Cancellations:
             # A torn entry was read while the worker was writing it.
             if entry.phase in (Phase.CLAIMED, Phase.STARTED) and not entry.torn
         }
-        run_keys = list(runs)
+        schema, run_keys = self._common.schema, list(runs)
         for start in range(0, len(run_keys), _MAX_RUNS_PER_QUERY):
             part = run_keys[start : start + _MAX_RUNS_PER_QUERY]
-            cancellations = await self._link.call(
-                lambda conn, part=part: parent_sql.find_cancelled_runs(conn, self._settings.schema_, part)  # type: ignore[misc]
+            cancellations = await self._common.links.call(
+                lambda conn, part=part: parent_sql.find_cancelled_runs(conn, schema, part)  # type: ignore[misc]
             )
             for job_id, token, kill_s, overdue in cancellations:
                 self._cancel_run(runs[job_id, token], _CancelledRun(job_id, token, overdue), kill_s)

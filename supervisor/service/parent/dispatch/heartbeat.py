@@ -17,16 +17,13 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from supervisor.core.db.connections.shared_links import AnyLink
 from supervisor.core.db.queries import parent as parent_sql
-from supervisor.core.runtime.clock import DbClock
 from supervisor.core.runtime.encryption import keyring
 from supervisor.core.runtime.notify_throttle import NotifyThrottle
 from supervisor.core.runtime.pauses import wait_at_most
 from supervisor.core.runtime.version import VERSION
-from supervisor.core.settings import Settings
-from supervisor.service.parent.health import CELERY_BEAT_COMPONENT, HealthState
-from supervisor.service.parent.periodic import Periodic
+from supervisor.service.parent.common import Common
+from supervisor.service.parent.health import CELERY_BEAT_COMPONENT
 from supervisor.service.parent.workers.isolation.quarantine import Quarantine
 from supervisor.service.parent.workers.processes.concurrency import WorkerSlots
 from supervisor.service.parent.workers.processes.fleet import Fleet
@@ -48,27 +45,17 @@ class Heartbeat:
 
     def __init__(
         self,
-        link: AnyLink,
-        settings: Settings,
-        parent: int,
+        common: Common,
         *,
-        periodic: Periodic,
         fleet: Fleet,
-        health: HealthState,
-        clock: DbClock,
         throttle: NotifyThrottle,
         on_notifications_enabled: Callable[[], None],
         slots: WorkerSlots,
         quarantine: Quarantine,
         waits: Callable[[], dict[str, object]] = dict,
     ) -> None:
-        self._link = link
-        self._settings = settings
-        self._parent_id = parent
-        self._periodic = periodic
+        self._common = common
         self._fleet = fleet
-        self._health = health
-        self._clock = clock
         self._throttle = throttle
         self._on_wanted = on_notifications_enabled
         self._slots = slots
@@ -103,7 +90,7 @@ class Heartbeat:
     def worker_idle(self) -> None:
         """Record that a worker is idle, and turn on notifications if they are off."""
         self._idle_at = time.monotonic()
-        if self._settings.wake and not self.wants_notify and not self._throttle.paused:
+        if self._common.settings.wake and not self.wants_notify and not self._throttle.paused:
             self._wakeup.set()
 
     async def run(self) -> None:
@@ -113,17 +100,17 @@ class Heartbeat:
         pause = _FIRST_RETRY_S
         while True:
             succeeded = await self._beat_shielded()
-            pause = _FIRST_RETRY_S if succeeded else min(2 * pause, self._settings.renew_every_s)
-            await wait_at_most(self._wakeup, self._settings.renew_every_s if succeeded else pause)
+            pause = _FIRST_RETRY_S if succeeded else min(2 * pause, self._common.settings.renew_every_s)
+            await wait_at_most(self._wakeup, self._common.settings.renew_every_s if succeeded else pause)
             self._wakeup.clear()
 
     async def _beat_shielded(self) -> bool:
         """Write the row, shielded: a cancelled statement may still run, and recreate the row after `deregister`."""
-        self._beat_task = asyncio.create_task(self._periodic.run(self._beat, "beat"))
+        self._beat_task = asyncio.create_task(self._common.periodic.run(self._beat, "beat"))
         return await (asyncio.shield(self._beat_task) if self.is_registered else self._beat_task)
 
     async def _beat(self) -> None:
-        settings = self._settings
+        settings = self._common.settings
         recent_s = _SLACK_S + 2 * settings.renew_every_s
         has_room = time.monotonic() - self._idle_at < recent_s
         wants_notify = settings.wake and not self._throttle.paused and has_room
@@ -133,16 +120,16 @@ class Heartbeat:
             for worker in self._fleet.live_workers()
         ]
         self._lacked_workers = sum(role is Role.REGULAR for role, _ in workers) < settings.processes
-        slots_set = await self._link.call(
+        slots_set = await self._common.links.call(
             lambda conn: parent_sql.send_heartbeat(
                 conn,
                 settings.schema_,
-                parent=self._parent_id,
+                parent=self._common.id,
                 name=settings.name,
                 host=socket.gethostname(),
                 pid=os.getpid(),
                 version=VERSION,
-                state=self._health.facts.state,
+                state=self._common.health.facts.state,
                 detail=json.dumps(
                     {
                         "workers": [worker for role, worker in workers if role is Role.REGULAR],
@@ -152,7 +139,7 @@ class Heartbeat:
                         "quarantined": self._quarantine.causes,
                         "quarantined_isolated": sorted(self._quarantine.isolated_kinds & self._quarantine.terms.keys()),
                         **self._waits_report(),
-                        "listening": self._health.listening,
+                        "listening": self._common.health.listening,
                         "has_room": has_room,
                         **self._celery_beat_fields(),
                         "fires_schedules": settings.fire_schedules,
@@ -178,18 +165,18 @@ class Heartbeat:
             self._slots.set(slots_set)
             self._wakeup.set()  # an operator is waiting for confirmation
         sent_at = time.monotonic()
-        now = await self._link.call(lambda conn: parent_sql.now(conn, settings.schema_))
-        self._clock.observe(now, sent_at, time.monotonic())
+        now = await self._common.links.call(lambda conn: parent_sql.now(conn, settings.schema_))
+        self._common.clock.observe(now, sent_at, time.monotonic())
         if turned_on:
             self._on_wanted()
 
     def _celery_beat_fields(self) -> dict[str, object]:
-        if not (problem := self._health.celery_beat_problem):
+        if not (problem := self._common.health.celery_beat_problem):
             return {}
         return {
             "celery_beat": {
                 "problem": problem,
-                "for_s": round(self._health.lateness.seconds_trying()[CELERY_BEAT_COMPONENT]),
+                "for_s": round(self._common.health.lateness.seconds_trying()[CELERY_BEAT_COMPONENT]),
             }
         }
 
@@ -197,6 +184,6 @@ class Heartbeat:
         """Delete the row, once any write in progress has finished."""
         if self._beat_task is not None and not self._beat_task.done():
             await self._beat_task
-        await self._link.call(
-            lambda conn: parent_sql.report_stopped(conn, self._settings.schema_, parent=self._parent_id)
+        await self._common.links.call(
+            lambda conn: parent_sql.report_stopped(conn, self._common.schema, parent=self._common.id)
         )

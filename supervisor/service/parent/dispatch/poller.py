@@ -18,18 +18,14 @@ import random
 import time
 from typing import Final
 
-from supervisor.core.db.connections.shared_links import AnyLink
 from supervisor.core.db.queries import parent as parent_sql
 from supervisor.core.metrics import metrics
 from supervisor.core.model.claims import Mark
 from supervisor.core.runtime.pauses import wait_at_most
-from supervisor.core.settings import Settings
+from supervisor.service.parent.common import Common
 from supervisor.service.parent.dispatch.lanes import KnownLanes
 from supervisor.service.parent.dispatch.own_marks import OwnMarks
 from supervisor.service.parent.dispatch.waker import Waker
-from supervisor.service.parent.health import HealthState
-from supervisor.service.parent.kinds import Kinds
-from supervisor.service.parent.periodic import Periodic
 from supervisor.service.parent.workers.isolation.crash_suspects import SuspectTurns
 from supervisor.service.parent.workers.processes.fleet import Fleet
 from supervisor.service.wire.messages import Wake
@@ -45,27 +41,19 @@ class Poller:
 
     def __init__(
         self,
-        link: AnyLink,
-        settings: Settings,
+        common: Common,
         *,
-        periodic: Periodic,
-        health: HealthState,
-        kinds: Kinds,
         fleet: Fleet,
         waker: Waker,
         suspects: SuspectTurns,
         lanes: KnownLanes,
         own_marks: OwnMarks,
     ) -> None:
-        self._link = link
-        self._settings = settings
-        self._periodic = periodic
+        self._common = common
         self._fleet = fleet
         self._waker = waker
         self._suspects = suspects
         self._lanes = lanes
-        self._health = health
-        self._kinds = kinds
         self._own_marks = own_marks
         self._wakeup = asyncio.Event()
         self._search_requested = asyncio.Event()
@@ -79,14 +67,14 @@ class Poller:
     async def run(self) -> None:
         """Poll until cancelled."""
         while True:
-            settings = self._settings
-            interval_s = settings.poll_every_s if self._health.listening else settings.poll_without_listen_s
+            settings = self._common.settings
+            interval_s = settings.poll_every_s if self._common.health.listening else settings.poll_without_listen_s
             metrics().poll_interval_seconds.set(interval_s)
             await wait_at_most(self._wakeup, interval_s * random.uniform(0.8, 1.2))
             self._wakeup.clear()
             metrics().polls.inc()
             started_at = time.monotonic()
-            if await self._periodic.run(self._poll, "poll"):
+            if await self._common.periodic.run(self._poll, "poll"):
                 self.polled_at = started_at
 
     def search_lanes_soon(self) -> None:
@@ -99,13 +87,13 @@ class Poller:
             await self._search_requested.wait()
             self._search_requested.clear()
             started_at = time.monotonic()
-            await self._periodic.run(self._search, "lanes")
+            await self._common.periodic.run(self._search, "lanes")
             took_s, lanes = time.monotonic() - started_at, len(self._lanes.known)
             await asyncio.sleep(max(_SEARCH_EVERY_S, _PAUSE_PER_LANE_S * lanes, _PAUSE_PER_SEARCH_TIME * took_s))
 
     async def _search(self) -> None:
-        schema, lanes = self._settings.schema_, self._lanes
-        if found := await self._link.call(lambda conn: parent_sql.unknown_lanes(conn, schema, lanes.known)):
+        schema, lanes = self._common.schema, self._lanes
+        if found := await self._common.links.call(lambda conn: parent_sql.unknown_lanes(conn, schema, lanes.known)):
             lanes.announce(found)
             self.poll_now()
 
@@ -117,9 +105,9 @@ class Poller:
                 return
         # Include announced lanes, which are not in the table until the next tick.
         mark_overrides = {**dict.fromkeys(self._lanes.announced, Mark()), **self._own_marks.slow_lane_marks}
-        low_waters = await self._link.call(
+        low_waters = await self._common.links.call(
             lambda conn: parent_sql.low_water_of_all(
-                conn, self._settings.schema_, mark_overrides, lookback_s=_LOOKBACK_S, foreign=self._kinds.foreign
+                conn, self._common.schema, mark_overrides, lookback_s=_LOOKBACK_S, foreign=self._common.kinds.foreign
             )
         )
         for low_water in low_waters:

@@ -63,9 +63,7 @@ class Reporting:
             idle=common.idle,
             feature_gauges=features.gauges,
         )
-        self._running_jobs = RunningJobsReport(
-            common.links, settings, periodic=common.periodic, fleet=workers.fleet, clock=common.clock
-        )
+        self._running_jobs = RunningJobsReport(common, workers.fleet)
         dispatch.notifications.on_dashboard_viewer.add(self._running_jobs.report_for)
 
     @property

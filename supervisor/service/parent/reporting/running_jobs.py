@@ -16,12 +16,9 @@ import json
 import time
 from typing import Final
 
-from supervisor.core.db.connections.shared_links import AnyLink
 from supervisor.core.db.queries import parent as parent_sql
-from supervisor.core.runtime.clock import DbClock
 from supervisor.core.runtime.pauses import wait_at_most
-from supervisor.core.settings import Settings
-from supervisor.service.parent.periodic import Periodic
+from supervisor.service.parent.common import Common
 from supervisor.service.parent.workers.processes.fleet import Fleet
 from supervisor.service.parent.workers.processes.worker_process import WorkerProcess
 
@@ -33,12 +30,9 @@ _MAX_JOBS: Final = 100
 class RunningJobsReport:
     """Periodically writes the running jobs to the database."""
 
-    def __init__(self, link: AnyLink, settings: Settings, *, periodic: Periodic, fleet: Fleet, clock: DbClock) -> None:
-        self._link = link
-        self._settings = settings
-        self._periodic = periodic
+    def __init__(self, common: Common, fleet: Fleet) -> None:
+        self._common = common
         self._fleet = fleet
-        self._clock = clock
         self._watched_until = 0.0
         self._wakeup = asyncio.Event()
 
@@ -53,11 +47,11 @@ class RunningJobsReport:
         """Write until cancelled."""
         while True:
             self._wakeup.clear()
-            await self._periodic.run(self._write, "showing")
+            await self._common.periodic.run(self._write, "showing")
             # Always pause between two writes: they go to the same database as the jobs.
-            await asyncio.sleep(min(WATCHED_EVERY_S, self._settings.renew_every_s))
+            await asyncio.sleep(min(WATCHED_EVERY_S, self._common.settings.renew_every_s))
             if time.monotonic() >= self._watched_until:
-                await wait_at_most(self._wakeup, max(0.0, self._settings.renew_every_s - WATCHED_EVERY_S))
+                await wait_at_most(self._wakeup, max(0.0, self._common.settings.renew_every_s - WATCHED_EVERY_S))
 
     async def _write(self) -> None:
         reports = {
@@ -66,7 +60,9 @@ class RunningJobsReport:
             for session in worker.sessions()[:1]
         }
         if reports:
-            await self._link.call(lambda conn: parent_sql.store_running_jobs(conn, self._settings.schema_, reports))
+            await self._common.links.call(
+                lambda conn: parent_sql.store_running_jobs(conn, self._common.schema, reports)
+            )
 
     def _worker_report(self, worker: WorkerProcess) -> dict[str, object]:
         started = [entry for entry in worker.board.started() if not entry.torn]
@@ -82,7 +78,7 @@ class RunningJobsReport:
                 {
                     "id": entry.job_id,
                     "kind": entry.kind.replace("\0", "\ufffd"),
-                    "started": round(self._clock.to_database(entry.started_ns / 1e9), 3),
+                    "started": round(self._common.clock.to_database(entry.started_ns / 1e9), 3),
                     "phase": "started",
                 }
                 for entry in started[:_MAX_JOBS]

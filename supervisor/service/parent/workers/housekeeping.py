@@ -20,8 +20,8 @@ from supervisor.core.metrics import metrics
 from supervisor.core.runtime.log import dropped_lines
 from supervisor.core.runtime.platform import process_tags
 from supervisor.core.runtime.platform.processes import reap_orphans
-from supervisor.core.settings import Settings
-from supervisor.service.parent.health import Degraded, HealthState
+from supervisor.service.parent.common import Common
+from supervisor.service.parent.health import Degraded
 from supervisor.service.parent.workers.processes.celery_companion import CompanionProcess
 from supervisor.service.parent.workers.processes.fleet import Fleet
 from supervisor.service.parent.workers.processes.side_process import SideProcess
@@ -38,19 +38,17 @@ class Housekeeping:
 
     def __init__(
         self,
-        settings: Settings,
+        common: Common,
         *,
         fleet: Fleet,
-        health: HealthState,
         side_processes: Sequence[SideProcess],
         companion: CompanionProcess,
         leases: Leases,
         on_idle: Callable[[], None],
         on_check: Callable[[], None],
     ) -> None:
-        self._settings = settings
+        self._common = common
         self._fleet = fleet
-        self._health = health
         self._side_processes = side_processes
         self._companion = companion
         self._leases = leases
@@ -68,9 +66,9 @@ class Housekeeping:
             metrics().loop_lag_seconds.observe(max(0.0, time.monotonic() - wake_at))
 
     def _check(self) -> None:
-        self._health.tick()
+        self._common.health.tick()
         ready = self._fleet.ready()
-        self._health.set_workers(ready=len(ready), total=self._settings.processes)
+        self._common.health.set_workers(ready=len(ready), total=self._common.settings.processes)
         for state, count in self._fleet.states().items():
             metrics().workers.labels(state).set(count)
         if any(worker.hungry for worker in ready):
@@ -78,7 +76,7 @@ class Housekeeping:
         self._fleet.recycle()
         self._on_check()
         self._fleet.kill_stuck_workers(
-            database_unreachable=Degraded.DATABASE_UNREACHABLE in self._health.facts.degraded
+            database_unreachable=Degraded.DATABASE_UNREACHABLE in self._common.health.facts.degraded
         )
         other_pids = (self._fleet.spawner_pid, self._companion.pid, *(process.pid for process in self._side_processes))
         reap_orphans({worker.pid for worker in self._fleet.live_workers()} | {pid for pid in other_pids if pid})
@@ -91,7 +89,7 @@ class Housekeeping:
 
     def _record_health(self) -> None:
         """Record the health of the parts that do not record it themselves."""
-        lateness, now = self._health.lateness, time.monotonic()
+        lateness, now = self._common.health.lateness, time.monotonic()
         boards = [worker.board.read_header() for worker in self._fleet.ready()]
         responsive = [board for board in boards if now - board.tick_ns / 1e9 < _STALE_S]
         self._last_tick_at = max([self._last_tick_at, *(board.tick_ns / 1e9 for board in boards)])
@@ -102,9 +100,9 @@ class Housekeeping:
             lateness.observe("claims", not all(waiting_since_ns), max(waiting_since_ns) / 1e9, claim_fault)
         pool_fault = max((worker.board.pool_fault for worker in self._fleet.live_workers()), default="")
         lateness.observe("pools", not pool_fault, fault=pool_fault)
-        next_renewal_at = self._leases.renewed_at + 2 * self._settings.renew_every_s
+        next_renewal_at = self._leases.renewed_at + 2 * self._common.settings.renew_every_s
         lateness.observe("renew", now < next_renewal_at, next_renewal_at)
-        if self._settings.wake:
-            lateness.observe("listen", self._health.listening)
+        if self._common.settings.wake:
+            lateness.observe("listen", self._common.health.listening)
         for process in self._side_processes:
             lateness.observe(process.name, process.pid is not None)

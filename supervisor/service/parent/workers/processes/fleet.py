@@ -129,15 +129,7 @@ class Fleet(FleetEvents):
         self._tasks: set[asyncio.Task[None]] = set()
         self.stopping = False
         self.recycling = Recycling(settings, self._retire, self._resume)
-        self._recovery = CrashRecovery(
-            link,
-            settings,
-            metrics_dir=metrics_dir,
-            on_due=self.on_due,
-            on_suspects=self.on_suspects,
-            on_possible_culprits=self.on_possible_culprits,
-            on_recovered=self.on_recovered,
-        )
+        self._recovery = CrashRecovery(link, settings, metrics_dir, self)
         self._limits_checked = False
         self._exit_analyzer = ExitAnalyzer()
         self._log_throttle = LogThrottle()

@@ -45,7 +45,8 @@ class FleetEvents:
         self.on_suspects: Callbacks[[float]] = Callbacks()
         """Called with the seconds until a suspect is due."""
         self.on_recovered: Callbacks[[]] = Callbacks()
-        """Called when the jobs of a dead worker have been recovered."""
+        """Called when a dead worker's jobs have been recovered, and its session is closed. A claim that was in flight
+        when it died has leased jobs that are on no scoreboard, and only a sweep finds them."""
         self.on_fatal: Callbacks[[HandlersFailed]] = Callbacks()
         """Called when the handlers cannot be imported, so that no worker can run."""
         self.on_refused: Callbacks[[SettingsInvalid]] = Callbacks()

@@ -17,7 +17,6 @@ import asyncio
 import random
 import time
 from collections import Counter
-from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -37,6 +36,7 @@ from supervisor.core.runtime.log import LogThrottle, get_logger
 from supervisor.core.runtime.pauses import RetryDelays
 from supervisor.core.settings import Settings
 from supervisor.errors import DatabaseUnavailable
+from supervisor.service.parent.workers.processes.fleet_events import FleetEvents
 from supervisor.service.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.service.parent.workers.recovery.crash_policy import (
     Death,
@@ -54,35 +54,13 @@ log = get_logger("fleet")
 
 
 class CrashRecovery:
-    """Recovers the jobs of this parent's dead workers.
+    """Recovers the jobs of this parent's dead workers, and reports the results to the *events* of their fleet."""
 
-    Args:
-        on_due: Called with the seconds until a recovered job is due again.
-        on_suspects: Called with the seconds until a suspect is due again.
-        on_possible_culprits: Called with the worker and the kinds of the jobs that its crash has made dead, if several
-            kinds ran.
-        on_recovered: Called when a dead worker's session is closed. A claim that was in flight when it died has
-            leased jobs that are on no scoreboard, and only a sweep finds them.
-    """
-
-    def __init__(
-        self,
-        link: AnyLink,
-        settings: Settings,
-        *,
-        metrics_dir: Path,
-        on_due: Callable[[float], None],
-        on_suspects: Callable[[float], None],
-        on_possible_culprits: Callable[[WorkerProcess, frozenset[str]], None],
-        on_recovered: Callable[[], None],
-    ) -> None:
+    def __init__(self, link: AnyLink, settings: Settings, metrics_dir: Path, events: FleetEvents) -> None:
         self._link = link
         self._settings = settings
         self._metrics_dir = metrics_dir
-        self._on_due = on_due
-        self._on_suspects = on_suspects
-        self._on_unproven = on_possible_culprits
-        self._on_recovered = on_recovered
+        self._events = events
         self._active_count = 0
         self._all_done = asyncio.Event()
         self._all_done.set()
@@ -130,7 +108,7 @@ class CrashRecovery:
                 for settlement in settlements
             ]
             applied = [settlement for settlement in settlements if settlement.id in {job.id for job in moved}]
-            self._on_recovered()
+            self._events.on_recovered()
             self._count_runs(worker, board, settlements, moved, live=live, already_counted=already_counted)
             self._announce_due_times(board, settlements, moved)
             # With max_crashes=0 the crash counts at once, and the job never runs alone to show if it was the cause.
@@ -138,7 +116,7 @@ class CrashRecovery:
             started_entries = [entry for entry in board.entries if entry.phase is Phase.STARTED]
             kinds = frozenset(entry.kind for entry in started_entries if entry.job_id in dead_ids)
             if kinds and len({entry.kind for entry in started_entries}) > 1:
-                self._on_unproven(worker, kinds)
+                self._events.on_possible_culprits(worker, kinds)
             if settlements:
                 log.warning(
                     "worker.recovered",
@@ -260,6 +238,6 @@ class CrashRecovery:
         suspects = {entry.job_id for entry in board.entries if entry.suspect}
         for job in moved:
             if job.due_in_s is not None and job.due_in_s > 0:
-                self._on_due(job.due_in_s)
+                self._events.on_due(job.due_in_s)
             if job.status == "queued" and (job.id in suspects or events[job.id] == "suspect"):
-                self._on_suspects(max(0.0, job.due_in_s or 0.0))
+                self._events.on_suspects(max(0.0, job.due_in_s or 0.0))

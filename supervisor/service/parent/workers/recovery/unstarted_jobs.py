@@ -18,7 +18,6 @@ import asyncio
 from typing import Final
 
 from supervisor.core.db.connections.link import in_transaction
-from supervisor.core.db.connections.shared_links import AnyLink
 from supervisor.core.db.queries import parent as parent_sql
 from supervisor.core.db.queries import run_ends as run_ends_sql
 from supervisor.core.metrics import metrics
@@ -26,9 +25,7 @@ from supervisor.core.model.claims import Settlement
 from supervisor.core.model.outcome import Outcome
 from supervisor.core.model.transitions import JobEvent
 from supervisor.core.runtime.log import get_logger
-from supervisor.core.settings import Settings
-from supervisor.service.parent.kinds import Kinds
-from supervisor.service.parent.periodic import Periodic
+from supervisor.service.parent.common import Common
 from supervisor.service.parent.workers.processes.worker_process import WorkerProcess
 from supervisor.service.parent.workers.processes.worker_states import ProcessState
 from supervisor.service.wire.scoreboard import VISIBLE_AFTER_S, Phase
@@ -43,11 +40,8 @@ log = get_logger("parent")
 class UnstartedJobs:
     """Releases the unstarted jobs of blocked workers."""
 
-    def __init__(self, link: AnyLink, settings: Settings, *, periodic: Periodic, kinds: Kinds) -> None:
-        self._link = link
-        self._settings = settings
-        self._periodic = periodic
-        self._kinds = kinds
+    def __init__(self, common: Common) -> None:
+        self._common = common
         self._blocked_workers: asyncio.Queue[WorkerProcess] = asyncio.Queue()
 
     def note_worker_blocked(self, worker: WorkerProcess) -> None:
@@ -63,17 +57,18 @@ class UnstartedJobs:
     async def _release_with_retries(self, worker: WorkerProcess) -> None:
         """Retry, even through a database outage, until the jobs are released or the worker is unblocked."""
         while worker.blocked_since is not None and worker.state not in _DEAD_STATES:
-            if await self._periodic.run(lambda: self._release_jobs(worker), "giveback"):
+            if await self._common.periodic.run(lambda: self._release_jobs(worker), "giveback"):
                 return
             await asyncio.sleep(_RETRY_S)
 
     async def _release_jobs(self, worker: WorkerProcess) -> None:
-        schema, sessions, board = self._settings.schema_, worker.sessions(), worker.board
+        common, sessions, board = self._common, worker.sessions(), worker.board
+        schema = common.schema
         leased: list[tuple[int, int]] = []
         if board.read_header().db_wait_since_ns:  # a statement is pending: it may be a claim with an unread reply
-            leased = await self._link.call(
+            leased = await common.links.call(
                 lambda conn: in_transaction(
-                    conn, lambda conn: parent_sql.find_leased_runs(conn, schema, sessions, foreign=self._kinds.foreign)
+                    conn, lambda conn: parent_sql.find_leased_runs(conn, schema, sessions, foreign=common.kinds.foreign)
                 )
             )
         # This must come after the query: the jobs that the database has named were claimed before this moment.
@@ -93,14 +88,14 @@ class UnstartedJobs:
             return
         released: list[int] = []
         for session in sessions:
-            moved = await self._link.call(
+            moved = await common.links.call(
                 lambda conn, session=session: run_ends_sql.settle(  # type: ignore[misc]
                     conn,
                     schema,
                     session=session,
                     settlements=[Settlement(job_id, token, _RELEASED) for job_id, token in sorted(unstarted)],
-                    keep=self._settings.keep_level,
-                    unknown_limit_s=self._settings.unknown_kind_limit_s,
+                    keep=common.settings.keep_level,
+                    unknown_limit_s=common.settings.unknown_kind_limit_s,
                 )
             )
             released += [job.id for job in moved]
