@@ -147,11 +147,6 @@ class Fleet(FleetEvents):
         """Return the regular workers that are ready."""
         return [worker for worker in self._workers.values() if worker.state is ProcessState.READY]
 
-    def regular_worker(self, number: int) -> WorkerProcess | None:
-        """Return the regular worker with *number*, if its process exists."""
-        worker = self._workers.get(number)
-        return worker if worker is not None and worker.alive else None
-
     def workers_with_slots(self, number: int) -> list[WorkerProcess]:
         """Return the regular worker with *number*, and its predecessor for as long as that may be reinstated."""
         workers = self._workers.get(number), self._predecessors.get(number)

@@ -51,11 +51,7 @@ class ForkServer(Spawner):
     _PROCESS_NAME = "the fork server"
 
     def __init__(
-        self,
-        handlers: tuple[str, ...],
-        metrics_dir: str,
-        libraries: tuple[str, ...] = (),
-        options: RunOptions | None = None,
+        self, handlers: tuple[str, ...], metrics_dir: str, libraries: tuple[str, ...], options: RunOptions
     ) -> None:
         super().__init__(handlers, metrics_dir, libraries, options)
         self._context = multiprocessing.get_context("forkserver")

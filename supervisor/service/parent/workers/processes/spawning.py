@@ -148,17 +148,13 @@ class Spawner(abc.ABC):
     """What error messages call the process that workers are started from."""
 
     def __init__(
-        self,
-        handlers: tuple[str, ...],
-        metrics_dir: str,
-        libraries: tuple[str, ...] = (),
-        options: RunOptions | None = None,
+        self, handlers: tuple[str, ...], metrics_dir: str, libraries: tuple[str, ...], options: RunOptions
     ) -> None:
         # worker/starting/preload.py reads these. They are set now because there are no threads yet: setting a variable
         # while another thread reads one, as each host look-up does, can end the process with a segmentation fault.
         os.environ.update(
             {
-                OPTIONS_VARIABLE: json.dumps(options or ()),
+                OPTIONS_VARIABLE: json.dumps(options),
                 LIBRARIES_VARIABLE: json.dumps(libraries),
                 METRICS_VARIABLE: metrics_dir,
                 MODULES_VARIABLE: json.dumps(handlers),
