@@ -92,7 +92,7 @@ class HealthState:
     def __init__(self, *, now: Callable[[], float] = time.monotonic) -> None:
         self._now = now
         self._tick = now()
-        self._facts = HealthFacts()
+        self.facts = HealthFacts()
         self.listening = False
         """Whether notifications arrive."""
         self.celery_beat_problem = ""
@@ -104,32 +104,28 @@ class HealthState:
         """Note that the parent's loop runs. Call this about once a second."""
         self._tick = self._now()
 
-    @property
-    def facts(self) -> HealthFacts:
-        return self._facts
-
     def set_state(self, state: ServiceState) -> None:
-        self._facts = replace(self._facts, state=state, awaits_minimums=False)
+        self.facts = replace(self.facts, state=state, awaits_minimums=False)
 
     def set_awaits_minimums(self) -> None:
-        self._facts = replace(self._facts, awaits_minimums=True)
+        self.facts = replace(self.facts, awaits_minimums=True)
 
     def set_start_errors(self, errors: Mapping[str, str]) -> None:
-        self._facts = replace(self._facts, start_errors=errors)
+        self.facts = replace(self.facts, start_errors=errors)
 
     def set_workers(self, *, ready: int, total: int) -> None:
-        self._facts = replace(self._facts, workers_ready=ready, workers_total=total)
+        self.facts = replace(self.facts, workers_ready=ready, workers_total=total)
 
     def set_degraded(self, condition: Degraded, on: bool, *, why: str = "") -> None:
         """Set or clear *condition*. *why* is the cause of DATABASE_UNREACHABLE, if known."""
-        facts = self._facts
+        facts = self.facts
         degraded = facts.degraded | {condition} if on else facts.degraded - {condition}
         unreachable = why if condition is Degraded.DATABASE_UNREACHABLE else facts.unreachable
-        self._facts = replace(facts, degraded=degraded, unreachable=unreachable)
+        self.facts = replace(facts, degraded=degraded, unreachable=unreachable)
 
     def degraded(self) -> frozenset[Degraded]:
         """Return all current degraded conditions."""
-        facts = self._facts
+        facts = self.facts
         if facts.state is ServiceState.DRAINING:
             return facts.degraded | {Degraded.DRAINING}
         conditions = set(facts.degraded)
@@ -148,12 +144,12 @@ class HealthState:
 
     def can_run_jobs(self) -> bool:
         """Whether the supervisor is ready, or would be without the `min_processes` of its handlers."""
-        facts = self._facts
+        facts = self.facts
         return not self._reasons(replace(facts, state=ServiceState.READY) if facts.awaits_minimums else facts)
 
     def ready(self) -> tuple[bool, dict[str, Any]]:
         """Return whether jobs can run, and the answer of /readyz."""
-        facts = self._facts
+        facts = self.facts
         reasons = self._reasons(facts)
         if facts.awaits_minimums:
             progress = "cannot start" if facts.start_errors else "are not ready yet"

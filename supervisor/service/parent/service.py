@@ -213,7 +213,7 @@ class Parent:
         started_at = time.monotonic()
         await self._workers.drain(self._deadlines)
         self._cleanup.begin(min(time.monotonic(), self._deadlines.last()))
-        await self._workers.fleet.wait_for_recoveries(self._cleanup.left_s)
+        await self._workers.fleet.recovery.wait(self._cleanup.left_s)
         self._reporting.publish_drained()
         log.info(
             "supervisor.drained",
@@ -228,7 +228,7 @@ class Parent:
         _, all_jobs_released = await asyncio.gather(
             workers.stop_side_processes(),
             cleanup.requeue_jobs(
-                workers.fleet.wait_for_recoveries,
+                workers.fleet.recovery.wait,
                 lambda: workers.lost_claims.release_jobs(self._dispatch.lanes.known, common.kinds.foreign),
             ),
         )

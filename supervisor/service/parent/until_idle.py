@@ -109,7 +109,7 @@ class UntilIdle:
     def _is_busy(self) -> bool:
         """Whether some worker holds a job, a job waits for a process, or it is not known whether jobs could run."""
         return (
-            self._fleet.recovering
+            self._fleet.recovery.under_way
             or not self._common.health.can_run_jobs()
             or not self._waiting_kinds().issubset(self._stuck_kinds())
             or any(worker.board.read_summary().holds_jobs for worker in self._fleet.live_workers())

@@ -302,8 +302,8 @@ class ClaimLoop:
             await self._recovery.move_to_new_session()
         while self.taken_calls is not None and self.taken_calls.pending_requests:
             await self._take_over(self.taken_calls, self.taken_calls.pending_requests.popleft())
-        if self._results.needs_own_statement:
-            await self._store_separately()
+        if self._results.needs_own_statement and (stored := await self._results.store_separately()):
+            self._claimer.note_stored(stored)
         if self._floods.is_due and self._claimer.is_claiming:
             await self._floods.put_back()
             self._claimer.request()
@@ -336,17 +336,6 @@ class ClaimLoop:
         self._wants_record = False
         self._claimer.note_stored(done)
         self.executor.start_recorded(runs)
-
-    async def _store_separately(self) -> None:
-        """Store the outcomes that need statements of their own."""
-        if self._results.has_results_in_doubt:
-            await self._results.resolve_doubts()
-        if self._results.has_unstored_rate_costs:
-            await self._results.store_rate_costs()
-        if self._results.has_unsettled:
-            await self._results.settle()
-        if self._results.has_success_with_result:
-            self._claimer.note_stored(await self._results.store_with_results())
 
     async def _take_over(self, taken: TakenCalls, request: TakeOver) -> None:
         """Move the leases of a call to this worker. After an error, the worker that has claimed them releases them."""

@@ -4,7 +4,7 @@
         --> done         --acknowledged together with the next claim--.
         --> with result  --acknowledged in a statement of their own---+--> counted, logged, off the scoreboard
         --> committed    --stored by its handler's transaction--------+
-        --> other        --settled------------------------------------'--> lease lost, or in doubt --> resolve_doubts
+        --> other        --settled------------------------------------'--> lease lost, or in doubt --> resolved
 
 Always true:
 
@@ -122,11 +122,6 @@ class ResultWriter:
         return bool(self._doubtful)
 
     @property
-    def has_unstored_rate_costs(self) -> bool:
-        """Whether any reported cost has yet to be stored."""
-        return bool(self._with_cost)
-
-    @property
     def has_unsettled(self) -> bool:
         """Whether any outcome other than a success is pending."""
         return bool(self._unsettled)
@@ -163,10 +158,8 @@ class ResultWriter:
 
     def _add_ended(self, run: Run, outcome: Outcome) -> None:
         """Handle a run that has lost its lease, or has finished its job in its own transaction."""
-        if outcome is not _SUCCESS and run.revoked_success is not None:
-            self._with_result.append(run)
-            return
-        if run.has_unstored_result or run.has_late_value:
+        is_revoked = outcome is not _SUCCESS and run.revoked_success is not None
+        if is_revoked or run.has_unstored_result or run.has_late_value:
             self._with_result.append(run)
             return
         if run.finished:
@@ -225,14 +218,24 @@ class ResultWriter:
         """Log the counts of suppressed lines; see `OutcomeLog`."""
         self._job_log.log_suppressed(all_=all_)
 
-    # ---- reported costs, for rate limits by key
-
-    async def store_rate_costs(self) -> None:
-        """Store the costs that runs have reported. Their outcomes are stored afterwards.
+    async def store_separately(self) -> list[Run]:
+        """Store the next batch of each sort that needs a statement of its own. Return the successes among them.
 
         Raises:
-            DatabaseUnavailable: The costs may not have been stored. Retrying is safe.
+            DatabaseUnavailable, DatabaseError: Some may not have been stored, and remain pending. Retrying is safe.
         """
+        if self._doubtful:
+            await self._resolve_doubts()
+        if self._with_cost:
+            await self._store_rate_costs()
+        if self._unsettled:
+            await self._settle(self._unsettled[: self._batch_size])
+        return await self._store_next_results() if self._with_result else []
+
+    # ---- reported costs, for rate limits by key
+
+    async def _store_rate_costs(self) -> None:
+        """Store the costs that runs have reported. Their outcomes are stored afterwards."""
         batch = self._with_cost[:_MAX_BATCH_SIZE]
         costs = [(*run.key, run.rate_cost) for run in batch if run.rate_cost is not None]
         if costs:
@@ -288,17 +291,8 @@ class ResultWriter:
 
     # ---- successes with a result
 
-    @property
-    def has_success_with_result(self) -> bool:
-        """Whether any pending success needs a separate statement, usually to store its result."""
-        return bool(self._with_result)
-
-    async def store_with_results(self) -> list[Run]:
-        """Store the next batch of successes that have a result, and return their runs.
-
-        Raises:
-            DatabaseUnavailable, DatabaseError: They may not have been stored, and remain pending.
-        """
+    async def _store_next_results(self) -> list[Run]:
+        """Store the next batch of successes that have a result, and return their runs."""
         first = self._with_result[0]
         if (refusal := first.revoked_success) is not None:
             await self._bury(first, refusal)
@@ -400,14 +394,6 @@ class ResultWriter:
 
     # ---- all other outcomes
 
-    async def settle(self) -> None:
-        """Store the next batch of outcomes other than success.
-
-        Raises:
-            DatabaseUnavailable, DatabaseError: They may not have been stored, and remain pending.
-        """
-        await self._settle(self._unsettled[: self._batch_size])
-
     async def _settle(self, batch: list[Run]) -> None:
         try:
             settled = await self._link.call(
@@ -492,7 +478,7 @@ class ResultWriter:
         self._set_aside_runs = [run for run in self._set_aside_runs if id(run) not in ids]
         return waiting
 
-    async def resolve_doubts(self) -> None:
+    async def _resolve_doubts(self) -> None:
         """Ask the database which results in doubt were stored. The other runs lost their leases."""
         doubtful = list(self._doubtful)
         runs = [
@@ -508,7 +494,7 @@ class ResultWriter:
     def _report_lost(self, runs: list[Run]) -> None:
         """Handle results that the database did not accept, because their leases were lost.
 
-        A result in doubt may instead have been stored earlier, so it is kept for `resolve_doubts`.
+        A result in doubt may instead have been stored earlier, so it is kept for `_resolve_doubts`.
         """
         self._log_lost([run for run in runs if not run.is_result_in_doubt])
         self._doubtful += [run for run in runs if run.is_result_in_doubt]

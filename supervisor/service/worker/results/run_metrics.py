@@ -73,7 +73,7 @@ class RunMetrics:
         self._counted_at_flush = 0
         self._samples_due = 0.0
         self.queue_numbers: Mapping[str, int] = Counter({name: n for n, name in enumerate(known_labels("queue"), 1)})
-        """The result of `queue_number` for any queue. A `Counter` returns 0 for a missing key, and does not add it."""
+        """Each known queue's number on the scoreboard, from 1. A `Counter` returns 0 for any other, and adds no key."""
 
     def initialize_series(self, known: Iterable[tuple[str, str]]) -> None:
         """Create the series that alerts use with the value 0, for *known* pairs of queue and kind.
@@ -88,10 +88,6 @@ class RunMetrics:
         for kind in STEP_KINDS:
             for outcome in ("done", "failed"):
                 self._steps(kind, outcome)
-
-    def queue_number(self, queue: str) -> int:
-        """The number of *queue* on the scoreboard: from 1 for the queues known by name, 0 for any other."""
-        return self.queue_numbers[queue]
 
     def record_round_trip(self, database_s: float, *, claimed: int | None, acked: int, sent: float) -> None:
         """Record a round trip.

@@ -316,7 +316,7 @@ class Executor:
 
     def take_suspect(self, job: ClaimedJob, claim_sent: float = math.inf) -> None:
         """Start a newly claimed suspect in the reserved slot, or hand it over."""
-        queue_number = self._counts.queue_number(job.queue)
+        queue_number = self._counts.queue_numbers[job.queue]
         run = Run(job, self._board.claim(job.id, job.token, job.kind, suspect=True, queue=queue_number))
         if claim_sent < self._board.claims_withdrawn_before:
             self.release([run], "withdrawn")

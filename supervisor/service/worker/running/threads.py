@@ -45,13 +45,9 @@ class Threads:
         self._delivery_due = False  # whether the loop has been asked to deliver `_ends`, and has not begun yet
         self.after_ends: Callable[[], None] = lambda: None
         self._thread_count = 0
-        self._busy = 0
-        self._pause = threading.Event()
-
-    @property
-    def busy(self) -> int:
+        self.busy = 0
         """How many calls have not ended."""
-        return self._busy
+        self._pause = threading.Event()
 
     def reserve(self) -> None:
         """Make sure that there is a free thread for one more call.
@@ -59,13 +55,13 @@ class Threads:
         Raises:
             NoThread: There is none, and the system does not allow another.
         """
-        if self._busy >= self._thread_count:
+        if self.busy >= self._thread_count:
             self._start_thread()
 
     def prepare(self, calls: int) -> None:
         """Start the threads for so many *calls* first, because each call that computes slows the next start down."""
         with suppress(NoThread):  # `reserve` raises it for the call that gets no thread
-            while self._busy + calls > self._thread_count:
+            while self.busy + calls > self._thread_count:
                 self._start_thread()
 
     def _start_thread(self) -> None:
@@ -79,7 +75,7 @@ class Threads:
     def submit(self, on_end: Callable[[bool], None], call: Callable[..., None], *arguments: Any) -> None:
         """Run *call* in a thread, after `reserve`. Then *on_end* is called on the loop, with whether *call* raised."""
         self._calls.put((on_end, call, arguments))
-        self._busy += 1
+        self.busy += 1
 
     async def result_of(self, call: Callable[[], Any]) -> Any:
         """Run *call*, which must not raise, in a free thread, and return its value."""
@@ -94,7 +90,7 @@ class Threads:
         self._delivery_due = False  # reset first: a thread that reports from here on must ask again
         while self._ends:
             on_end, raised = self._ends.popleft()
-            self._busy -= 1
+            self.busy -= 1
             try:
                 on_end(raised)
             except Exception as error:  # the other ends must still be delivered

@@ -31,13 +31,14 @@ class FailedStarts:
         self._started_at = time.monotonic()
         self._next_start_at = 0.0
         self._worker_ready = asyncio.Event()
-        self._ever_ready = False
+        self.succeeded = False
+        """Whether a worker was ever ready, so its handlers could be imported."""
         self.deaths = 0
         """How many workers ended before they were ready, since one was last ready."""
 
     def note_ready(self) -> None:
         """Note that a worker is ready."""
-        self._ever_ready = True
+        self.succeeded = True
         self.deaths = 0
         self._next_start_at = 0.0
         self._worker_ready.set()
@@ -54,15 +55,10 @@ class FailedStarts:
         return self._next_start_at - now
 
     @property
-    def succeeded(self) -> bool:
-        """Whether a worker was ever ready, so its handlers could be imported."""
-        return self._ever_ready
-
-    @property
     def should_give_up(self) -> bool:
         """Whether to give up, because no worker has ever become ready despite enough attempts."""
         attempts_exhausted = self.deaths >= self._settings.processes + _EXTRA_ATTEMPTS
-        return not self._ever_ready and (
+        return not self.succeeded and (
             attempts_exhausted or (self.deaths > 1 and time.monotonic() - self._started_at > _GIVE_UP_AFTER_S)
         )
 

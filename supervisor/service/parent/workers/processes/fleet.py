@@ -129,7 +129,7 @@ class Fleet(FleetEvents):
         self._tasks: set[asyncio.Task[None]] = set()
         self.stopping = False
         self.recycling = Recycling(settings, self._retire, self._resume)
-        self._recovery = CrashRecovery(link, settings, metrics_dir, self)
+        self.recovery = CrashRecovery(link, settings, metrics_dir, self)
         self._limits_checked = False
         self._exit_analyzer = ExitAnalyzer()
         self._log_throttle = LogThrottle()
@@ -180,11 +180,6 @@ class Fleet(FleetEvents):
         for worker in self.live_workers():
             counts[worker.state] += 1
         return counts
-
-    @property
-    def recovering(self) -> bool:
-        """Whether the jobs of a dead worker are still being recovered."""
-        return self._recovery.under_way
 
     # ---- starting
 
@@ -260,7 +255,7 @@ class Fleet(FleetEvents):
         )
 
     async def _fork(self, config: WorkerConfig, entries: int, **log_fields: str) -> WorkerProcess:
-        counted_runs, children = self._recovery.runs_counted_by(config.identity), processes.children_with_orphans()
+        counted_runs, children = self.recovery.runs_counted_by(config.identity), processes.children_with_orphans()
         self._forking_since = self._forking_since or time.monotonic()
         try:
             spawned = await self._spawner.spawn(config, entries)
@@ -295,7 +290,8 @@ class Fleet(FleetEvents):
             )
         self.recycling.note_started(worker)
         self.on_started(worker)
-        self._drain_if_stopping(worker)
+        if self.stopping:  # the drain began while it was being forked
+            worker.stop_now("drain")
         return worker
 
     def _may_retire(self, worker: WorkerProcess) -> bool:
@@ -348,11 +344,6 @@ class Fleet(FleetEvents):
                 f"{self._failed_starts.deaths} starts in a row failed and none succeeded; the last one: {reason}"
             )
         return self.stopping
-
-    def _drain_if_stopping(self, worker: WorkerProcess) -> None:
-        """Drain *worker* if the drain began while it was being forked."""
-        if self.stopping:
-            worker.stop_now("drain")
 
     # ---- messages from workers
 
@@ -467,7 +458,7 @@ class Fleet(FleetEvents):
         ):
             asyncio.get_running_loop().call_soon(worker.close)  # a recovery and its sweeps would cost more than the run
         else:
-            self._start_task(self._recovery.run(worker, board, death))
+            self._start_task(self.recovery.run(worker, board, death))
         if (kind := crashing_kind(board, death)) is not None:
             self.on_culprit(worker, kind, "timeout" if death.frozen else "crash", blamed_jobs(board, death))
         if worker.role is Role.REGULAR:
@@ -553,10 +544,6 @@ class Fleet(FleetEvents):
                     await self._workers_changed.wait()
             except TimeoutError:
                 continue
-
-    async def wait_for_recoveries(self, timeout_s: float) -> bool:
-        """Wait until all recoveries have ended. Returns False if *timeout_s* passed first."""
-        return await self._recovery.wait(timeout_s)
 
     def close(self) -> None:
         """End the fork server: no more workers are needed."""
