@@ -33,7 +33,7 @@ Elsewhere: the statements (db/queries/parent.py); what workers do with marks (wo
 """
 
 import time
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
@@ -237,9 +237,8 @@ class Sweeper:
                 cap_s=self._settings.retry_cap_s,
                 limit=limit,
             )
-            repairs_by_lane: dict[Lane, int] = {}
+            repairs_by_lane = Counter(job.lane for job in swept)
             for job in swept:
-                repairs_by_lane[job.lane] = repairs_by_lane.get(job.lane, 0) + 1
                 report.moved += job.action == "moved"
                 report.released += job.action == "released"
                 report.buried += job.status == "dead"
@@ -248,7 +247,7 @@ class Sweeper:
                     report.crashed += charged
                     report.suspects += not charged
                     report.ended.append((job.lane.queue, job.action if job.status == "queued" else job.status))
-            ranges = [lane_range for lane_range in ranges if repairs_by_lane.get(lane_range.lane, 0) >= limit]
+            ranges = [lane_range for lane_range in ranges if repairs_by_lane[lane_range.lane] >= limit]
             # Only a range below a mark has a `front`: the time to which its unclaimed jobs are moved.
             crowded_lanes = {lane_range.lane: lane_range.lo for lane_range in ranges if lane_range.front is not None}
             if crowded_lanes:

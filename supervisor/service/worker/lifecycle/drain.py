@@ -22,6 +22,7 @@ from typing import Final
 from supervisor.core.db.connections.link import first_line
 from supervisor.core.runtime.clock import remaining
 from supervisor.core.runtime.log import get_logger
+from supervisor.core.runtime.pauses import wait_at_most
 from supervisor.core.runtime.stop_budget import AFTER_UNREPEATABLE_S
 from supervisor.errors import DatabaseUnavailable
 from supervisor.service.wire.messages import Drained
@@ -160,17 +161,10 @@ class WorkerDrain:
 
     async def _wait_while(self, is_busy: Callable[[], bool]) -> None:
         """Wait until *is_busy* returns false or the deadline passes. The deadline may change meanwhile."""
-        while is_busy():
-            left_s = self.left_s
-            if left_s <= 0:
-                return
+        while is_busy() and (left_s := self.left_s) > 0:
             # Polling is cheap, and up to 10 ms late. An event would have to be set wherever a run can end.
             self._deadline_moved.clear()
-            try:
-                async with asyncio.timeout(min(left_s, 0.01)):
-                    await self._deadline_moved.wait()
-            except TimeoutError:
-                continue
+            await wait_at_most(self._deadline_moved, min(left_s, 0.01))
 
 
 async def close_quietly(closing: Coroutine[None, None, None]) -> None:

@@ -137,7 +137,6 @@ class CompanionProcess:
             await asyncio.gather(reader_task, return_exceptions=True)
             subprocess_tags.kill(subprocess_tags.worker_tags(config.parent, config.number))
             clear_gauges(config.metrics_dir, COMPANION)
-            spawned.sock.close()
             spawned.close()
             self._spawned = None
 

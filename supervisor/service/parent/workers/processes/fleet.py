@@ -35,6 +35,7 @@ from supervisor.core.metrics import clear_gauges, metrics, register_labels
 from supervisor.core.model.batch import MAX_BATCH
 from supervisor.core.runtime import exit_codes
 from supervisor.core.runtime.log import LogThrottle, get_logger
+from supervisor.core.runtime.pauses import wait_at_most
 from supervisor.core.runtime.platform import processes
 from supervisor.core.settings import Settings
 from supervisor.errors import HandlersFailed, SettingsInvalid
@@ -539,11 +540,7 @@ class Fleet(FleetEvents):
                 )
                 self.interrupted_worker_count += 1
                 worker.kill("drain")
-            try:
-                async with asyncio.timeout(0.05):
-                    await self._workers_changed.wait()
-            except TimeoutError:
-                continue
+            await wait_at_most(self._workers_changed, 0.05)
 
     def close(self) -> None:
         """End the fork server: no more workers are needed."""

@@ -69,7 +69,6 @@ class ForkServer(Spawner):
         else:
             if not self._handle_report():
                 return spawned
-            spawned.sock.close()
             spawned.close()
         self._replace()
         return self._fork(config, entries)

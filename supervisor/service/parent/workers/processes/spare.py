@@ -45,7 +45,8 @@ class SpareSpawner(Spawner):
         spare = self._waiting
         if spare is not None and spare.spawned.wait(SPAWN_TIMEOUT_S if spare is self._ended else 0):
             self._waiting = None
-            _close(spare)
+            spare.pipe.close()
+            spare.spawned.close()
         spare = self._waiting = self._waiting or _start(self._entries)
         try:
             spare.pipe.send(config)
@@ -89,9 +90,3 @@ def _start(entries: int) -> _WaitingSpare:
         signal.pthread_sigmask(signal.SIG_SETMASK, old_mask)
         child_end.close()
     return _WaitingSpare(spawned, parent_end)
-
-
-def _close(spare: _WaitingSpare) -> None:
-    spare.pipe.close()
-    spare.spawned.sock.close()
-    spare.spawned.close()

@@ -130,6 +130,7 @@ class SpawnedProcess:
 
     def close(self) -> None:
         """Close the descriptors. Call this once the process is gone."""
+        self.sock.close()
         self.stack_socket.close()
         self.board.close()
         self._handle.close()
@@ -293,5 +294,4 @@ def _discard(future: asyncio.Future[SpawnedProcess]) -> None:
     if not future.cancelled() and future.exception() is None:
         spawned = future.result()
         spawned.signal(signal.SIGKILL)
-        spawned.sock.close()
         spawned.close()
