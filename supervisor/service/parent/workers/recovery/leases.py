@@ -22,23 +22,26 @@ Elsewhere: reaping sessions that others failed to renew (service/parent/maintena
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from supervisor.core.db.connections.link import DatabaseError, first_line
 from supervisor.core.db.connections.shared_links import AnyLink
+from supervisor.core.db.queries import sessions as sessions_sql
 from supervisor.core.metrics import metrics
 from supervisor.core.runtime.log import LogThrottle, get_logger
 from supervisor.core.runtime.platform.machine import Suspensions
 from supervisor.core.settings import Settings
 from supervisor.errors import DatabaseUnavailable
 from supervisor.service.parent.workers.processes.worker_process import WorkerProcess
-from supervisor.service.parent.workers.recovery import lease_renewal
 from supervisor.service.wire.messages import FENCE_AT
 
 _KILL_AT: Final = 0.9
 _MAX_LOOP_GAP: Final = 0.2  # fraction of a lease; a longer gap in the event loop means that the process was stopped
 _SLEEP_STEP: Final = 0.05  # fraction of a lease
+_DIRECT_AFTER: Final = 0.03  # fraction of a lease
 _MIN_SUSPENSION_S: Final = 0.1
 
 log = get_logger("leases")
@@ -129,7 +132,7 @@ class Leases:
         if holders:
             lease_s = self._settings.lease_s
             try:
-                renewed_sessions = await lease_renewal.renew(self._link, self._direct, self._settings, list(holders))
+                renewed_sessions = await _send_renewal(self._link, self._direct, self._settings, list(holders))
             except (DatabaseUnavailable, DatabaseError) as error:
                 self._detect_suspension()
                 metrics().errors.labels("renew").inc()
@@ -184,3 +187,26 @@ class Leases:
         for holder in self._holders():
             if holder.must_be_fenced:
                 holder.fence()
+
+
+async def _send_renewal(main: AnyLink, direct: AnyLink | None, settings: Settings, sessions: Sequence[int]) -> set[int]:
+    """Return those of *sessions* that were renewed. If neither URL works, raise the error of *main*.
+
+    If a pooler delays or refuses the renewal, it is sent over the *direct* URL too. That comes second, so a wrong or
+    outdated one does no harm while the main URL works. Its answer counts only if it knows one of the sessions, which
+    shows that it leads to the same database.
+    """
+    work = partial(sessions_sql.renew, schema=settings.schema_, sessions=sessions, lease_s=settings.lease_s)
+    if direct is None:
+        return await main.call(work)
+    main_task = asyncio.create_task(main.call(work))
+    try:
+        await asyncio.wait([main_task], timeout=_DIRECT_AFTER * settings.lease_s)
+        if not main_task.done() or main_task.exception() is not None:
+            with suppress(DatabaseUnavailable, DatabaseError):  # the listener reports a direct URL that fails
+                if renewed := await direct.call(work):
+                    return renewed
+        return await main_task
+    finally:
+        main_task.cancel()
+        await asyncio.gather(main_task, return_exceptions=True)
