@@ -15,13 +15,11 @@ import fcntl
 import hashlib
 import os
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from supervisor.core.runtime.platform.this_process import pid_namespace
 from supervisor.service.attached.service_process import forget_fd, hide_from_forks
-
-if TYPE_CHECKING:
-    from supervisor.core.settings import Settings
+lazy from supervisor.core.settings import Settings
 
 _PREFIX: Final = "application-"
 _READY: Final = b"ready"

@@ -11,23 +11,19 @@ do not hold the socket, so they cannot hide its end.
 Elsewhere: the other side (tools/cli/attached.py).
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal
 import subprocess
 import sys
 from multiprocessing.connection import Connection, Pipe, wait
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from supervisor.core.runtime import stop_budget
 from supervisor.core.runtime.package import interpreter
 from supervisor.errors import ServiceNotReady
 from supervisor.service.worker.starting.preload_names import PATH_VARIABLE
-
-if TYPE_CHECKING:
-    from supervisor.core.settings import Settings
+lazy from supervisor.core.settings import Settings
 
 _PROGRAM: Final = "pg_supervisor.tools.cli.attached"
 _STATE_REPORT_TIMEOUT_S: Final = 5.0

@@ -8,14 +8,12 @@ Always true: a job without a delay stays due. If anything else has changed a job
 Elsewhere: the due times of new jobs (core/runtime/mocked_clock.py); the statements (core/db/queries/testing.py).
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from supervisor.core.adapters.operation import Operation
 from supervisor.core.db.queries import testing as testing_sql
 from supervisor.core.runtime import mocked_clock
-
-if TYPE_CHECKING:
-    from supervisor.workflows.queries.steps import Wait
+from supervisor.workflows.queries.steps import Wait
 
 _known: Final[dict[tuple[int, float], float]] = {}
 """When a job is due by the test's clock, by its id and its due time in the database."""

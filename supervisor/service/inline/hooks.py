@@ -11,13 +11,10 @@ Elsewhere: running hooks (service/worker/hooks/running_hooks.py).
 
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
+from supervisor.core.model.handler import Handler
 from supervisor.core.model.hooks import Hook, Hooks, StartHook, hooks
-
-if TYPE_CHECKING:
-    from supervisor.core.model.handler import Handler
-
 
 start_value_overrides: Final[dict[StartHook[Any], Any]] = {}
 """The values that tests have given instead of those of start hooks."""

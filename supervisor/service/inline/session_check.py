@@ -16,19 +16,17 @@ import warnings
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
+from supervisor.core.adapters.operation import Operation
 from supervisor.core.adapters.psycopg import conninfo_of
 from supervisor.core.db.connections.link import DatabaseError
 from supervisor.core.db.queries import left_state
 from supervisor.core.db.queries.left_state import SentStatement, SessionState
+from supervisor.core.model.handler import Handler
 from supervisor.core.patches.statement_hook import StatementGenerator, watching_statements
 from supervisor.core.runtime.log import get_logger
 from supervisor.errors import SessionStateWarning
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation
-    from supervisor.core.model.handler import Handler
 
 _VARIABLE: Final = "SUPERVISOR_POOLER_CLEANUP"
 _FALSE: Final = ("0", "f", "false", "n", "no", "off")

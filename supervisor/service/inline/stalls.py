@@ -12,19 +12,17 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from supervisor.core.adapters.psycopg import PsycopgAdapter, conninfo_of
 from supervisor.core.db.queries import foreground as foreground_sql
 from supervisor.core.db.queries import operator as operator_sql
+from supervisor.core.db.queries.foreground import LockWait
 from supervisor.core.model.job_timeout import effective_timeout
 from supervisor.core.patches.stacks import in_debugger
 from supervisor.core.runtime.formatting import first_line, format_duration
 from supervisor.errors import SupervisorError
-
-if TYPE_CHECKING:
-    from supervisor.core.db.queries.foreground import LockWait
-    from supervisor.service.worker.state.run import Run
+from supervisor.service.worker.state.run import Run
 
 _POLL_S: Final = 1.0
 

@@ -23,7 +23,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from supervisor.core import metrics
 from supervisor.core.db.connections.handler_pools import HandlerPools
@@ -110,9 +110,7 @@ from supervisor.service.worker.state.recycling import WorkerLimits
 from supervisor.service.worker.state.run import Run
 from supervisor.service.worker.state.session import Session, keep_alive
 from supervisor.service.worker.state.worker_jobs import WorkerJobs
-
-if TYPE_CHECKING:
-    from supervisor.service.worker.isolation.forwarding_link import ForwardingLink
+lazy from supervisor.service.worker.isolation.forwarding_link import ForwardingLink  # preloaded if needed
 
 _TICK_S: Final = 0.25
 _LINK_NAME: Final = "pg-supervisor worker"
@@ -625,8 +623,6 @@ class Worker:
     def _main_link(self, own_handler: Handler[...] | None) -> Link:
         if self._config.role is not Role.ISOLATED or (own_handler is not None and own_handler.isolated == "reuse"):
             return self._new_link(_LINK_NAME)
-        from supervisor.service.worker.isolation.forwarding_link import ForwardingLink  # preloaded for isolated runs
-
         link = ForwardingLink(self._config.database_url, self._settings, name=_LINK_NAME, send=self._send)
         self._links.append(link)
         self._forwarding_link = link
