@@ -7,15 +7,11 @@ Always true: a branch that catches the exception and calls another step is termi
 Elsewhere: when a run is halted (conductor.py); the run's outcome (ending.py).
 """
 
-from typing import TYPE_CHECKING
-
 from supervisor.core.model.outcome import InDoubt
 from supervisor.core.model.steps import Waiting
 from supervisor.errors import InvalidStep
 from supervisor.workflows.branches.tree import Branch, Tree, upwards
-
-if TYPE_CHECKING:
-    from supervisor.workflows.host import HostedRun
+lazy from supervisor.workflows.host import HostedRun
 
 
 class Unwinding:

@@ -16,7 +16,7 @@ Elsewhere: halting a run (conductor.py, cancellation.py); a marked error that wa
 import asyncio
 import time
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from supervisor.core.model.outcome import Cancel, Outcome, decisive_error
 from supervisor.core.model.run_policy import RunVerdict
@@ -32,9 +32,7 @@ from supervisor.workflows.branches.tree import has_step_after_error, upwards
 from supervisor.workflows.calls.restart import RestartCall
 from supervisor.workflows.journal.call import CANCELLED, READ_IN_STEP, Call, Timer, Unsure
 from supervisor.workflows.journal.origin import FORGOTTEN
-
-if TYPE_CHECKING:
-    from supervisor.workflows.calls.steps import WorkerSteps
+lazy from supervisor.workflows.calls.steps import WorkerSteps
 
 _MIN_POLL_S: Final = 0.002
 _GAVE_UP_EARLY: Final = "the job recorded this step next, but the replay did not reach it, because it raised"

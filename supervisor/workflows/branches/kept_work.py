@@ -8,15 +8,12 @@ Elsewhere: finding the work, and asking (core/features/failure_handlers/sql/depe
 """
 
 import json
-from typing import TYPE_CHECKING
 
 from supervisor.core.model.steps import DEPENDENT_WORK_ERROR, DEPENDENT_WORK_HEADER
 from supervisor.core.runtime.suggestions import quoted
 from supervisor.errors import InvalidStep
-
-if TYPE_CHECKING:
-    from supervisor.workflows.host import HostedRun
-    from supervisor.workflows.journal.journal import Journal
+lazy from supervisor.workflows.host import HostedRun
+lazy from supervisor.workflows.journal.journal import Journal
 
 
 def check(run: HostedRun, journal: Journal) -> None:

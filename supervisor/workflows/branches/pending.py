@@ -7,13 +7,10 @@ import math
 from collections import deque
 from heapq import heappop, heappush
 from itertools import count
-from typing import TYPE_CHECKING
 
 from supervisor.workflows.branches.interruptions import Interruptions
 from supervisor.workflows.journal.call import CANCELLED, Call, Hold
-
-if TYPE_CHECKING:
-    from supervisor.workflows.journal.journal import Journal
+lazy from supervisor.workflows.journal.journal import Journal
 
 
 class Pending:

@@ -16,13 +16,10 @@ from collections.abc import Callable, Coroutine, Generator, Iterator
 from contextvars import ContextVar
 from hashlib import blake2b
 from types import coroutine
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from supervisor.core.runtime.causes import is_caused_by
-
-if TYPE_CHECKING:
-    from supervisor.workflows.journal.call import Call
-
+lazy from supervisor.workflows.journal.call import Call
 
 _MAX_NAME_LENGTH: Final = 120
 

@@ -14,19 +14,17 @@ Elsewhere: when the job releases its worker (progress.py); the SQL (workflows/sq
 import json
 import math
 import time
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 from supervisor.core.model.outcome import Outcome
 from supervisor.core.model.transitions import JobEvent
 from supervisor.workflows.calls import gather
+from supervisor.workflows.host import HostedRun, Store
 from supervisor.workflows.journal.call import Call, Timer
 from supervisor.workflows.queries.steps import Wait, WaitAnswer
 lazy from supervisor.core.model import unset_fields
-
-if TYPE_CHECKING:
-    from supervisor.workflows.host import HostedRun, Store
-    from supervisor.workflows.journal.journal import Journal
-    from supervisor.workflows.journal.notes import Notes
+lazy from supervisor.workflows.journal.journal import Journal
+lazy from supervisor.workflows.journal.notes import Notes
 
 MAX_BACKOFF_IN_WORKER_S: Final = 5.0
 """A job keeps its worker during a backoff of up to this length."""

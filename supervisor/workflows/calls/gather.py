@@ -21,7 +21,7 @@ its result (service/worker/state/run.py).
 import json
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from pydantic_core import from_json, to_json
 
@@ -35,10 +35,8 @@ from supervisor.core.runtime.suggestions import retry_preview_command
 from supervisor.errors import ChildJobFailed, FailedJob, InvalidJob, InvalidStep, JobsFailed
 from supervisor.workflows.host import HostedRun, Store
 lazy from supervisor.core.model import unset_fields
-
-if TYPE_CHECKING:
-    from supervisor.workflows.queries.gathering import GatheredJob
-    from supervisor.workflows.queries.steps import StoredStep
+lazy from supervisor.workflows.queries.gathering import GatheredJob
+lazy from supervisor.workflows.queries.steps import StoredStep
 
 _STORED_APART_PREFIX: Final = '{"apart":'
 _MAX_TOTAL_ERROR_CHARS: Final = 2 * 1024 * 1024

@@ -10,14 +10,12 @@ Always true: a coroutine that was abandoned because of an error or a cancellatio
 import weakref
 from collections.abc import Coroutine
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from supervisor.errors import InvalidStep
 from supervisor.workflows.branches.tree import here, running
-
-if TYPE_CHECKING:
-    from supervisor.workflows.branches.conductor import Conductor
-    from supervisor.workflows.journal.call import Call
+lazy from supervisor.workflows.branches.conductor import Conductor
+lazy from supervisor.workflows.journal.call import Call
 
 
 class UnawaitedCalls:

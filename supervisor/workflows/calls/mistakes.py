@@ -13,15 +13,13 @@ Elsewhere: the hooks of the ORMs (service/worker/frameworks/orm_statements.py); 
 
 import inspect
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from supervisor.core.model.steps import USE_RUN_AGENT, inside_own_statement, inside_step
 from supervisor.core.runtime.log import get_logger
 from supervisor.core.runtime.log_handlers import is_in_log_handler
-
-if TYPE_CHECKING:
-    from supervisor.workflows.branches.tree import Tree
-    from supervisor.workflows.host import Host, HostedRun
+lazy from supervisor.workflows.branches.tree import Tree
+lazy from supervisor.workflows.host import Host, HostedRun
 
 _MOVE_INTO_STEP: Final = 'Move that code into a function, and call it with job.step("name", function, ...)'
 _MAX_QUOTED_CHARS: Final = 80

@@ -16,16 +16,14 @@ import threading
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Final, NoReturn
+from typing import Final, NoReturn
 
 from supervisor.core.db.queries.streams import StreamChange
 from supervisor.core.model.payload import encode_value
 from supervisor.core.model.streams import MAX_CHUNK_BYTES, MAX_TRY_BYTES
 from supervisor.errors import InvalidJob, SupervisorError
 from supervisor.workflows.journal.call import CANCELLED, Call
-
-if TYPE_CHECKING:
-    from supervisor.workflows.host import HostedRun, Store
+lazy from supervisor.workflows.host import HostedRun, Store
 
 current_step_attempt: Final[ContextVar[object]] = ContextVar("trying", default=None)
 """The `Call.this_try` of the attempt in which the caller was started."""

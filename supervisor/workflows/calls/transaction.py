@@ -16,7 +16,7 @@ import inspect
 import threading
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from supervisor.core.adapters.operation import drive, drive_async, sqlstate
 from supervisor.core.adapters.psycopg import async_transaction
@@ -26,12 +26,10 @@ from supervisor.core.model.steps import Waiting, inside_step
 from supervisor.core.model.transitions import JobEvent
 from supervisor.errors import LeaseLost
 from supervisor.workflows.calls.stream import current_step_attempt
+from supervisor.workflows.journal.call import Call, Procedure
 from supervisor.workflows.queries.steps import StepNote, StoredStep
-
-if TYPE_CHECKING:
-    from supervisor.workflows.calls.caller import StepCaller
-    from supervisor.workflows.host import Commit, HostedRun
-    from supervisor.workflows.journal.call import Call, Procedure
+lazy from supervisor.workflows.calls.caller import StepCaller
+lazy from supervisor.workflows.host import Commit, HostedRun
 
 _IN_FAILED_TRANSACTION: Final = "25P02"
 

@@ -7,16 +7,14 @@ import asyncio
 import threading
 from collections.abc import Awaitable
 from copy import copy
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from supervisor.workflows.calls.stream import Streams
 from supervisor.workflows.journal.call import CANCELLED, Call
 from supervisor.workflows.journal.origin import FORGOTTEN
 from supervisor.workflows.queries.steps import StepNote
-
-if TYPE_CHECKING:
-    from supervisor.workflows.host import HostedRun, Store
-    from supervisor.workflows.journal.reports import Reports
+lazy from supervisor.workflows.host import HostedRun, Store
+lazy from supervisor.workflows.journal.reports import Reports
 
 _STREAMS_LOCK: Final = threading.Lock()
 

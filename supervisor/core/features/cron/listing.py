@@ -7,13 +7,11 @@ Elsewhere: the list of all schedules (queries.py).
 
 import re
 from datetime import datetime
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from supervisor.core.db.fetch import rows_sync
 from supervisor.core.features.cron.queries import Schedule, read_schedules
-
-if TYPE_CHECKING:
-    from supervisor.core.model.connections import SyncConn
+lazy from supervisor.core.model.connections import SyncConn
 
 # Letters whose cases do not map one to one. \u0130 and \u0131 are the Turkish dotted and dotless i.
 _IRREGULAR_CASES: Final = {

@@ -10,12 +10,10 @@ that the schedule itself follows when the clocks change.
 
 import re
 from datetime import UTC, date, datetime, time, timedelta
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from supervisor.errors import InvalidSchedule
-
-if TYPE_CHECKING:
-    from supervisor.core.features.cron.timetable import Timetable
+lazy from supervisor.core.features.cron.timetable import Timetable
 
 type When = str | date | datetime
 

@@ -11,7 +11,7 @@ Elsewhere: what the statements do (sql/schedules.sql); when schedules are due (t
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from psycopg import AsyncConnection
 
@@ -22,10 +22,7 @@ from supervisor.core.db.sending import ask, parse_timestamp
 from supervisor.core.features.cron.timetable import DueTicks
 from supervisor.core.model.cron import CronEntry
 from supervisor.errors import InvalidSchedule, SchemaMissing
-
-if TYPE_CHECKING:
-    from supervisor.core.model.connections import SyncConn
-
+lazy from supervisor.core.model.connections import SyncConn
 
 INVALID_PARAMETER_VALUE: Final = "22023"  # invalid_parameter_value
 _TIMESTAMP_FIELDS: Final = ("set_at", "paused_at", "retired_at", "next_at", "last_tick", "last_at", "now", "added_at")

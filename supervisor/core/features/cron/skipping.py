@@ -15,15 +15,13 @@ import json
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from supervisor.core.features.cron import queries as schedules_sql
 from supervisor.core.features.cron.timetable import Timetable
 from supervisor.core.runtime import encryption
 from supervisor.errors import InvalidSchedule
-
-if TYPE_CHECKING:
-    from supervisor.core.model.connections import SyncConn
+lazy from supervisor.core.model.connections import SyncConn
 
 _BATCH_SIZE: Final = 1000
 

@@ -1,11 +1,9 @@
 """What a worker declares to the database about the failure handlers of each kind (sql/when_dead.sql)."""
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+lazy from supervisor.core.model.declared_handler import Handler
 lazy from supervisor.core.model.sources import fixed_step_names
-
-if TYPE_CHECKING:
-    from supervisor.core.model.declared_handler import Handler
 
 
 def declaration(handler: Handler[...]) -> dict[str, Any] | None:

@@ -6,8 +6,11 @@ Elsewhere: the calculation (estimate.py); the public function (api.py).
 """
 
 import json
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
+from psycopg import AsyncConnection
+
+from supervisor.core.adapters.operation import Operation
 from supervisor.core.adapters.psycopg import PsycopgAdapter, PsycopgAsyncAdapter
 from supervisor.core.db.queries.lookups import look_up
 from supervisor.core.db.sending import ask
@@ -15,12 +18,7 @@ from supervisor.core.features.forecast.estimate import ForecastFacts, KindCapaci
 from supervisor.core.features.queue_limits import queries as queues_sql
 from supervisor.core.model.claims import ServedQueues
 from supervisor.core.model.forecast import Forecast
-
-if TYPE_CHECKING:
-    from psycopg import AsyncConnection
-
-    from supervisor.core.adapters.operation import Operation
-    from supervisor.core.model.connections import SyncConn
+lazy from supervisor.core.model.connections import SyncConn
 
 _MAX_HISTORY_PAGES: Final = 250
 _MAX_JOBS_AHEAD: Final = 50_000

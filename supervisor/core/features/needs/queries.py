@@ -5,19 +5,17 @@ Elsewhere: the functions (core/features/needs/sql/circuit_breaker.sql); the publ
 
 from collections.abc import Mapping
 from datetime import datetime
-from typing import TYPE_CHECKING, Literal, NamedTuple
+from typing import Literal, NamedTuple
 
+from psycopg import AsyncConnection, Connection
+
+from supervisor.core.adapters.operation import Operation
 from supervisor.core.adapters.psycopg import PsycopgAdapter, PsycopgAsyncAdapter
 from supervisor.core.db.arrays import numbers
 from supervisor.core.db.fetch import rows_sync, value
 from supervisor.core.db.sending import array, ask, parse_timestamp
 from supervisor.core.runtime.formatting import count, format_duration
-
-if TYPE_CHECKING:
-    from psycopg import AsyncConnection, Connection
-
-    from supervisor.core.adapters.operation import Operation
-    from supervisor.core.model.connections import AsyncConn, SyncConn
+lazy from supervisor.core.model.connections import AsyncConn, SyncConn
 
 
 class Need(NamedTuple):

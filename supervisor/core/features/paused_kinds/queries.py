@@ -1,16 +1,14 @@
 """The SQL statements for paused kinds."""
 
 from datetime import datetime
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
+from supervisor.core.adapters.operation import Operation
 from supervisor.core.adapters.psycopg import PsycopgAdapter
 from supervisor.core.db.fetch import rows_sync
 from supervisor.core.db.sending import ask
 from supervisor.core.runtime.formatting import count, format_duration
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation
-    from supervisor.core.model.connections import SyncConn
+lazy from supervisor.core.model.connections import SyncConn
 
 _MAX_COUNTED_JOBS: Final = 10_000
 

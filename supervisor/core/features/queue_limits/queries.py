@@ -7,19 +7,17 @@ tools/cli/queues.py).
 """
 
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from psycopg import AsyncCursor, Cursor, errors
 from psycopg.rows import tuple_row
 
+from supervisor.core.adapters.operation import Operation
 from supervisor.core.adapters.psycopg import PsycopgAdapter, PsycopgAsyncAdapter
 from supervisor.core.db.arrays import numbers
 from supervisor.core.db.sending import ask, parse_timestamp
 from supervisor.core.db.statements import statement
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Operation
-    from supervisor.core.model.connections import AsyncConn, SyncConn
+lazy from supervisor.core.model.connections import AsyncConn, SyncConn
 
 _READ_AT_ONCE: Final = 100_000
 
