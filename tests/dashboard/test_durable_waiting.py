@@ -11,13 +11,13 @@ from supervisor.core.db.queries import status as status_sql
 from supervisor.core.features.needs.api import close_need
 from supervisor.core.runtime import encryption
 from supervisor.errors import InvalidJob
-from supervisor.workflows.queries.steps import StepNote, StoredStep, Wait, store_steps_sync
+from supervisor.workflows.queries.steps import StepNote, StoredStep, Wait
 from tests.support.browser import CANARY, PHONE
 from tests.support.cli import Cli
 from tests.support.encryption_keys import KEY, OTHER
 from tests.support.gates import gated, look
 from tests.support.jobs import enqueue, job
-from tests.support.queue import Holder
+from tests.support.queue import Holder, store_steps_sync
 from tests.support.waiting import wait_until
 from tests.support.waits import awaiting, waiting
 

@@ -15,12 +15,12 @@ from supervisor.core.db.sending import array
 from supervisor.core.db.statements import statement
 from supervisor.core.model.claims import Ack
 from supervisor.core.model.transitions import RUN_ENDS
-from supervisor.workflows.queries.steps import StepNote, StoredStep, store_steps_sync
+from supervisor.workflows.queries.steps import StepNote, StoredStep
 from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.gates import look
 from tests.support.jobs import enqueue_all
-from tests.support.queue import Conn, Held, Holder
+from tests.support.queue import Conn, Held, Holder, store_steps_sync
 from tests.support.sizes import FULL
 
 pytestmark = shares_db

@@ -17,11 +17,12 @@ import psycopg
 
 from supervisor.core import adapters
 from supervisor.core.db.arrays import numbers, quoted, row_places, texts
+from supervisor.core.db.fetch import rows_sync
 from supervisor.core.db.schema.constants import PRUNED
 from supervisor.core.db.statements import statement
 from supervisor.core.model.claims import EPOCH, SUSPECTS, ClaimedJob, Lane, Mark, UnfinishedLane, WorkAnswer
 from supervisor.workflows.queries import gathering
-from supervisor.workflows.queries.steps import StepNote, StoredStep, Wait, await_steps, store_steps_sync
+from supervisor.workflows.queries.steps import StepNote, StoredStep, Wait, await_steps, store_steps_parameters
 from tests.support.database import Database
 
 FUTURE = "infinity"
@@ -200,6 +201,11 @@ def settle(
         },
     ).fetchall()
     return {row[0]: (row[1], row[2]) for row in rows}
+
+
+def store_steps_sync(conn: Conn, schema: str, session: int, notes: Sequence[StepNote]) -> set[int]:
+    """Store *notes*, and return the indexes of those stored."""
+    return {row[0] - 1 for row in rows_sync(conn, schema, "store_steps", **store_steps_parameters(session, notes))}
 
 
 def open_session(conn: Conn, session: int, lease_s: float = 3600.0, schema: str = "supervisor") -> None:

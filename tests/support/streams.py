@@ -6,8 +6,8 @@ from contextlib import suppress
 from supervisor import Chunk, TakenBack, enqueue, stream_of
 from supervisor.core import adapters
 from supervisor.core.db.queries.streams import StreamChange, write_streams
-from supervisor.workflows.queries.steps import StepNote, StoredStep, store_steps_sync
-from tests.support.queue import Holder
+from supervisor.workflows.queries.steps import StepNote, StoredStep
+from tests.support.queue import Holder, store_steps_sync
 
 
 class Screen:

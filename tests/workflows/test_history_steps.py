@@ -3,9 +3,9 @@
 import pytest
 
 from supervisor import send
-from supervisor.workflows.queries.steps import StepNote, StoredStep, store_steps_sync
+from supervisor.workflows.queries.steps import StepNote, StoredStep
 from tests.support.jobs import enqueue
-from tests.support.queue import Holder
+from tests.support.queue import Holder, store_steps_sync
 
 STEPS = [
     StoredStep("b", 1, 1, "step", "done", '{"z": "\\u0000", "a": "\\\\u0000"}', 2, seen=3),

@@ -7,10 +7,10 @@ from supervisor.core.adapters.psycopg import PsycopgAdapter
 from supervisor.core.control import paging
 from supervisor.core.control.job_commands import CancelJobs
 from supervisor.core.model.step_names import cut_name
-from supervisor.workflows.queries.steps import StepNote, StoredStep, store_steps_sync
+from supervisor.workflows.queries.steps import StepNote, StoredStep
 from tests.support.cli import cli  # noqa: F401
 from tests.support.jobs import job
-from tests.support.queue import Holder
+from tests.support.queue import Holder, store_steps_sync
 from tests.support.waits import running, waits
 
 CUTS = [

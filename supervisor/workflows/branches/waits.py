@@ -138,7 +138,7 @@ class Waits:
                 notes = _note_of(call, answer)
             if call.jobs is not None and call in self.open:
                 children = await self._store.gathered(self._run, call.stored.name, call.stored.number)
-                state, value = gather.outcome(self._run, call.name, call.jobs, children)
+                state, value = gather.outcome(call.jobs, children)
                 notes = gather.notes_of(children)
             if call in self.open or call in self.timers:  # it may have been cancelled meanwhile
                 self.discard(call)

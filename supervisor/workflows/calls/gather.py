@@ -87,7 +87,7 @@ def same_kind(kind: str, other_kind: str) -> bool:
     return kind == other_kind or (kind in handlers and handlers[kind] is handlers.get(other_kind))
 
 
-def outcome(run: HostedRun, name: str, jobs: Sequence[NewJob], children: Sequence[GatheredJob]) -> tuple[str, str]:
+def outcome(jobs: Sequence[NewJob], children: Sequence[GatheredJob]) -> tuple[str, str]:
     """Return the state ("done" or "failed") and the value of a step whose child *jobs* have all finished."""
     # The handler's code may have changed since it enqueued them. So *jobs* only fills in kinds that are not on record.
     requested_kinds = [job.kind for job in jobs] if len(jobs) == len(children) else [""] * len(children)

@@ -117,10 +117,10 @@ class Writes:
 
     # ---- the end
 
-    def done(self, value: str, again: str | None = None) -> StoredStep:
+    def done(self, value: str) -> StoredStep:
         """The row of the step with the JSON text *value*."""
         conductor = self._steps.conductor
-        row = self.call.stored._replace(state="done", value=value, again=again)
+        row = self.call.stored._replace(state="done", value=value, again=None)
         is_next = conductor.is_idle and conductor.notes.streams is None  # otherwise it is stored again, in sequence
         if not is_next:
             return row

@@ -9,13 +9,12 @@ from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Final, NamedTuple, TypedDict
 
-from psycopg import Connection
 from pydantic_core import from_json, to_json
 
 from supervisor.core.adapters.operation import Operation
 from supervisor.core.db.arrays import decode_raw_literals, numbers, raw_json_array, raw_numbers, raw_quoted
 from supervisor.core.db.connections.service_connection import ServiceConnection, prepared_statement
-from supervisor.core.db.fetch import FetchedRow, rows_sync
+from supervisor.core.db.fetch import FetchedRow
 from supervisor.core.db.sending import ask
 from supervisor.core.model.steps import EXACT_RESULT_SEPARATOR
 from supervisor.core.runtime.encryption import keyring, seal, unseal
@@ -174,14 +173,8 @@ class EndOfJob(NamedTuple):
 
 async def store_steps(conn: ServiceConnection, schema: str, session: int, notes: Sequence[StepNote]) -> set[int]:
     """Store *notes*, and return the indexes of those stored. The others belong to runs that have lost their leases."""
-    return _stored_indexes(
-        await conn.fetch(prepared_statement("store_steps", schema), _raw_store_parameters(session, notes))
-    )
-
-
-def store_steps_sync(conn: Connection[Any], schema: str, session: int, notes: Sequence[StepNote]) -> set[int]:
-    """Synchronous version of `store_steps`."""
-    return _stored_indexes(rows_sync(conn, schema, "store_steps", **store_steps_parameters(session, notes)))
+    rows = await conn.fetch(prepared_statement("store_steps", schema), _raw_store_parameters(session, notes))
+    return {row[0] - 1 for row in rows}
 
 
 def store_steps_parameters(session: int, notes: Sequence[StepNote]) -> dict[str, object]:
@@ -269,10 +262,6 @@ def with_decrypted_value[T: (StoredStep, WaitAnswer, EndOfJob)](record: T) -> T:
         return record
     value = unseal(record.value)
     return record if value is record.value else record._replace(value=value)
-
-
-def _stored_indexes(rows: Sequence[FetchedRow]) -> set[int]:
-    return {row[0] - 1 for row in rows}
 
 
 def journal_of(schema: str, job_id: int) -> Operation[list[StoredStep]]:

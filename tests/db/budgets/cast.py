@@ -2,9 +2,9 @@
 
 from bench.tools.ageing import Size
 from supervisor import enqueue
-from supervisor.workflows.queries.steps import StepNote, StoredStep, Wait, store_steps_sync
+from supervisor.workflows.queries.steps import StepNote, StoredStep, Wait
 from tests.support.gates import check_gates
-from tests.support.queue import Holder
+from tests.support.queue import Holder, store_steps_sync
 
 SIZE = Size(days=40, done=4_000, dead=1_000, waiting=8_000, keys=1_000, queues=2, schedules=1_000)
 """Each table that grows, and each way to wait, has at least 1,000 rows."""

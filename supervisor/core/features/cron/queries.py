@@ -184,11 +184,9 @@ async def withdraw(conn: AsyncConnection, schema: str, kinds: Sequence[str]) -> 
     await rows(conn, schema, "withdraw_schedules", kinds=list(kinds))
 
 
-async def read_active_schedules(
-    conn: AsyncConnection, schema: str, *, limit: int = MAX_SCHEDULES_PER_POLL
-) -> list[ActiveSchedule]:
-    """Return up to *limit* due schedules, up to *limit* unplanned ones, and the one that is due next."""
-    return [ActiveSchedule(*row) for row in await rows(conn, schema, "open_schedules", most=limit)]
+async def read_active_schedules(conn: AsyncConnection, schema: str) -> list[ActiveSchedule]:
+    """Return up to MAX_SCHEDULES_PER_POLL due schedules, as many unplanned ones, and the one that is due next."""
+    return [ActiveSchedule(*row) for row in await rows(conn, schema, "open_schedules", most=MAX_SCHEDULES_PER_POLL)]
 
 
 class NextDue(NamedTuple):

@@ -134,10 +134,8 @@ def name_parts(option: str, name: str, fields: Container[str], arguments: Argume
     return parts
 
 
-def indicates_outage(error: BaseException | None) -> bool:
+def indicates_outage(error: BaseException) -> bool:
     """Whether *error* indicates that an external service is unreachable or temporarily unavailable."""
-    if error is None:
-        return False
     try:
         return any(_is_connection_error(cause) or _is_temporary_failure(cause) for cause in _causes(error))
     except Exception:  # a property of the error raised, so treat it as an ordinary failure
