@@ -25,7 +25,7 @@ from supervisor.core.runtime.log import get_logger
 from supervisor.errors import LeaseLost, SupervisorError
 from supervisor.workflows.journal.call import Call
 from supervisor.workflows.journal.origin import FORGOTTEN
-from supervisor.workflows.queries.steps import PAST, Identity, StepNote, StoredStep, step_of
+from supervisor.workflows.queries.steps import PAST, Identity, StepNote, StoredStep
 
 if TYPE_CHECKING:
     from supervisor.workflows.branches.conductor import Conductor
@@ -147,7 +147,7 @@ class Reports:
             self._release()
         due = {subject: report for subject, report in latest.items() if not (report.is_held or report.is_stored)}
         own_notes = [
-            StepNote(job.id, job.token, step_of(subject, 0, 0, subject, "done", report.text, 0), report.note)
+            StepNote(job.id, job.token, StoredStep(subject, 0, 0, subject, "done", report.text, 0), report.note)
             for subject, report in due.items()
         ]
         if (notes or own_notes) and not conductor.run.finished:

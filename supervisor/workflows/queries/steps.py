@@ -105,14 +105,6 @@ class StoredStep(NamedTuple):
         return self._replace(identity={**(self.identity or {}), "unset": note})
 
 
-_EMPTY_FIELDS: Final = (None,) * len(StoredStep._fields)
-
-
-def step_of(*fields: Any, identity: Identity | None = None) -> StoredStep:
-    """Equivalent to `StoredStep(*fields)`, but twice as fast. Each step creates several."""
-    return tuple.__new__(StoredStep, (*fields, *_EMPTY_FIELDS[len(fields) : -1], identity))
-
-
 class StepNote(NamedTuple):
     """An update to one step that a run has to store. `id` and `token` identify the run.
 
@@ -238,7 +230,7 @@ def _encrypt_identity(origin: str | None, identity: Identity | None) -> tuple[st
 def read_step(row: Sequence[Any]) -> StoredStep:
     """The step in a *row* of `read_journals`, decrypted. Raises CannotDecrypt."""
     identity = None if row[-1] is None else from_json(unseal(row[-1]))
-    step = step_of(*row[:-1], identity=identity)
+    step = StoredStep._make((*row[:-1], identity))
     if identity and "hidden" in identity and step.origin and "*" in step.origin:
         (turn, _, code, _) = step.origin.split(" ", 3)
         (digest, branch) = identity["hidden"]

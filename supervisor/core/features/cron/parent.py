@@ -25,7 +25,7 @@ import json
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from functools import lru_cache, partial
+from functools import partial
 from typing import Any, Final
 
 from supervisor.core.db.connections.link import DatabaseError, first_line
@@ -40,7 +40,7 @@ from supervisor.core.features.cron.queries import (
     NextDue,
     UnfilledSchedule,
 )
-from supervisor.core.features.cron.timetable import DueTicks, Timetable
+from supervisor.core.features.cron.timetable import DueTicks, cached_timetable
 from supervisor.core.metrics import bounded_label, metrics
 from supervisor.core.metrics.gauges import GaugeValues
 from supervisor.core.model.cron import MAX_MISSED, CronEntry
@@ -325,7 +325,7 @@ def _parts(entries: Sequence[ActiveSchedule]) -> Iterator[Sequence[ActiveSchedul
 def _next_due(entry: ActiveSchedule) -> NextDue:
     """When *entry* is due next, or why that cannot be computed."""
     try:
-        next_at = _timetable(entry.cron, entry.tz).after(entry.plan_from or entry.now)
+        next_at = cached_timetable(entry.cron, entry.tz).after(entry.plan_from or entry.now)
     except InvalidSchedule as error:
         return NextDue(entry, None, f"{error.field}: {error.reason}")
     return NextDue(entry, next_at, "cron: is never due within fifty years" if next_at is None else None)
@@ -335,14 +335,9 @@ def _due_ticks(entry: ActiveSchedule) -> DueTicks | str:
     """Which ticks of *entry* are due, or why that cannot be computed."""
     assert entry.next_at is not None
     try:
-        return _timetable(entry.cron, entry.tz).due(entry.next_at, entry.now, entry.missed)
+        return cached_timetable(entry.cron, entry.tz).due(entry.next_at, entry.now, entry.missed)
     except InvalidSchedule as error:
         return f"{error.field}: {error.reason}"
-
-
-@lru_cache(1000)
-def _timetable(cron: str, zone: str) -> Timetable:
-    return Timetable(cron, zone)
 
 
 async def gauges(link: AnyLink, settings: Settings) -> GaugeValues:

@@ -200,15 +200,10 @@ class NextDue(NamedTuple):
 async def plan(conn: AsyncConnection, schema: str, plans: Iterable[NextDue]) -> int:
     """Store *plans*. Return how many of them were new."""
     documents = [
-        {
-            "name": next_due.entry.name,
-            "revision": next_due.entry.revision,
-            "next_at": _isoformat(next_due.next_at),
-            "problem": next_due.problem,
-        }
-        for next_due in plans
+        {"name": entry.name, "revision": entry.revision, "next_at": next_at, "problem": problem}
+        for entry, next_at, problem in plans
     ]
-    return int(await value(conn, schema, "plan_schedules", plans=json.dumps(documents)))
+    return int(await value(conn, schema, "plan_schedules", plans=json.dumps(documents, default=datetime.isoformat)))
 
 
 async def fire(
@@ -222,14 +217,14 @@ async def fire(
         {
             "name": entry.name,
             "revision": entry.revision,
-            "at": _isoformat(entry.next_at),
-            "ticks": [tick.isoformat() for tick in ticks.to_fire],
+            "at": entry.next_at,
+            "ticks": ticks.to_fire,
             "skipped": ticks.skipped,
-            "following": _isoformat(ticks.next),
+            "following": ticks.next,
         }
         for entry, ticks in due
     ]
-    fired_rows = await rows(conn, schema, "fire_schedules", due=json.dumps(documents))
+    fired_rows = await rows(conn, schema, "fire_schedules", due=json.dumps(documents, default=datetime.isoformat))
     return {name: FireResult(*fired) for name, *fired in fired_rows}
 
 
@@ -261,10 +256,6 @@ async def store_keys(
     """Store the result of `fill_schedule_keys` for each schedule."""
     documents = [{"name": entry.name, "revision": entry.revision, "filled": filled} for entry, filled in new_keys]
     await rows(conn, schema, "store_schedule_keys", made=json.dumps(documents))
-
-
-def _isoformat(at: datetime | None) -> str | None:
-    return None if at is None else at.isoformat()
 
 
 class Counts(NamedTuple):
@@ -336,7 +327,7 @@ def beat_last_runs(conn: SyncConn, schema: str, prefix: str) -> list[tuple[str, 
 
 def skip_ticks(conn: SyncConn, schema: str, skips: Sequence[Mapping[str, Any]], until: datetime) -> set[str]:
     """Move schedules past *until*. Return the names of those that nobody else has changed first."""
-    document = json.dumps(skips, default=_isoformat)
+    document = json.dumps(skips, default=datetime.isoformat)
     return {name for (name,) in rows_sync(conn, schema, "skip_ticks", skips=document, until=until)}
 
 

@@ -15,10 +15,11 @@ import json
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from functools import lru_cache
+from itertools import batched
 from typing import Any, Final, NamedTuple
 
 from supervisor.core.features.cron import queries as schedules_sql
-from supervisor.core.features.cron.timetable import Timetable
+from supervisor.core.features.cron.timetable import cached_timetable
 from supervisor.core.runtime import encryption
 from supervisor.errors import InvalidSchedule
 lazy from supervisor.core.model.connections import SyncConn
@@ -82,8 +83,7 @@ def skip_due(conn: SyncConn, schema: str, until: datetime, skips: Sequence[Skip]
     skipped: list[DueRuns] = []
     for scheduler in ("supervisor", "celery"):
         own = [skip for skip in skips if skip.due.scheduler == scheduler]
-        for start in range(0, len(own), _BATCH_SIZE):
-            batch = own[start : start + _BATCH_SIZE]
+        for batch in batched(own, _BATCH_SIZE, strict=False):
             changes = [skip.change for skip in batch]
             if scheduler == "celery":
                 names = schedules_sql.skip_beat_runs(conn, schema, changes)
@@ -95,7 +95,7 @@ def skip_due(conn: SyncConn, schema: str, until: datetime, skips: Sequence[Skip]
 
 def _schedule_skip(entry: schedules_sql.PendingSchedule, until: datetime) -> Skip | None:
     try:
-        first = entry.next_at or _timetable(entry.cron, entry.tz).after(entry.plan_from or until)
+        first = entry.next_at or cached_timetable(entry.cron, entry.tz).after(entry.plan_from or until)
         if first is None or first > until:
             return None
         due = _count(entry.cron, entry.tz, first.astimezone(UTC), until)._replace(name=entry.name, kind=entry.kind)
@@ -105,14 +105,9 @@ def _schedule_skip(entry: schedules_sql.PendingSchedule, until: datetime) -> Ski
     return Skip(due, {"name": entry.name, **change})
 
 
-@lru_cache(1000)
-def _timetable(cron: str, zone: str) -> Timetable:
-    return Timetable(cron, zone)
-
-
 @lru_cache(1000)  # thousands of schedules may share their times
 def _count(cron: str, zone: str, first: datetime, until: datetime) -> DueRuns:
-    ticks = _timetable(cron, zone).due(first, until, 1)
+    ticks = cached_timetable(cron, zone).due(first, until, 1)
     runs, last = ticks.skipped + len(ticks.to_fire), max(ticks.to_fire, default=None)
     return DueRuns("", "supervisor", None, runs, ticks.is_count_exact, first, last, ticks.next)
 

@@ -26,6 +26,7 @@ Elsewhere: parsing (cronsim); zones (zoneinfo, tzdata); handlers' schedules (mod
 import re
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta, tzinfo
+from functools import lru_cache
 from itertools import islice
 from typing import Final, NamedTuple
 from zoneinfo import ZoneInfo
@@ -217,6 +218,12 @@ class Timetable:
         return moment.astimezone(self._zone).utcoffset() or timedelta()
 
 
+@lru_cache(1000)
+def cached_timetable(expression: str, zone: str) -> Timetable:
+    """A `Timetable` that is parsed only once, because thousands of schedules may share their timing."""
+    return Timetable(expression, zone)
+
+
 def misleading_step(expression: str) -> str | None:
     """Describe a step of the valid *expression* that does not do what it says; None if there is none."""
     fields = expression.upper().split()
@@ -263,20 +270,18 @@ def check_zone(zone: object) -> tzinfo:
 
 def _has_valid_days(six_fields: str) -> bool:
     """Whether the day-of-month field of *six_fields* is valid for at least one month."""
-    try:
-        CronSim(f"0 0 {six_fields.split()[3]} * *", _PARSE_START)
-    except CronSimError, ValueError, AssertionError, RecursionError:
-        return False
-    return True
+    return _can_parse(f"0 0 {six_fields.split()[3]} * *")
 
 
 def _is_followed_by_year(expression: str) -> bool:
     """Whether *expression* consists of five valid fields and a `*`."""
     *fields, last = expression.split()
-    if len(fields) != 5 or last != "*":
-        return False
+    return len(fields) == 5 and last == "*" and _can_parse(" ".join(fields))
+
+
+def _can_parse(expression: str) -> bool:
     try:
-        CronSim(" ".join(fields), _PARSE_START)
+        CronSim(expression, _PARSE_START)
     except CronSimError, ValueError, AssertionError, RecursionError:
         return False
     return True

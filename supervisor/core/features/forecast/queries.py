@@ -6,6 +6,7 @@ Elsewhere: the calculation (estimate.py); the public function (api.py).
 """
 
 import json
+from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
 from psycopg import AsyncConnection
@@ -82,11 +83,8 @@ def of_job(schema: str, job_id: int) -> Operation[Forecast]:
             if settings.name == queue:
                 blocked_reason = f"queue {queue} is paused" if settings.paused else None
                 max_running = settings.max_running
-                rate = (
-                    settings.rate_limit / settings.rate_period_s
-                    if settings.rate_limit and settings.rate_period_s
-                    else None
-                )
+                if settings.rate_limit and settings.rate_period_s:
+                    rate = settings.rate_limit / settings.rate_period_s
     if fleet and not supervisors:
         blocked_reason = blocked_reason or f"no running supervisor serves queue {queue}"
     if supervisors and all(report["kind_waits_for"] == "failed_starts" for report in supervisors):
@@ -94,14 +92,8 @@ def of_job(schema: str, job_id: int) -> Operation[Forecast]:
     if suspect and (supervisors or not fleet):
         blocked_reason = "the job will run in isolation, when a worker is idle"
     return forecast(
-        ForecastFacts(
-            now,
-            status,
-            queue,
-            priority,
-            kind,
-            run_at,
-            started_at,
+        replace(
+            job,
             waits_for=_WAIT_DESCRIPTIONS.get(waits_for, waits_for),
             held=blocked_reason,
             before=jobs_ahead,
