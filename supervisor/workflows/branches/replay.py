@@ -20,7 +20,7 @@ import re
 from urllib.parse import unquote
 
 from supervisor.workflows.branches.conductor import Conductor
-from supervisor.workflows.branches.progress import NewWorkPhase
+from supervisor.workflows.branches.progress import start_work
 from supervisor.workflows.branches.tree import lineages_of
 from supervisor.workflows.journal import adopted
 from supervisor.workflows.journal.call import CANCELLED, READ_IN_STEP, VALIDATOR_HINT, Call, Unsure
@@ -33,173 +33,159 @@ BUSY_S = 600.0
 
 async def advance(conductor: Conductor) -> bool:
     """Perform the next action of a run that has no outcome to deliver. Return False if there is none."""
-    phase = NewWorkPhase if conductor.journal.wanted is None else CatchUp
-    return await phase(conductor).act()
+    if (wanted := conductor.journal.wanted) is None:
+        return await start_work(conductor)
+    return await _catch_up(conductor, wanted)
 
 
-class CatchUp:
-    """Tries to lead a stuck replay to the next recorded step."""
-
-    def __init__(self, conductor: Conductor) -> None:
-        self._of = conductor
-        """The run's conductor."""
-
-    async def act(self) -> bool:
-        """Perform the next action. Return False if the branches need more time. Raises Unsure."""
-        conductor, wanted = self._of, self._of.journal.wanted
-        assert wanted is not None
-        if not conductor.rest.all_rest() and conductor.rest.quiet_s < BUSY_S:
-            return False
-        if await self._end_branches("" if wanted.had_effect else wanted.origin.branch):
-            return True
-        if adopted.is_running_timeout(wanted.step):
-            raise Unsure(
-                wanted.step,
-                "the job waits under a timeout of asyncio, which would never fire. Write "
-                "`async with job.timeout(seconds):` instead, which keeps the deadline",
-            )
-        if not wanted.had_effect:
-            conductor.journal.pass_over()
-            return True
-        if (acted := await self._explain(wanted)) is not None:
-            return acted
-        call = next(iter(conductor.pending.loose), None)
-        is_model_request = call is not None and call.is_agent_call and call.fails_cleanly
-        validator_hint = VALIDATOR_HINT if is_model_request != wanted.is_model_call else ""
-        if call is not None and call.is_agent_call:
-            raise Unsure(
-                wanted.step,
-                f"{self._missed()}. If you changed the agent, its tools or the workflow, use `job.version` to keep the "
-                f"old code for older jobs. Otherwise the workflow or a hook of the agent is not deterministic"
-                f"{validator_hint}",
-            )
-        if call is None and conductor.closing:
-            raise Unsure(
-                wanted.step,
-                f"{self._missed()}, because it returned. {READ_IN_STEP}. If you changed the code, raise its `version`, "
-                "and keep the step under `if job.version < 2:`",
-            )
-        rename_hint = (
-            ", or pass `formerly=` to a renamed step" if call is not None and call.family != wanted.name else ""
-        )
+async def _catch_up(conductor: Conductor, wanted: Entry) -> bool:
+    """Try to lead a stuck replay to *wanted*. Return False if the branches need more time. Raises Unsure."""
+    if not conductor.rest.all_rest() and conductor.rest.quiet_s < BUSY_S:
+        return False
+    if await _end_branches(conductor, "" if wanted.had_effect else wanted.origin.branch):
+        return True
+    if adopted.is_running_timeout(wanted.step):
         raise Unsure(
             wanted.step,
-            f"{self._missed()}. If you changed the code, raise its `version` and put new steps, items and branches "
-            f"under `if job.version >= 2:`{rename_hint}. Otherwise the code is not "
-            f"deterministic: put I/O in steps, and get the time and random values from `job`{validator_hint}",
+            "the job waits under a timeout of asyncio, which would never fire. Write "
+            "`async with job.timeout(seconds):` instead, which keeps the deadline",
         )
-
-    def _missed(self) -> str:
-        wanted = self._of.journal.wanted
-        call = next(iter(self._of.pending.loose), None)
-        assert wanted is not None
-        divergence = "the replay did not reach it" if call is None else f"the code now calls {call.name!r}"
-        if call is not None and call.family == wanted.name:  # items may be encrypted, so errors must not show them
-            if wanted.item is not None:
-                divergence += " for another item"
-            elif call.lineage.name != wanted.origin.branch:
-                divergence += (
-                    f" in {_format_branch(call.lineage.name)} instead of {_format_branch(wanted.origin.branch)}"
-                )
-        return f"the job recorded this step next, but {divergence}"
-
-    async def _end_branches(self, under: str) -> bool:
-        """Let the branches below the name *under* finish, if their end is unsequenced or sequenced later."""
-        conductor = self._of
-
-        def is_branch_event_below(call: Call) -> bool:
-            return not call.is_action and under in lineages_of(call.branch.lineage.name)
-
-        if branch_ends := list(filter(is_branch_event_below, conductor.pending.ended)):
-            conductor.pending.ended = [call for call in conductor.pending.ended if not is_branch_event_below(call)]
-            return await conductor.order(branch_ends)
-        call = next(filter(is_branch_event_below, conductor.journal.queued_branch_ends()), None)
-        return call is not None and await conductor.hand(call)
-
-    async def _explain(self, wanted: Entry) -> bool | None:
-        """Try each action that may lead the handler to *wanted*. Return None if nothing is left to try."""
-        conductor = self._of
-        pending = conductor.pending
-        if (failed := self._acted_on(wanted)) is not None:
-            return await self._fail_again(failed)
-        ended, pending.ended = pending.ended, []
-        if await conductor.order(ended):
-            return True
-        unfinished = [*pending.ready, *conductor.running, *conductor.waits.paused]
-        if any(not call.waits and call.stored.place < wanted.step.place for call in unfinished):
-            return await NewWorkPhase(conductor).act(new=False)
-        if wanted.step.seen == CANCELLED:
-            conductor.journal.pass_over()
-            return True
-        return (
-            await self._advance_independent_calls(wanted) if wanted.item is not None or wanted.is_out_of_turn else None
+    if not wanted.had_effect:
+        conductor.journal.pass_over()
+        return True
+    if (acted := await _explain(conductor, wanted)) is not None:
+        return acted
+    call = next(iter(conductor.pending.loose), None)
+    missed = _missed(wanted, call)
+    is_model_request = call is not None and call.is_agent_call and call.fails_cleanly
+    validator_hint = VALIDATOR_HINT if is_model_request != wanted.is_model_call else ""
+    if call is not None and call.is_agent_call:
+        raise Unsure(
+            wanted.step,
+            f"{missed}. If you changed the agent, its tools or the workflow, use `job.version` to keep the "
+            f"old code for older jobs. Otherwise the workflow or a hook of the agent is not deterministic"
+            f"{validator_hint}",
         )
+    if call is None and conductor.closing:
+        raise Unsure(
+            wanted.step,
+            f"{missed}, because it returned. {READ_IN_STEP}. If you changed the code, raise its `version`, "
+            "and keep the step under `if job.version < 2:`",
+        )
+    rename_hint = ", or pass `formerly=` to a renamed step" if call is not None and call.family != wanted.name else ""
+    raise Unsure(
+        wanted.step,
+        f"{missed}. If you changed the code, raise its `version` and put new steps, items and branches "
+        f"under `if job.version >= 2:`{rename_hint}. Otherwise the code is not "
+        f"deterministic: put I/O in steps, and get the time and random values from `job`{validator_hint}",
+    )
 
-    def _acted_on(self, wanted: Entry) -> Call | None:
-        """Return the first call due for a retry whose error the handler may have answered by calling *wanted*."""
-        failed = self._of.pending.retry_candidates
-        if wanted.item is not None or wanted.is_out_of_turn:
-            failed = [call for call in failed if (call.stored.seen or 0) < wanted.step.place]
+
+def _missed(wanted: Entry, call: Call | None) -> str:
+    divergence = "the replay did not reach it" if call is None else f"the code now calls {call.name!r}"
+    if call is not None and call.family == wanted.name:  # items may be encrypted, so errors must not show them
         if wanted.item is not None:
-            failed = [call for call in failed if not _is_other_item_of_loop(call, wanted)]
-        return min(failed, key=lambda call: call.stored.seen or 0, default=None)
+            divergence += " for another item"
+        elif call.lineage.name != wanted.origin.branch:
+            divergence += f" in {_format_branch(call.lineage.name)} instead of {_format_branch(wanted.origin.branch)}"
+    return f"the job recorded this step next, but {divergence}"
 
-    def _acted_on_after_its_pool(self) -> Call | None:
-        """Return the first call due for a retry whose error a later step outside its pool may have answered.
 
-        Under `limit=`, the steps of other items come first and wait for the call's slot, so they hide that answer.
-        """
-        later = [entry for entry in self._of.journal.to_come() if entry.had_effect and not entry.is_out_of_turn]
-        failed = (
-            call
-            for call in self._of.pending.retry_candidates
-            if (seen := call.stored.seen)
-            and any(seen < entry.step.place and _is_outside_pool(call, entry) for entry in later)
-        )
-        return min(failed, key=lambda call: call.stored.seen or 0, default=None)
+async def _end_branches(conductor: Conductor, under: str) -> bool:
+    """Let the branches below the name *under* finish, if their end is unsequenced or sequenced later."""
 
-    async def _fail_again(self, failed: Call) -> bool:
-        """Deliver the recorded error of *failed* instead of retrying it."""
-        conductor = self._of
-        conductor.pending.retry_candidates.remove(failed)
-        failed.handled = True
-        failed.step = failed.stored._replace(again=None)
-        conductor.notes.add(failed)
-        return await conductor.hand(failed)
+    def is_branch_event_below(call: Call) -> bool:
+        return not call.is_action and under in lineages_of(call.branch.lineage.name)
 
-    async def _advance_independent_calls(self, wanted: Entry) -> bool | None:
-        """Advance the calls that need not wait for *wanted*. Return None if there are none."""
-        conductor = self._of
-        pending, journal = conductor.pending, conductor.journal
-        if (due := journal.next_due(any_=True)) is not None:
-            return await conductor.hand(due)
-        if wanted.is_out_of_turn:
-            return await NewWorkPhase(conductor).act()
-        if (failed := self._acted_on_after_its_pool()) is not None:
-            return await self._fail_again(failed)
-        loose = pending.loose if self._may_lack_items(wanted) else []
-        for call in [
-            entry for entry in loose if entry.item is not None and not journal.has_uncalled_steps_for(entry.item)
-        ]:
-            conductor.number(call)
-            pending.loose.remove(call)
-            pending.ready.append(call)
-        in_progress = [
-            *pending.ready,
-            *pending.retry_candidates,
-            *conductor.running,
-            *conductor.waits.paused,
-            *conductor.waits.open,
-        ]
-        return (
-            await NewWorkPhase(conductor).act(new=False) if any(call.item is not None for call in in_progress) else None
-        )
+    if branch_ends := list(filter(is_branch_event_below, conductor.pending.ended)):
+        conductor.pending.ended = [call for call in conductor.pending.ended if not is_branch_event_below(call)]
+        return await conductor.order(branch_ends)
+    call = next(filter(is_branch_event_below, conductor.journal.queued_branch_ends()), None)
+    return call is not None and await conductor.hand(call)
 
-    def _may_lack_items(self, wanted: Entry) -> bool:
-        """Return whether earlier runs may have stopped inside the loop of *wanted*: no itemless step follows it."""
-        ancestors = set(lineages_of(wanted.origin.branch))
-        later_entries = (entry for entry in self._of.journal.to_come() if entry.had_effect and not entry.is_out_of_turn)
-        return not any(entry.item is None and entry.origin.branch in ancestors for entry in later_entries)
+
+async def _explain(conductor: Conductor, wanted: Entry) -> bool | None:
+    """Try each action that may lead the handler to *wanted*. Return None if nothing is left to try."""
+    pending = conductor.pending
+    if (failed := _acted_on(conductor, wanted)) is not None:
+        return await _fail_again(conductor, failed)
+    ended, pending.ended = pending.ended, []
+    if await conductor.order(ended):
+        return True
+    unfinished = [*pending.ready, *conductor.running, *conductor.waits.paused]
+    if any(not call.waits and call.stored.place < wanted.step.place for call in unfinished):
+        return await start_work(conductor, new=False)
+    if wanted.step.seen == CANCELLED:
+        conductor.journal.pass_over()
+        return True
+    if wanted.item is not None or wanted.is_out_of_turn:
+        return await _advance_independent_calls(conductor, wanted)
+    return None
+
+
+def _acted_on(conductor: Conductor, wanted: Entry) -> Call | None:
+    """Return the first call due for a retry whose error the handler may have answered by calling *wanted*."""
+    failed = conductor.pending.retry_candidates
+    if wanted.item is not None or wanted.is_out_of_turn:
+        failed = [call for call in failed if (call.stored.seen or 0) < wanted.step.place]
+    if wanted.item is not None:
+        failed = [call for call in failed if not _is_other_item_of_loop(call, wanted)]
+    return min(failed, key=lambda call: call.stored.seen or 0, default=None)
+
+
+def _acted_on_after_its_pool(conductor: Conductor) -> Call | None:
+    """Return the first call due for a retry whose error a later step outside its pool may have answered.
+
+    Under `limit=`, the steps of other items come first and wait for the call's slot, so they hide that answer.
+    """
+    later = [entry for entry in conductor.journal.to_come() if entry.had_effect and not entry.is_out_of_turn]
+    failed = (
+        call
+        for call in conductor.pending.retry_candidates
+        if (seen := call.stored.seen)
+        and any(seen < entry.step.place and _is_outside_pool(call, entry) for entry in later)
+    )
+    return min(failed, key=lambda call: call.stored.seen or 0, default=None)
+
+
+async def _fail_again(conductor: Conductor, failed: Call) -> bool:
+    """Deliver the recorded error of *failed* instead of retrying it."""
+    conductor.pending.retry_candidates.remove(failed)
+    failed.handled = True
+    failed.step = failed.stored._replace(again=None)
+    conductor.notes.add(failed)
+    return await conductor.hand(failed)
+
+
+async def _advance_independent_calls(conductor: Conductor, wanted: Entry) -> bool | None:
+    """Advance the calls that need not wait for *wanted*. Return None if there are none."""
+    pending, journal = conductor.pending, conductor.journal
+    if (due := journal.next_due(any_=True)) is not None:
+        return await conductor.hand(due)
+    if wanted.is_out_of_turn:
+        return await start_work(conductor)
+    if (failed := _acted_on_after_its_pool(conductor)) is not None:
+        return await _fail_again(conductor, failed)
+    loose = pending.loose if _may_lack_items(conductor, wanted) else []
+    for call in [entry for entry in loose if entry.item is not None and not journal.has_uncalled_steps_for(entry.item)]:
+        conductor.number(call)
+        pending.loose.remove(call)
+        pending.ready.append(call)
+    in_progress = [
+        *pending.ready,
+        *pending.retry_candidates,
+        *conductor.running,
+        *conductor.waits.paused,
+        *conductor.waits.open,
+    ]
+    return await start_work(conductor, new=False) if any(call.item is not None for call in in_progress) else None
+
+
+def _may_lack_items(conductor: Conductor, wanted: Entry) -> bool:
+    """Return whether earlier runs may have stopped inside the loop of *wanted*: no itemless step follows it."""
+    ancestors = set(lineages_of(wanted.origin.branch))
+    later_entries = (entry for entry in conductor.journal.to_come() if entry.had_effect and not entry.is_out_of_turn)
+    return not any(entry.item is None and entry.origin.branch in ancestors for entry in later_entries)
 
 
 def _is_other_item_of_loop(call: Call, entry: Entry) -> bool:
