@@ -10,8 +10,7 @@ from pydantic import BaseModel
 import supervisor
 from supervisor import EndedStep, needs, queues, schedules, signal
 from supervisor.core.db.schema.migrate import migrate
-from supervisor.workflows.journal.arguments import as_recorded, digest_of_data
-from supervisor.workflows.journal.own_fields import DIGESTED_FIELDS
+from supervisor.workflows.journal.arguments import DIGESTED_FIELDS, as_recorded, digest_of_data
 from tests.support.logins import OWNER
 from tests.support.service import ROOT, Service
 from tests.upgrade import releases

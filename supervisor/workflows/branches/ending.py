@@ -191,7 +191,7 @@ async def _mark_steps_for_retry(steps: WorkerSteps, error: BaseException, *, by_
     for call, mode in modes.items():
         call.step = call.stored._replace(again=mode)
         conductor.notes.add(call)
-    for call in steps.calls_to_forget(list(modes)):
+    for call in _failed_in_a_row(conductor, [call for call in modes if call.fails_cleanly and call.delivered]):
         call.step = call.stored._replace(origin=FORGOTTEN, again=None)
         conductor.notes.add(call)
     try:
@@ -202,6 +202,23 @@ async def _mark_steps_for_retry(steps: WorkerSteps, error: BaseException, *, by_
             reason=repr(flush_error),
             did="the next attempt replays the recorded errors instead of retrying the steps",
         )
+
+
+def _failed_in_a_row(conductor: Conductor, last_calls: list[Call]) -> list[Call]:
+    """Each unbroken run of failed `fails_cleanly` calls that ends in one of *last_calls*. A retry repeats them."""
+    failed = {
+        (call.lineage, call.number_in_lineage): call
+        for call in conductor.failed
+        if call.fails_cleanly and call.stored.origin
+    }
+    streak = []
+    for last in last_calls:
+        if (last.lineage, last.number_in_lineage - 1) in failed and not has_step_after_error(last, by_parents=True):
+            nth = last.number_in_lineage
+            while (call := failed.get((last.lineage, nth))) is not None:
+                streak.append(call)
+                nth -= 1
+    return streak
 
 
 def _retry_modes(steps: WorkerSteps, error: BaseException) -> dict[Call, str]:

@@ -4,12 +4,10 @@ Always true: only data is compared. Any other object, such as a client, may diff
 
 A digest covers every field of a dataclass, and is the same in all releases. A step also records its `Fields`, so that
 a deploy or a rollback can add or remove a field that has a default.
-
-Elsewhere: the fields of our own models (own_fields.py).
 """
 
 from collections.abc import Iterable, Iterator
-from dataclasses import MISSING
+from dataclasses import MISSING, dataclass
 from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -19,10 +17,12 @@ from uuid import UUID
 
 from pydantic import BaseModel
 
+from supervisor.core.model.ended import Ended, EndedJob, EndedStep
+from supervisor.core.model.inherited import MARKERS
 from supervisor.core.model.job import Job
 from supervisor.core.model.new_job import NewJob
+from supervisor.core.model.payload import encode_headers
 from supervisor.workflows.journal.origin import part_of
-from supervisor.workflows.journal.own_fields import DIGESTED_FIELDS, OwnFields, digested_headers
 from supervisor.workflows.journal.stable_repr import Repr, earlier_reprs, stable_repr
 
 _PLAIN_TYPES: Final = frozenset({str, int, float, bool, bytes})
@@ -31,19 +31,45 @@ _MAX_DEPTH: Final = 8
 _REQUIRED_DATA_KEY: Final = ""
 _NOT_DATA: Final = sentinel("_NOT_DATA")
 
+_ADDED_IN_0_8: Final = frozenset({"ended_s", "members"})
+DIGESTED_FIELDS: Final[dict[type, frozenset[str]]] = {
+    Ended: frozenset(
+        {"id", "kind", "status", "reason", "error", "payload", "kept_steps", "unfinished", "gathers", "jobs"}
+    ),
+    EndedJob: frozenset({"id", "kind", "status", "result"}),
+    EndedStep: frozenset({"name", "value", "number", "item", "interrupted", "has_compensation"}) | _ADDED_IN_0_8,
+}
+"""The fields of this package's own models that count in a digest.
+
+A failure handler may pass its `Ended` to a step. If a release changed that digest, a replay after an upgrade or a
+rollback would find different arguments. So these lists are closed: a new field is not added to them.
+"""
+
 type Fields = dict[str, str]
 """A digest for each dataclass field that has a default, by "Class.field", and one for all other data."""
 type _Defaults = dict[str, list[str]]
 
 
-class _Rules(OwnFields):
-    """How one digest is made. *show* writes data as text, and *mappings* are the types that count as a dict."""
+@dataclass(slots=True)
+class _Rules:
+    """How one digest is made. *show* writes data as text, and *mappings* are the types that count as a dict.
 
-    has_met_frozendict = False
+    Attributes:
+        differs_in_0_7: Whether a field was met that release 0.7.0 did not have.
+        as_0_7: Leave those fields out.
+    """
 
-    def __init__(self, show: Repr, mappings: tuple[type, ...] = (dict, frozendict)) -> None:
-        self.show = show
-        self.mappings = mappings
+    show: Repr
+    mappings: tuple[type, ...] = (dict, frozendict)
+    has_met_frozendict: bool = False
+    differs_in_0_7: bool = False
+    as_0_7: bool = False
+
+    def select(self, model: type, fields: dict[str, Any]) -> dict[str, Any]:
+        """Return those *fields* of an instance of *model* that count. *model* is a key of DIGESTED_FIELDS."""
+        names = DIGESTED_FIELDS[model].intersection(fields)
+        self.differs_in_0_7 |= not names.isdisjoint(_ADDED_IN_0_8)
+        return {name: fields[name] for name in (names - _ADDED_IN_0_8 if self.as_0_7 else names)}
 
 
 class Digest(str):
@@ -164,3 +190,9 @@ def _comparable_data(value: Any, depth: int, defaults: _Defaults, rules: _Rules,
                     values.append(rules.show(data))
         return _comparable_data(field_values, depth, defaults, rules, whole=whole)
     return None
+
+
+def digested_headers(job: NewJob) -> str:
+    """The headers of *job* as they were given. Release 0.8.0 neither added markers to them nor removed any."""
+    is_marked = any(name in job.headers_json or name in (job.headers or ()) for name in MARKERS)
+    return encode_headers(job.headers) if is_marked else job.headers_json

@@ -8,7 +8,7 @@ from supervisor import NewJob, enqueue, enqueue_many, on_enqueue
 from supervisor.core.model.hooks import hooks
 from supervisor.core.model.inherited import MARKERS
 from supervisor.testing import assert_enqueued
-from supervisor.workflows.journal.own_fields import digested_headers
+from supervisor.workflows.journal.arguments import digested_headers
 from tests.django.promises.conftest import KIND, only_tasks, ways
 from tests.django.promises.snippets import SLOW
 

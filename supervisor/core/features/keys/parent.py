@@ -1,9 +1,7 @@
 """Tells the database the supervisor's SUPERVISOR_AGEING_S, which applies to the priorities at keys too."""
 
-from functools import partial
-
 from supervisor.core.db.connections.shared_links import AnyLink
-from supervisor.core.features.keys import queries
+from supervisor.core.db.fetch import rows
 from supervisor.core.settings import Settings
 
 
@@ -18,6 +16,6 @@ class KeyAgeing:
     async def tick(self) -> None:
         """Store the setting, unless that has been done. Raises what Link.call does."""
         if not self._is_stored:
-            settings = self._settings
-            await self._link.call(partial(queries.declare_ageing, schema=settings.schema_, ageing_s=settings.ageing_s))
+            schema, ageing_s = self._settings.schema_, self._settings.ageing_s
+            await self._link.call(lambda conn: rows(conn, schema, "declare_key_ageing", seconds=ageing_s))
             self._is_stored = True
