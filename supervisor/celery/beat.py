@@ -3,14 +3,12 @@
 Elsewhere: which supervisor ticks (beat_loop.py, beat_lease.py); why a task is sent once (beat_sending.py).
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from celery.app import backends
 from celery.beat import Scheduler
@@ -19,10 +17,8 @@ from supervisor.celery import store
 from supervisor.celery.beat_loop import BeatLoop
 from supervisor.celery.transport import Transport, queues_on_our_transport
 from supervisor.service.wire.companion import READY_TIMEOUT_S
-
-if TYPE_CHECKING:
-    from supervisor.core.settings import Settings
-    from supervisor.service.worker.lifecycle.celery_companion import Companion
+lazy from supervisor.core.settings import Settings
+lazy from supervisor.service.worker.lifecycle.celery_companion import Companion
 
 _STOP_TIMEOUT_S: Final = 2.0
 _FILE_SCHEDULER: Final = "celery.beat:PersistentScheduler"

@@ -1,19 +1,15 @@
 """Values by key in the table `celery_state`. They are encrypted as payloads are, and retention removes expired ones."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from supervisor.celery import database
 from supervisor.celery.transactions import adapter_of
 from supervisor.core.db.sending import array, ask_prepared
 from supervisor.core.runtime.encryption import seal, unseal
-
-if TYPE_CHECKING:
-    from supervisor.core.adapters.operation import Rows
+lazy from supervisor.core.adapters.operation import Rows
 
 
 def execute_on(conn: object, name: str, **arguments: Any) -> Rows:

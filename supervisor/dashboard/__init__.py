@@ -84,7 +84,6 @@ def dashboard_app(
             have no authentication.
     """
     require_packages(server=False)
-    from supervisor.core.settings import Settings
     from supervisor.dashboard.app import Dashboard
 
     settings = settings or Settings.load()

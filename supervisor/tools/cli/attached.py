@@ -12,7 +12,7 @@ import os
 import sys
 from collections.abc import Iterator
 from multiprocessing.connection import Connection
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from supervisor.core.db.configured_database import database
 from supervisor.core.runtime import exit_codes, log
@@ -20,10 +20,8 @@ from supervisor.core.runtime.systemd import Systemd
 from supervisor.errors import DatabaseUnavailable, ServiceNotReady, SupervisorError
 from supervisor.tools.cli.common import exit_now, prepare_parent_process, run_parent, set_up_log
 from supervisor.tools.cli.error_report import exit_code, report_unexpected_error
-
-if TYPE_CHECKING:
-    from supervisor.service.attached.service_process import ServiceSpec
-    from supervisor.service.parent.service import Parent
+lazy from supervisor.service.attached.service_process import ServiceSpec
+lazy from supervisor.service.parent.service import Parent
 
 _REPORT_EVERY_S: Final = 1.0
 

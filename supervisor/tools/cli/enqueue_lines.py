@@ -14,7 +14,7 @@ from array import array
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 
@@ -37,10 +37,8 @@ from supervisor.tools.cli.task_payloads import (
     needs_conversion,
     warn_of_unknown_arguments,
 )
-
-if TYPE_CHECKING:
-    from supervisor.core.model.connections import SyncConn
-    from supervisor.tools.cli.database_options import DatabaseOptions
+lazy from supervisor.core.model.connections import SyncConn
+lazy from supervisor.tools.cli.database_options import DatabaseOptions
 
 _NOTHING_ENQUEUED: Final = "No job was enqueued"
 _TIMED_OUT: Final = (

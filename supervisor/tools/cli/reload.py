@@ -19,7 +19,7 @@ from enum import Enum
 from importlib.machinery import PathFinder
 from multiprocessing.connection import Connection, Pipe
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from supervisor.core.runtime import exit_codes
 from supervisor.core.runtime.formatting import first_few
@@ -28,9 +28,7 @@ from supervisor.core.runtime.stop_signals import StopSignals
 from supervisor.errors import HandlersFailed
 from supervisor.service.attached.service_process import AttachedProcess, ServiceSpec
 from supervisor.tools.cli.kinds import import_problem
-
-if TYPE_CHECKING:
-    from supervisor.core.settings import Settings
+lazy from supervisor.core.settings import Settings
 
 _SCAN_INTERVAL_S: Final = 0.3
 _SLEEP_TO_SCAN_RATIO: Final = 5  # the scans take a fifth of the time at most, however many files there are

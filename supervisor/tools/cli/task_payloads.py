@@ -8,7 +8,7 @@ Always true: a payload that already has the form of a task's, or that is for any
 import json
 from collections.abc import Callable, Iterable
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from supervisor.core.db.queries import kinds as kinds_sql
 from supervisor.core.model.keys import Arguments
@@ -16,11 +16,9 @@ from supervisor.core.model.payload import JsonText, encode
 from supervisor.core.model.task_signature import TaskSignature
 from supervisor.errors import InvalidJob
 from supervisor.tools.cli.error_report import print_notice
-
-if TYPE_CHECKING:
-    from supervisor.core.model.connections import SyncConn
-    from supervisor.core.model.handler import Handler
-    from supervisor.core.model.new_job import NewJob
+lazy from supervisor.core.model.connections import SyncConn
+lazy from supervisor.core.model.handler import Handler
+lazy from supervisor.core.model.new_job import NewJob
 
 _ENVELOPE: Final = frozenset({"args", "kwargs", "celery"})
 _MAX_CHECKED_PAYLOADS: Final = 1000

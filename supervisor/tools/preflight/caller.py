@@ -13,7 +13,7 @@ import tempfile
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
-from typing import IO, TYPE_CHECKING, Any, Final
+from typing import IO, Any, Final
 
 from supervisor.core.db.queries import hash_seed as hash_seed_sql
 from supervisor.core.db.queries import operator as operator_sql
@@ -25,9 +25,7 @@ from supervisor.core.runtime.platform.cgroup import usable_cpus
 from supervisor.core.runtime.platform.windows import refuse_on_windows
 from supervisor.errors import HandlersFailed, SupervisorError
 from supervisor.tools.preflight.findings import Findings, Incompatibility
-
-if TYPE_CHECKING:
-    from supervisor.core.settings import Settings
+lazy from supervisor.core.settings import Settings
 
 _JOBS_PER_PROCESS: Final = 5000
 _MAX_PROCESSES: Final = 4
