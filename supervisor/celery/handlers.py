@@ -48,11 +48,6 @@ def declare(path: str) -> None:
         _declare_tasks()
 
 
-def has_application() -> bool:
-    """Whether `declare` has chosen an application."""
-    return _app is not None
-
-
 def application() -> Any:
     """The application that `declare` has chosen, or None."""
     return _app

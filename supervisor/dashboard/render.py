@@ -28,7 +28,6 @@ from supervisor.core.runtime.formatting import indented_json
 from supervisor.core.runtime.tracebacks import shorten_traceback
 from supervisor.dashboard import backlog, cookies, csrf, form_records, plots, versions
 from supervisor.dashboard.cookies import DASHBOARD_ROOT_SCOPE_KEY
-from supervisor.dashboard.navigation import NAV
 from supervisor.dashboard.ranges import RANGES
 from supervisor.dashboard.sparkline import spark
 
@@ -100,14 +99,12 @@ def as_html(request: Request, page: Page, common: Mapping[str, Any], key: bytes)
                 "href": href,
                 "top": dashboard_root_path(request),
                 "admin_url": request.scope.get(ADMIN_URL_SCOPE_KEY),
-                "nav": NAV,
                 "template": page.template,
                 "title": page.title,
                 "refresh_s": page.refresh_s,
                 "form_field": csrf.FIELD,
                 "form_token": csrf.form_token(key, cookie),
                 "refusal": None,
-                "posted_from": None,
                 "now": datetime.now(UTC),
                 **common,
                 **page.data,

@@ -22,12 +22,16 @@ import pytest
 from supervisor.core.db.queries.doctor import asking
 from supervisor.settings import Settings
 from supervisor.tools.doctor import CHECKS, Finding, Level, Report, Thresholds, examine, runner
-from supervisor.tools.doctor.report import commands
 from tests.support import warm
 from tests.support.database import Database
 from tests.support.servers import Server
 from tests.support.service import ROOT
 from tests.support.sizes import FULL
+
+
+def commands(remedy: str) -> list[str]:
+    """The commands in a remedy: the parts in backquotes."""
+    return remedy.split("`")[1::2]
 
 
 @pytest.fixture(autouse=True)

@@ -7,8 +7,7 @@ import pytest
 import supervisor
 from supervisor.core.runtime import encryption
 from supervisor.tools.doctor import Level, Thresholds
-from supervisor.tools.doctor.report import commands
-from tests.doctor.conftest import Patient, matching
+from tests.doctor.conftest import Patient, commands, matching
 from tests.support.encryption_keys import KEY, OTHER
 from tests.support.queue import Holder, enqueue
 from tests.support.service import Service

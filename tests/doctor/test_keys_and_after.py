@@ -6,9 +6,8 @@ from dataclasses import replace
 import pytest
 
 from supervisor.tools.doctor import Level, Thresholds
-from supervisor.tools.doctor.report import commands
 from supervisor.workflows.queries.steps import Wait
-from tests.doctor.conftest import Patient, matching
+from tests.doctor.conftest import Patient, commands, matching
 from tests.support.gates import at_gate, gated, let_in, look
 from tests.support.jobs import enqueue
 from tests.support.queue import Holder

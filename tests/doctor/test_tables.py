@@ -10,8 +10,7 @@ from supervisor.core.db.schema.migrate import known_version
 from supervisor.core.runtime.id_ranges import id_range_of
 from supervisor.tools.doctor import CHECKS, Level, Thresholds
 from supervisor.tools.doctor.expected_schema import load_expected_schema
-from supervisor.tools.doctor.report import commands
-from tests.doctor.conftest import Patient, matching
+from tests.doctor.conftest import Patient, commands, matching
 from tests.support.database import Database
 from tests.support.proxy import Proxy
 from tests.support.roles import Roles

@@ -4,7 +4,6 @@ On a terminal the stages are updated in place. Otherwise each stage prints one l
 """
 
 import time
-from types import TracebackType
 from typing import Final, Self
 
 from rich import box
@@ -47,7 +46,7 @@ class Screen:
             self._live.start()
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, exc: BaseException | None, tb: TracebackType | None) -> None:
+    def __exit__(self, *_: object) -> None:
         self.end()
         if self._live is not None:
             self._live.update(self._view(), refresh=True)

@@ -93,10 +93,6 @@ class DemoService:
         """Whether all workers are ready."""
         return self._ready.is_set()
 
-    def worker(self, number: int) -> int | None:
-        """The pid of the latest ready worker with this number."""
-        return self._worker_pids.get(number)
-
     def ready_after_s(self, number: int, since: float) -> float | None:
         """Seconds from *since* (monotonic) until a worker with this number was ready. None if none was."""
         return next((ready_at - since for ready_at in self._ready_times.get(number, []) if ready_at > since), None)

@@ -4,7 +4,7 @@ Always true: the commands of a remedy stand in backquotes, and each can be run a
 of the schema or a superuser, or a command of `supervisor`.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
@@ -107,8 +107,3 @@ class Report:
             ],
             "skipped": list(self.skipped),
         }
-
-
-def commands(remedy: str) -> Iterable[str]:
-    """The commands in a remedy: the parts in backquotes."""
-    return remedy.split("`")[1::2]

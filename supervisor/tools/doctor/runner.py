@@ -160,7 +160,7 @@ async def examine(
             if check.needs is Prerequisite.NOTHING or conn is None:
                 verdicts = list(await check.run(context))
             else:
-                verdicts = list(await await_or_close(conn, _as_coroutine(check, context), limits.check_s))
+                verdicts = list(await await_or_close(conn, check.run(context), limits.check_s))
         except TimeoutError:
             add("database", [_unreachable_verdict(f"no answer within {limits.check_s:g} s to check {check.name}")])
             conn = None
@@ -177,10 +177,6 @@ async def examine(
     if skipped:
         add("skipped", [note(f"not checked: {', '.join(skipped)}")])
     return Report(tuple(findings), tuple(skipped))
-
-
-async def _as_coroutine(check: Check, context: Context) -> Iterable[Verdict]:
-    return await check.run(context)
 
 
 def _unreachable_verdict(reason: str) -> Verdict:
