@@ -55,9 +55,7 @@ def retry_fields(fields: Mapping[str, str]) -> dict[str, str]:
 
 async def run_failure_action(form: Submission, trials: Trials) -> Answer:
     """Retry all dead jobs of a failure, or try some first. Raises RequestRefused for what cannot be done."""
-    command, answers = form.fields.get("order", ""), form.answers
-    if command not in COMMANDS:
-        raise RequestRefused(400, f"The command must be one of {', '.join(COMMANDS)}.")
+    command, answers = parameters.command(form.fields, *COMMANDS), form.answers
     failure = failure_of(form.fields)
     if command == "stop":
         if not trials.stop(failure):

@@ -30,6 +30,13 @@ def choice(params: Mapping[str, str], name: str, choices: Collection[str]) -> st
     return value or None
 
 
+def command(fields: Mapping[str, str], *commands: str) -> str:
+    """The field `order` of a form, which must be one of *commands*."""
+    if (order := fields.get("order", "")) not in commands:
+        raise RequestRefused(400, f"The command must be one of {', '.join(commands)}.")
+    return order
+
+
 def number(
     params: Mapping[str, str], name: str, description: str = "a job's id", maximum: int = _MAX_BIGINT
 ) -> int | None:

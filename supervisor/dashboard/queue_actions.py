@@ -19,7 +19,7 @@ from supervisor.core.features.paused_kinds.api import pause_kind, resume_kind
 from supervisor.core.features.queue_limits import queries as queues_sql
 from supervisor.core.features.queue_limits.api import pause_queue, read_rate, resume_queue, set_queue, unset_queue
 from supervisor.core.runtime.formatting import rate
-from supervisor.dashboard import actions, labels, versions
+from supervisor.dashboard import actions, labels, parameters, versions
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.pages.schedules import describe_schedule
 from supervisor.dashboard.submissions import Answer, AppliedChange, Submission
@@ -36,7 +36,8 @@ _EVENT_COMMANDS: Final = {
 
 async def run_queue_action(form: Submission) -> Answer:
     """Pause or resume a queue, or change its limits. Raises RequestRefused for what cannot be done."""
-    command, queue = _command(form, "pause", "resume", "limit", "unlimit", "rate", "unrate"), _name(form, "queue")
+    command = parameters.command(form.fields, "pause", "resume", "limit", "unlimit", "rate", "unrate")
+    queue = _name(form, "queue")
 
     def run(conn: Conn, schema: str) -> Answer:
         before = _queue_facts(conn, schema, queue)
@@ -91,7 +92,7 @@ def _set_limit(conn: Conn, schema: str, queue: str, name: str, text: str) -> Non
 
 async def run_kind_action(form: Submission) -> Answer:
     """Pause or resume a kind. Raises RequestRefused for what cannot be done."""
-    command, kind = _command(form, "pause_kind", "resume_kind"), _name(form, "kind")
+    command, kind = parameters.command(form.fields, "pause_kind", "resume_kind"), _name(form, "kind")
 
     def run(conn: Conn, schema: str) -> Answer:
         pause = next((paused for paused in paused_sql.paused(conn, schema) if paused.kind == kind), None)
@@ -111,7 +112,7 @@ async def run_kind_action(form: Submission) -> Answer:
 
 async def run_need_action(form: Submission) -> Answer:
     """Hold the jobs that need something, or let them run. Raises RequestRefused for what cannot be done."""
-    command, name = _command(form, "open_need", "close_need"), _name(form, "need")
+    command, name = parameters.command(form.fields, "open_need", "close_need"), _name(form, "need")
 
     def run(conn: Conn, schema: str) -> Answer:
         need = next((need for need in needs_sql.needs(conn, schema) if need.name == name), None)
@@ -131,7 +132,7 @@ async def run_need_action(form: Submission) -> Answer:
 
 async def run_schedule_action(form: Submission) -> Answer:
     """Pause, resume or run a schedule. Raises RequestRefused for what cannot be done."""
-    command, name = f"{_command(form, 'pause', 'resume', 'run')}_schedule", _name(form, "name")
+    command, name = f"{parameters.command(form.fields, 'pause', 'resume', 'run')}_schedule", _name(form, "name")
 
     def run(conn: Conn, schema: str) -> Answer:
         if (schedule := listing.read_one(conn, schema, name)) is not None:
@@ -153,7 +154,7 @@ async def run_schedule_action(form: Submission) -> Answer:
 
 async def run_event_action(form: Submission) -> Answer:
     """Replay or drop parked events. Raises RequestRefused for what cannot be done."""
-    ids, command = actions.parse_ids(form.values("id"), "event"), _command(form, *_EVENT_COMMANDS)
+    ids, command = actions.parse_ids(form.values("id"), "event"), parameters.command(form.fields, *_EVENT_COMMANDS)
     apply, phrase = _EVENT_COMMANDS[command]
 
     def run(conn: Conn, schema: str) -> Answer:
@@ -192,12 +193,6 @@ def _switched(command: str, subject: str, name: str, changed: object) -> Answer:
     note = " It enqueues no jobs while it is paused." if subject == "schedule" else " Running jobs continue."
     text = f"Paused the {subject} {name}.{note}" if is_pause else f"Resumed the {subject} {name}."
     return Answer(command, text, change=AppliedChange(command, subject, [name]))
-
-
-def _command(form: Submission, *commands: str) -> str:
-    if (command := form.fields.get("order", "")) not in commands:
-        raise RequestRefused(400, f"The command must be one of {', '.join(commands)}.")
-    return command
 
 
 def _name(form: Submission, field: str) -> str:

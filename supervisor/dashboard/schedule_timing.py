@@ -47,13 +47,12 @@ def change_timing(
     conn: Conn, schema: str, name: str, fields: Mapping[str, str], author: str, *, is_preview: bool
 ) -> TimingChange:
     """Carry out the form for the schedule *name*. Raises RequestRefused."""
-    if fields.get("order") not in TIMING_COMMANDS:
-        raise RequestRefused(400, f"The command must be one of {', '.join(TIMING_COMMANDS)}.")
+    command = parameters.command(fields, *TIMING_COMMANDS)
     with conn.transaction(force_rollback=is_preview):
         planned_from = listing.plan_from(conn, schema, name)
         before = require_schedule(conn, schema, name)
         try:
-            if fields["order"] == "unset":
+            if command == "unset":
                 changed = unset_schedule(conn, name, schema=schema)
             else:
                 changed = _override(conn, schema, before, fields, author)

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 from datetime import UTC, datetime
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from urllib.parse import urlencode
 
 from supervisor.core.db.connections.dashboard_pool import Conn
@@ -31,6 +31,12 @@ _DEAD_SHOWN: Final = 5
 _STUCK_SHOWN: Final = 3
 _LATE_S: Final = 60.0
 _STRANDED_TTL_S: Final = 15.0
+
+
+class _Remark(NamedTuple):
+    level: str
+    text: str
+    path: str = ""
 
 
 async def page(answers: SharedAnswers) -> Page:
@@ -89,7 +95,7 @@ async def _load_data(answers: SharedAnswers) -> dict[str, Any]:
         "supervisors": supervisors,
         "recent_dead": dead,
     }
-    return {"remarks": list(_remarks(data)), **data}
+    return {"remarks": [remark._asdict() for remark in _remarks(data)], **data}
 
 
 def _read(
@@ -109,33 +115,29 @@ def _format_job_count(size: dict[str, Any]) -> str:
     return "1 job" if size_text == "1" else f"{size_text} jobs"
 
 
-def _remarks(data: dict[str, Any]) -> Iterator[dict[str, str]]:
+def _remarks(data: dict[str, Any]) -> Iterator[_Remark]:
     """The problems that an operator should see first. There are none if all is well."""
     live_supervisors = [supervisor for supervisor in data["supervisors"] if supervisor["alive"]]
     totals = data["totals"]
     if not live_supervisors:
         backlog_note = f", and the backlog is {_format_job_count(totals['backlog'])}" if totals["due"] else ""
-        yield {
-            "level": "bad",
-            "text": f"No supervisor is running{backlog_note}: start one with supervisor run.",
-            "path": "",
-        }
+        yield _Remark("bad", f"No supervisor is running{backlog_note}: start one with supervisor run.")
     for supervisor in data["supervisors"]:
         if not supervisor["alive"] and not supervisor["gone"]:
             text = (
                 f"Supervisor {supervisor['name']} on {supervisor['host']} (pid {supervisor['pid']}) "
                 "has missed its heartbeat."
             )
-            yield {"level": "bad", "text": text, "path": ""}
+            yield _Remark("bad", text)
     for supervisor in live_supervisors:
         for problem in supervisor.get("start_problems", [])[:_DEAD_SHOWN]:
-            yield {"level": "bad", "text": problem, "path": "/health"}
+            yield _Remark("bad", problem, "/health")
         if supervisor["beat_problem"]:
             text = f"Celery's beat in supervisor {supervisor['name']} does not work: {supervisor['beat_problem']}."
-            yield {"level": "bad", "text": text, "path": "/health"}
+            yield _Remark("bad", text, "/health")
         if not supervisor["listening"]:
             text = f"Supervisor {supervisor['name']} finds jobs by polling: notifications do not reach it."
-            yield {"level": "warn", "text": text, "path": "/health"}
+            yield _Remark("warn", text, "/health")
     for kind, cause in sorted(
         {kind: cause for supervisor in live_supervisors for kind, cause in supervisor["quarantined"].items()}.items()
     ):
@@ -143,37 +145,25 @@ def _remarks(data: dict[str, Any]) -> Iterator[dict[str, str]]:
             "was charged with a worker's crash" if cause == "crash" else "ignored its timeout, so a worker was killed"
         )
         text = f"Kind {kind} is in quarantine: one of its jobs {incident}. Its jobs now run apart from other kinds."
-        yield {"level": "warn", "text": text, "path": f"/jobs?{urlencode({'kind': kind})}"}
+        yield _Remark("warn", text, f"/jobs?{urlencode({'kind': kind})}")
     for compensation in data["held_compensations"]:
         path = f"/jobs?{urlencode({'status': 'dead', 'compensation': 'held', 'kind': compensation['kind']})}"
-        yield {
-            "level": "bad",
-            "text": f"{compensation['words']}. Retry with the right code, or compensate.",
-            "path": path,
-        }
+        yield _Remark("bad", f"{compensation['words']}. Retry with the right code, or compensate.", path)
     for workflow in data["stranded"]:
-        yield {
-            "level": "bad",
-            "text": f"{workflow['words']}. Deploy that version again.",
-            "path": f"/jobs/{workflow['first']}",
-        }
+        yield _Remark("bad", f"{workflow['words']}. Deploy that version again.", f"/jobs/{workflow['first']}")
     for stuck_job in data["stuck"][:_STUCK_SHOWN]:
         text = f"Job {stuck_job['id']} ({stuck_job['kind']}) may be stuck: it {stuck_job['words']}. See its stack."
-        yield {"level": "bad", "text": text, "path": f"/jobs/{stuck_job['id']}#where"}
+        yield _Remark("bad", text, f"/jobs/{stuck_job['id']}#where")
     if (omitted := data["stuck_all"] - _STUCK_SHOWN) > 0:
         text = f"{count(omitted)} more {'job' if omitted == 1 else 'jobs'} may be stuck."
-        yield {"level": "bad", "text": text, "path": "/jobs?status=running"}
+        yield _Remark("bad", text, "/jobs?status=running")
     for queue in [queue for queue in data["queues"] if queue["paused_at"] and queue["due"]][:3]:
         text = f"Queue {queue['queue']} is paused, with a backlog of {_format_job_count(queue['backlog'])}."
-        yield {"level": "warn", "text": text, "path": "/queues"}
+        yield _Remark("warn", text, "/queues")
     for paused_kind in data["paused_kinds"]:
-        yield {"level": "warn", "text": paused_kind["words"], "path": "/queues#kinds"}
+        yield _Remark("warn", paused_kind["words"], "/queues#kinds")
     for need in data["needs"]:
-        yield {
-            "level": "warn",
-            "text": need["words"],
-            "path": f"/jobs?{urlencode({'status': 'waiting', 'need': need['name']})}",
-        }
+        yield _Remark("warn", need["words"], f"/jobs?{urlencode({'status': 'waiting', 'need': need['name']})}")
     late = [queue for queue in data["queues"] if (queue["oldest_due_s"] or 0) >= _LATE_S and not queue["paused_at"]]
     for queue in late[:3]:
         text = f"In queue {queue['queue']} a job has waited for {format_duration(queue['oldest_due_s'])}."
@@ -181,13 +171,13 @@ def _remarks(data: dict[str, Any]) -> Iterator[dict[str, str]]:
         text += f"{size}, {trend}." if (trend := queue["backlog"]["trend"]) else f"{size}."
         if cause := queue["limited_by"]:
             text += f" It is limited by {cause['words']}: {cause['remedy']}."
-        yield {"level": "warn", "text": text, "path": "/queues"}
+        yield _Remark("warn", text, "/queues")
     if len(late) > 3:
         text = f"Jobs are late in {len(late) - 3} more {'queue' if len(late) == 4 else 'queues'}, too."
-        yield {"level": "warn", "text": text, "path": "/queues"}
+        yield _Remark("warn", text, "/queues")
     if dead := totals["dead"]:
         jobs = "1 job is" if dead == 1 else f"{count(dead, totals['dead_at_least'])} jobs are"
-        yield {"level": "bad", "text": f"{jobs} dead, and must be retried or deleted.", "path": "/failures"}
+        yield _Remark("bad", f"{jobs} dead, and must be retried or deleted.", "/failures")
     if totals["bad_in_hour"]:
         failed, done = totals["bad_in_hour"], totals["done_in_hour"]
         text = (
@@ -195,4 +185,4 @@ def _remarks(data: dict[str, Any]) -> Iterator[dict[str, str]]:
             f"{count(done)} {'job' if done == 1 else 'jobs'} succeeded."
         )
         level = "bad" if failed > done else "warn"
-        yield {"level": level, "text": text, "path": "/failures?range=1h"}
+        yield _Remark(level, text, "/failures?range=1h")

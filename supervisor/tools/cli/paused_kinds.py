@@ -39,15 +39,13 @@ def pause(
     with db.connect(dry_run=dry_run) as conn:
         changed = pause_kind(conn, kind, by=by or user_name(), schema=db.schema)
         handled = has_handler(conn, db.schema, kind)
-    if as_json:
-        output.print_json({"kind": kind, "paused": True, "changed": changed, "has_handler": bool(handled)})
-        return
     text = f"{output.clean(kind)} {'is paused' if changed else 'was paused already'}"
     if not handled:
         text += ", but no running supervisor has a handler for it"
     if handled is False:
         text += ": check the spelling"
-    output.console().print(text, style="green" if changed and handled else "yellow")
+    document = {"kind": kind, "paused": True, "changed": changed, "has_handler": bool(handled)}
+    output.print_outcome(document, text, as_json=as_json, changed=changed and handled)
 
 
 @with_database_options

@@ -9,7 +9,6 @@ Elsewhere: the other stages (stages.py).
 import asyncio
 import secrets
 import time
-from collections.abc import Sequence
 from typing import Final
 
 from supervisor.core.client.enqueueing import enqueue_many
@@ -71,9 +70,9 @@ class CrashStage:
             len(holder.unstarted),
             uncharged_count,
         )
-        slow_outcome = (outcomes[slow_id].status, outcomes[slow_id].attempts, outcomes[slow_id].crashes)
+        slow_outcome = f"{outcomes[slow_id].status}, {outcomes[slow_id].attempts}, {outcomes[slow_id].crashes}"
         report.expect_equal(
-            4, "killed_culprit", "the running job: status, attempts, crashes", "done, 1, 1", _join_values(slow_outcome)
+            4, "killed_culprit", "the running job: status, attempts, crashes", "done, 1, 1", slow_outcome
         )
 
     def _hold_a_batch(self) -> tuple[SessionJobs, list[int]]:
@@ -145,7 +144,3 @@ class CrashStage:
         finally:
             await conn.close()
         return session, [job.id for job in answer.jobs]
-
-
-def _join_values(values: Sequence[object]) -> str:
-    return ", ".join(map(str, values))

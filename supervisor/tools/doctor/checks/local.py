@@ -100,11 +100,7 @@ async def patches(context: Context) -> Iterable[Verdict]:
     verdicts = [
         ok(f"on, where they are needed: {', '.join(name for name in declared() if name not in off_names) or 'none'}")
     ]
-    return (
-        [
-            *verdicts,
-            note(f"off: {', '.join(off_names)}", "docs/reference/patches.md explains the effect of turning them off"),
-        ]
-        if off_names
-        else verdicts
-    )
+    if off_names:
+        remedy = "docs/reference/patches.md explains the effect of turning them off"
+        verdicts.append(note(f"off: {', '.join(off_names)}", remedy))
+    return verdicts

@@ -18,19 +18,18 @@ async def outbox(context: Context) -> Iterable[Verdict]:
     connector = await context.db.debezium()
     by_debezium = connector is not None and connector.used  # then the check debezium explains waiting events
     oldest_s = state.oldest_s or 0.0
+    pending = count_with_noun(state.pending, "event waits", "events wait")
     if state.pending and not state.relays and not by_debezium:
         verdicts.append(
             problem(
-                f"{count_with_noun(state.pending, 'event waits', 'events wait')} to be published, the oldest for "
-                f"{format_duration(oldest_s)}, and no relay runs",
+                f"{pending} to be published, the oldest for {format_duration(oldest_s)}, and no relay runs",
                 "set SUPERVISOR_OUTBOX_URL for a supervisor, or start a relay: `supervisor relay`",
             )
         )
     elif state.down:
         verdicts.append(
             problem(
-                f"{count(state.down)} of {count(state.relays)} relays cannot reach their broker; "
-                f"{count_with_noun(state.pending, 'event waits', 'events wait')}",
+                f"{count(state.down)} of {count(state.relays)} relays cannot reach their broker; {pending}",
                 "see their errors: `supervisor outbox status`",
             )
         )
@@ -45,8 +44,7 @@ async def outbox(context: Context) -> Iterable[Verdict]:
     elif state.pending and oldest_s > limits.waited_s and not state.parked:
         verdicts.append(
             warning(
-                f"{count_with_noun(state.pending, 'event waits', 'events wait')} to be published, the oldest for "
-                f"{format_duration(oldest_s)}",
+                f"{pending} to be published, the oldest for {format_duration(oldest_s)}",
                 "see whether the relay keeps up, and whether it has errors: `supervisor outbox status`",
             )
         )
@@ -68,12 +66,5 @@ async def outbox(context: Context) -> Iterable[Verdict]:
                 "to replay them, see docs/outbox.md#change-a-subscription",
             )
         )
-    if not verdicts:
-        relays = "no relay runs" if not state.relays else count_with_noun(state.relays, "relay runs", "relays run")
-        verdicts.append(
-            ok(
-                f"{count_with_noun(state.pending, 'event waits', 'events wait')} to be published, "
-                f"none is parked; {relays}"
-            )
-        )
-    return verdicts
+    relays = "no relay runs" if not state.relays else count_with_noun(state.relays, "relay runs", "relays run")
+    return verdicts or [ok(f"{pending} to be published, none is parked; {relays}")]

@@ -202,8 +202,8 @@ async def history(context: Context) -> Iterable[Verdict]:
     quoted_schema = identifier(context.schema)
     verdicts = []
     stray_count = count(min(facts.default_partition_rows, limit), facts.default_partition_rows > limit)
+    days = ", ".join(map(str, facts.missing_days))
     if facts.missing_days and not facts.default_partition_rows:
-        days = ", ".join(str(day) for day in facts.missing_days)
         verdicts.append(
             warning(
                 f"the history has no partition for {days} (UTC), because no supervisor has created them",
@@ -211,7 +211,6 @@ async def history(context: Context) -> Iterable[Verdict]:
             )
         )
     elif facts.missing_days:
-        days = ", ".join(str(day) for day in facts.missing_days)
         verdicts.append(
             warning(
                 f"the history has no partition for {days} (UTC), and {stray_count} jobs are in its "
