@@ -40,7 +40,6 @@ from supervisor.tools.cli.files import files
 from supervisor.tools.cli.job_logs import logs
 from supervisor.tools.cli.mcp import mcp_command
 from supervisor.tools.cli.migrate import migrate
-from supervisor.tools.cli.quarantine import end_quarantine
 from supervisor.tools.cli.relay import consume, relay
 from supervisor.tools.cli.schedule_backfill import backfill
 from supervisor.tools.cli.schedule_skip import skip
@@ -100,7 +99,7 @@ _add_group(
 _add_group(
     "kinds",
     "Pause and resume all jobs of one kind, or end its quarantine.",
-    [paused_kinds.pause, paused_kinds.resume, paused_kinds.paused, end_quarantine],
+    [paused_kinds.pause, paused_kinds.resume, paused_kinds.paused, paused_kinds.end_quarantine],
 )
 _add_group(
     "needs",

@@ -1,4 +1,4 @@
-"""`supervisor kinds pause`, `resume` and `paused`."""
+"""`supervisor kinds pause`, `resume`, `paused` and `end-quarantine`."""
 
 from typing import Annotated
 
@@ -9,6 +9,7 @@ from supervisor.core.features.paused_kinds.queries import has_handler
 from supervisor.tools.cli import output
 from supervisor.tools.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.tools.cli.options import AuthorOption, DryRun, Json, user_name
+lazy from supervisor.core.control import quarantine
 
 KindArgument = Annotated[str, typer.Argument(metavar="KIND", help="The exact name of the kind.")]
 
@@ -56,3 +57,15 @@ def resume(db: DatabaseOptions, kind: KindArgument, dry_run: DryRun = False, as_
         changed = resume_kind(conn, kind, schema=db.schema)
     text = f"{output.clean(kind)} {'is resumed' if changed else 'was not paused'}"
     output.print_outcome({"kind": kind, "paused": False, "changed": changed}, text, as_json=as_json, changed=changed)
+
+
+@with_database_options
+def end_quarantine(db: DatabaseOptions, kind: KindArgument, dry_run: DryRun = False, as_json: Json = False) -> None:
+    """Let the jobs of a quarantined kind run in the regular workers again."""
+
+    with db.connect(dry_run=dry_run) as conn:
+        changed = quarantine.end_quarantine(conn, kind, schema=db.schema)
+    text = f"{output.clean(kind)} {'is no longer' if changed else 'was not'} in quarantine"
+    output.print_outcome(
+        {"kind": kind, "quarantined": False, "changed": changed}, text, as_json=as_json, changed=changed
+    )
