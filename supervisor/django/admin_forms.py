@@ -7,7 +7,8 @@
 Always true: a form is recorded before its command begins. If the process dies in between, the same form is refused, and
 the operator starts again from a page that shows what has changed.
 
-Elsewhere: the pages and their commands (admin.py); the hidden fields (templates/admin/supervisor/form_fields.html).
+Elsewhere: the commands (admin_base.py, admin_commands.py); the hidden fields
+(templates/admin/supervisor/form_fields.html).
 """
 
 import json

@@ -132,7 +132,7 @@ def test_the_page_of_a_workflow_says_what_its_child_jobs_wait_for(db, admin):
 
 
 def test_a_capped_count_is_marked(db, admin, monkeypatch):
-    monkeypatch.setattr("supervisor.django.admin.MOST_COUNTED", 3)
+    monkeypatch.setattr("supervisor.django.admin_base.MOST_COUNTED", 3)
     for added, is_capped in ((3, False), (1, True)):
         enqueue(db, "mail", count=added)
         for query in ("", "?q=ai", "?kind=mail"):
@@ -158,7 +158,7 @@ def test_the_search_pages_through_the_jobs_only_for_a_part_of_a_kind(db, admin, 
 
 
 def test_no_list_reads_a_whole_table(db, admin, monkeypatch):
-    monkeypatch.setattr("supervisor.django.admin.MOST_COUNTED", 60)
+    monkeypatch.setattr("supervisor.django.admin_base.MOST_COUNTED", 60)
     monkeypatch.setattr("supervisor.django.admin_search.WINDOW", 60)
     fill(db, 20_000)
     rows_read = OWN_SCANS.replace("seq_scan", "seq_tup_read + idx_tup_fetch")

@@ -245,7 +245,7 @@ def test_actions_of_the_admin_reach_the_jobs_that_it_lists(
     db: Database,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("supervisor.django.admin.MOST_COUNTED", 3)
+    monkeypatch.setattr("supervisor.django.admin_base.MOST_COUNTED", 3)
     monkeypatch.setattr("supervisor.django.admin.JobAdmin.list_per_page", 2)
     beyond, *shown = enqueue(db, "mail", count=4)
     [other], admin, page = enqueue(db, "other"), browser("view_job", "change_job", "delete_job"), f"job/?{query}"

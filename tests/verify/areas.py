@@ -69,6 +69,8 @@ AREAS: Final = (
         entrances={
             "pg_supervisor/dashboard.py": "dashboard",
             "supervisor/django/admin.py": _ADMIN,
+            "supervisor/django/admin_base.py": _ADMIN,
+            "supervisor/django/admin_commands.py": _ADMIN,
             "supervisor/django/admin_forms.py": _ADMIN,
             "supervisor/django/urls.py": r"supervisor\.django\.urls",
             _SIDE_PROCESS: "dashboard.port",
