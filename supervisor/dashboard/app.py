@@ -356,7 +356,6 @@ def _json_url(request: Request) -> str:
 
 
 def _relative_path(request: Request) -> str:
-    """The path relative to the dashboard's root."""
     path: str = request.scope["path"]
     root = _root(request)
     return path[len(root) :] or "/" if root and path.startswith(root) else path

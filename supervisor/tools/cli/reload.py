@@ -115,7 +115,6 @@ class _Service:
         return None
 
     def _next_event(self) -> _Event:
-        """Wait for the next event."""
         text = self._events.recv_bytes()
         if text == _STOP:
             return _Event.STOP
