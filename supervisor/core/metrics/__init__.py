@@ -26,7 +26,7 @@ from supervisor.core.metrics.labels import (
     known_labels,
     register_labels,
 )
-from supervisor.core.metrics.page import CONTENT_TYPE, render, totals
+from supervisor.core.metrics.page import render, totals
 from supervisor.core.metrics.process_files import (
     FORK_SERVER,
     PARENT,
@@ -39,7 +39,6 @@ from supervisor.core.metrics.process_files import (
 from supervisor.core.metrics.step_labels import StepLabels
 
 __all__ = [
-    "CONTENT_TYPE",
     "FORK_SERVER",
     "MAX_LABELS",
     "OTHER_LABEL",

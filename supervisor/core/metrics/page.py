@@ -23,7 +23,6 @@ from prometheus_client.registry import Collector
 from supervisor.core.patches.prometheus import with_cumulative_buckets
 from supervisor.core.runtime.platform import has_proc, this_process
 
-CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 _SUMMED_TYPES: Final = ("counter", "histogram", "summary")
 
 
@@ -33,9 +32,6 @@ class _FileCollector(Collector):
     def __init__(self, directory: str | os.PathLike[str], only: Container[str] | None) -> None:
         self._directory = directory
         self._only_names = only
-
-    def describe(self) -> list[Metric]:
-        return []
 
     def collect(self) -> Iterator[Metric]:
         for metric in _sums(self._directory):

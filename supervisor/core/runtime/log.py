@@ -47,7 +47,7 @@ from supervisor.core.runtime.short_line import ShortLine
 from supervisor.core.runtime.suggestions import as_typed
 from supervisor.core.runtime.tracebacks import shorten_traceback
 
-__all__ = ["LogThrottle", "Outage", "mask"]  # callers use these through this module
+__all__ = ["LogThrottle", "Outage"]  # callers use these through this module
 
 MAX_TEXT: Final = 8_000  # characters of one value: enough for a traceback, but not for a dump
 MAX_LINE: Final = 64_000

@@ -19,21 +19,9 @@ secret.
 Elsewhere: reading and hiding addresses (core/runtime/secrets.py).
 """
 
-from supervisor.core.settings.document import document
 from supervisor.core.settings.environment import variable
 from supervisor.core.settings.fields import PREFETCH, PREFETCH_SHORT
 from supervisor.core.settings.rules import Settings, unknown_variables
-from supervisor.core.settings.values import ALL_QUEUES, QueueWeight, is_loopback, parse_queues
+from supervisor.core.settings.values import ALL_QUEUES, is_loopback
 
-__all__ = [
-    "ALL_QUEUES",
-    "PREFETCH",
-    "PREFETCH_SHORT",
-    "QueueWeight",
-    "Settings",
-    "document",
-    "is_loopback",
-    "parse_queues",
-    "unknown_variables",
-    "variable",
-]
+__all__ = ["ALL_QUEUES", "PREFETCH", "PREFETCH_SHORT", "Settings", "is_loopback", "unknown_variables", "variable"]

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from supervisor.core.settings import document
+from supervisor.core.settings.document import document
 
 target = Path(__file__).resolve().parents[3] / "docs" / "reference/settings.md"
 target.write_text(document(), encoding="utf-8")
