@@ -15,38 +15,9 @@ OTHER_LABEL: Final = "other"
 
 MAX_LEARNED: Final = 20
 
-
-class _Labels:
-    """The allowed values of each label."""
-
-    def __init__(self) -> None:
-        self._known: dict[str, dict[str, None]] = {}
-        self._learned: dict[str, set[str]] = {}
-        self._lock = threading.Lock()
-
-    def register(self, name: str, values: Iterable[str]) -> None:
-        with self._lock:
-            allowed_values = self._known.setdefault(name, {})
-            for value in values:
-                if len(allowed_values) >= MAX_LABELS:
-                    return
-                allowed_values[value] = None
-
-    def bounded(self, name: str, value: str) -> str:
-        return value if value in self._known.get(name, ()) else OTHER_LABEL
-
-    def learned(self, name: str, value: str) -> str:
-        with self._lock:
-            allowed_values = self._learned.setdefault(name, set())
-            if len(allowed_values) < MAX_LEARNED:
-                allowed_values.add(value)
-            return value if value in allowed_values else OTHER_LABEL
-
-    def known(self, name: str) -> tuple[str, ...]:
-        return tuple(self._known.get(name, ()))
-
-
-_labels = _Labels()
+_registered: Final[dict[str, dict[str, None]]] = {}
+_learned: Final[dict[str, set[str]]] = {}
+_lock: Final = threading.Lock()
 
 
 def register_labels(name: str, values: Iterable[str]) -> None:
@@ -54,19 +25,28 @@ def register_labels(name: str, values: Iterable[str]) -> None:
 
     Only the first `MAX_LABELS` values are kept. So each process must call this with the same values in the same order.
     """
-    _labels.register(name, values)
+    with _lock:
+        allowed_values = _registered.setdefault(name, {})
+        for value in values:
+            if len(allowed_values) >= MAX_LABELS:
+                return
+            allowed_values[value] = None
 
 
 def bounded_label(name: str, value: str) -> str:
     """*value* if it was registered for label *name*, else "other"."""
-    return _labels.bounded(name, value)
+    return value if value in _registered.get(name, ()) else OTHER_LABEL
 
 
 def known_labels(name: str) -> tuple[str, ...]:
     """The values registered for label *name*, in the order of their registration."""
-    return _labels.known(name)
+    return tuple(_registered.get(name, ()))
 
 
 def bounded_dynamic_label(name: str, value: str) -> str:
     """*value* if it is among the first `MAX_LEARNED` for label *name* in this process, else "other". For gauges."""
-    return _labels.learned(name, value)
+    with _lock:
+        allowed_values = _learned.setdefault(name, set())
+        if len(allowed_values) < MAX_LEARNED:
+            allowed_values.add(value)
+        return value if value in allowed_values else OTHER_LABEL

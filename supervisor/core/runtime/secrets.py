@@ -5,7 +5,7 @@ part of the password. So every connection string first goes through `parse`, who
 text that leaves the process goes through `mask`.
 
     setting --parse--> CheckedAddress.text --> the driver
-    file --add_source_file--> Source.read --> the driver, for each new connection
+    file --add_source--> Source.read --> the driver, for each new connection
     setting --parse--> CheckedAddress.shown --> logs, command line
     any text --mask--> logs, health page, command line
     an error --mask_error--> the same, and the database
@@ -324,11 +324,6 @@ SIGNERS_VARIABLE: Final = "_SUPERVISOR_DJANGO_SIGNERS"
 """Is set if a Django backend is the source of an address (address_setting.py)."""
 
 _sources: dict[tuple[str, str], Source] = {}
-
-
-def add_source_file(path: str, first: str, read_text: Callable[[str], str]) -> None:
-    """Add the file *path* to `sources`. *first* is the address in it now; *read_text* reads the file."""
-    add_source(Source(path, first, read_text))
 
 
 def add_source(source: Source) -> Source:

@@ -5,7 +5,7 @@
     process_handle   pidfd                             polling, ten times a second
     this_process     /proc/self                        getrusage, fstat; threads and children are unknown
     threads          per-thread clocks, /proc/self     the process's clock; no thread is known to be runnable
-    machine          CLOCK_BOOTTIME, /proc, affinity   the wall clock; the boot and file systems are unknown
+    machine          CLOCK_BOOTTIME, /proc             the wall clock; the boot and file systems are unknown
     cgroup           /sys/fs/cgroup                    no limits
     packets          SOCK_SEQPACKET                    a stream with length prefixes
     shared_memory    memfd                             an unnamed temporary file

@@ -15,8 +15,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from supervisor.core.runtime.platform.machine import processors
-
 ROOT: Final = Path("/sys/fs/cgroup")
 _PROC_FILE: Final = Path("/proc/self/cgroup")
 _NO_LIMIT: Final = 2**60
@@ -131,4 +129,4 @@ def cpu_limit(root: Path = ROOT, proc_file: Path = _PROC_FILE) -> float | None:
 
 def usable_cpus(root: Path = ROOT, proc_file: Path = _PROC_FILE) -> int:
     """How many processors this process may use, by its affinity mask and its `cpu_limit`, rounded up."""
-    return math.ceil(min(processors(), cpu_limit(root, proc_file) or math.inf))
+    return math.ceil(min(os.process_cpu_count() or 1, cpu_limit(root, proc_file) or math.inf))

@@ -1,4 +1,4 @@
-"""Information about the machine: its CPUs, boot id, file systems, and time spent suspended."""
+"""Information about the machine: its boot id, file systems, and time spent suspended."""
 
 import os
 import sys
@@ -7,11 +7,6 @@ from pathlib import Path
 from typing import Final
 
 _MIN_JUMP_S: Final = 0.1
-
-
-def processors() -> int:
-    """Return on how many processors this process may run."""
-    return os.process_cpu_count() or 1
 
 
 def boot_id() -> str:
