@@ -2,18 +2,25 @@
 
 import ast
 import inspect
-from collections.abc import Callable, Iterator
+import os
+import sysconfig
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from enum import Enum, EnumType
-from functools import cache
+from functools import cache, lru_cache
+from pathlib import Path
 from tokenize import TokenError
 from types import FunctionType, MemberDescriptorType, ModuleType
 from typing import Any, Final, cast
 
 from supervisor.core.model.steps import RECORDING_METHODS
-from supervisor.core.runtime.libraries import is_library
 
 JOB_TYPES: Final = ("Job", "AsyncJob", "SyncJob")
+_LIBRARIES: Final = (
+    *{sysconfig.get_path(name) + os.sep for name in ("stdlib", "platstdlib", "purelib", "platlib")},
+    str(Path(__file__).parents[2]) + os.sep,
+    "<frozen",
+)
 
 
 def sources_of(function: Callable[..., Any]) -> Iterator[tuple[FunctionType, ast.AST]]:
@@ -27,7 +34,7 @@ def sources_of(function: Callable[..., Any]) -> Iterator[tuple[FunctionType, ast
             visited.add(candidate)
             pending += vars(candidate).values()
         candidate = inspect.unwrap(candidate) if type(candidate) is FunctionType else None
-        if type(candidate) is not FunctionType or candidate in visited or is_library(candidate.__globals__, package):
+        if type(candidate) is not FunctionType or candidate in visited or _is_library(candidate.__globals__, package):
             continue
         visited.add(candidate)
         try:
@@ -38,6 +45,16 @@ def sources_of(function: Callable[..., Any]) -> Iterator[tuple[FunctionType, ast
             continue
         yield candidate, tree
         pending += [resolve_global(node, candidate) for node in ast.walk(tree)]
+
+
+def _is_library(module: Mapping[str, Any], package: str) -> bool:
+    """Whether the module with these globals is installed code, and not of the application's *package*."""
+    return str(module.get("__name__")).partition(".")[0] != package and _is_installed(module.get("__file__", ""))
+
+
+@lru_cache(4096)
+def _is_installed(path: str | None) -> bool:
+    return path is None or path.startswith(_LIBRARIES) or "-packages" + os.sep in path
 
 
 @cache
