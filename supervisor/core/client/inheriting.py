@@ -47,11 +47,8 @@ def hidden_from_hooks() -> Iterator[None]:
     for variable, value in copy_context().items() if _HOOKS else ():
         if type(value) is str:  # copy the string, so that setting an equal literal changes its identity
             variable.set("".join([value, ""]))
-    reset_token = _test_context.set(copy_context())
-    try:
+    with _test_context.set(copy_context()):
         yield
-    finally:
-        _test_context.reset(reset_token)
 
 
 def with_inherited_headers(jobs: Sequence[NewJob]) -> Sequence[NewJob]:

@@ -30,8 +30,5 @@ def outlive(what: Literal["run", "worker"]) -> Iterator[None]:
     """
     if what not in ("run", "worker"):
         raise ValueError(f'outlive({what!r}): a subprocess can outlive the "run" or the "worker"')
-    token = outlive_scope.set(what)
-    try:
+    with outlive_scope.set(what):
         yield
-    finally:
-        outlive_scope.reset(token)
