@@ -299,9 +299,6 @@ class Gauges(Collector):
         """Call *callback* each time the page is made. It must be fast, and safe to call from another thread."""
         self._callbacks.append(callback)
 
-    def describe(self) -> list[Metric]:
-        return []
-
     def collect(self) -> Iterator[Metric]:
         now = self._now()
         valid_groups = [values for expires_at, values in self._groups.values() if now < expires_at]
