@@ -25,7 +25,6 @@ from typing import (
 
 
 def inspect_signature(fn: Callable[..., object], *, follow_wrapped: bool = True) -> inspect.Signature:
-    """The signature of *fn*."""
     return inspect.signature(fn, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
 
 

@@ -66,7 +66,6 @@ class Shape(NamedTuple):
 
 @lru_cache(1024)
 def shape_of(cls: type) -> Shape:
-    """Return the shape of the instances of *cls*."""
     fields: dict[str, object] | None = None
     excluded = set[str]()
     if issubclass(cls, BaseModel):

@@ -84,7 +84,6 @@ class Lane(NamedTuple):
 
     @property
     def suspect_lane(self) -> Lane:
-        """The lane that holds this lane's suspects."""
         return Lane(self.queue, self.priority + SUSPECTS)
 
 

@@ -116,7 +116,6 @@ class TaskParameters:
         }
 
     def has_parameter(self, name: str) -> bool:
-        """Whether a parameter has this *name*."""
         return name in self.written.defaults or name in self.outermost.defaults
 
     def by_name(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:

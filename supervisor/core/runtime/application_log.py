@@ -289,7 +289,6 @@ def _is_application_wrapper(stream: object) -> bool:
 
 
 def _is_terminal(stream: Any) -> bool:
-    """Whether *stream* is stdout or stderr."""
     try:
         return stream is not None and (stream in (sys.stdout, sys.stderr) or stream.fileno() in (1, 2))
     except AttributeError, OSError, ValueError:  # the stream has no descriptor, or it is closed

@@ -21,6 +21,5 @@ class Callbacks[**P]:
         self._callbacks.append(callback)
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> None:
-        """Call them all."""
         for callback in self._callbacks:
             callback(*args, **kwargs)

@@ -21,5 +21,4 @@ def set_hosts(hosts: Iterable[str]) -> None:
 
 
 def is_listed(host: str, port: int) -> bool:
-    """Whether this host is listed as direct."""
     return not _named.isdisjoint((host.lower(), f"{host.lower()}:{port}"))

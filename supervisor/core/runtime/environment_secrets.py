@@ -19,7 +19,6 @@ _URL: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://[^/?]*/?(?P<path>[^?]*)\??(
 
 
 def secrets_in(environment: Mapping[str, str]) -> Iterator[str]:
-    """Yield the secrets in *environment*."""
     for name, value in environment.items():
         words = re.findall(r"[A-Z]+", name.upper())
         if _SECRET_WORDS.isdisjoint(words) or words[-1] in ("DIR", "FILE", "PATH") or _names_file(value):

@@ -22,7 +22,6 @@ def _own_args() -> list[str]:
 
 
 def is_drain_command() -> bool:
-    """Whether the command is `supervisor drain`."""
     return _own_args()[:1] == ["drain"]
 
 
