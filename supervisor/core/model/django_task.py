@@ -1,12 +1,9 @@
 """The type of a Django task, for functions that accept one without importing Django."""
 
-from __future__ import annotations
+from typing import Protocol, runtime_checkable
 
-from typing import TYPE_CHECKING, Protocol, runtime_checkable
-
-if TYPE_CHECKING:
-    from supervisor.core.model.handler import Handler
-    from supervisor.core.model.new_job import NewJob
+lazy from supervisor.core.model.handler import Handler
+lazy from supervisor.core.model.new_job import NewJob
 
 
 @runtime_checkable

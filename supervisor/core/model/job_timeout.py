@@ -6,12 +6,8 @@ marks such a copy, so that a deploy can still raise or remove the timeout. A dep
 Always true: the marker has no effect on other handlers, whose jobs can only have copied it (inherited.py).
 """
 
-from typing import TYPE_CHECKING
-
 from supervisor.core.model.inherited import COPIED_TIMEOUT_HEADERS, has_marker
-
-if TYPE_CHECKING:
-    from supervisor.core.model.handler import Handler
+lazy from supervisor.core.model.handler import Handler
 
 
 def effective_timeout(

@@ -8,16 +8,14 @@ handler (tools/preflight/signatures.py).
 
 import dataclasses
 from types import NoneType, UnionType
-from typing import TYPE_CHECKING, Any, Final, Union, cast, get_args, get_origin
+from typing import Any, Final, Union, cast, get_args, get_origin
 
 from pydantic import BaseModel
 
 from supervisor.core.model.batch import BatchSignature
 from supervisor.core.model.signature import Signature
-
-if TYPE_CHECKING:
-    from supervisor.core.model.task_parameters import TaskParameters
-    from supervisor.core.model.task_signature import TaskSignature
+lazy from supervisor.core.model.task_parameters import TaskParameters
+lazy from supervisor.core.model.task_signature import TaskSignature
 
 _JSON_TYPES: Final = (
     (str, "string"), (int, "integer"), (float, "number"), (bool, "boolean"), (NoneType, "null"), (list, "array"),

@@ -4,13 +4,11 @@ Elsewhere: writing the header (`enqueue` and `new_job` in SQL); applying the lim
 """
 
 import json
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from supervisor.core.model.job_timeout import effective_timeout
 from supervisor.core.model.options import MAX_TIMEOUT_S
-
-if TYPE_CHECKING:
-    from supervisor.core.model.handler import Handler
+lazy from supervisor.core.model.handler import Handler
 
 PROGRESS_HEADER: Final = "supervisor-progress-timeout"
 
