@@ -8,7 +8,7 @@ from contextlib import suppress
 import pytest
 
 from supervisor import AsyncJob, Results, SyncJob, enqueue, handler, result_of
-from supervisor.service.inline.mistakes import risks_in
+from supervisor.service.inline.risks import risks_in
 from tests.support.checked_application import shop  # noqa: F401
 from tests.support.cli import cli  # noqa: F401
 from tests.workflows.stage import stage  # noqa: F401

@@ -77,11 +77,9 @@ CHECKED_MARK: Final = "c"
 HANDLER_MARK: Final = "h"
 WORKFLOW_MARK: Final = "w"
 """One of the two follows the version in a step's origin, and says what has recorded it. Earlier releases wrote none."""
+WAIT_METHODS: Final = ("sleep", "sleep_until", "wait_for", "wait_for_first", "receive", "receive_until", "gather")
 RECORDING_METHODS: Final = frozenset(
-    {
-        *("step", "step_transaction", "undo", "sleep", "sleep_until", "wait_for", "wait_for_first", "receive"),
-        *("receive_until", "gather", "spawn", "wait_all", "wait_first", "now"),
-    }
+    {"step", "step_transaction", "undo", *WAIT_METHODS, "spawn", "wait_all", "wait_first", "now"}
 )
 """The methods of a `Job` that a replay must call in the same order."""
 HELD_PREFIX: Final = "held since the upgrade:"

@@ -1,8 +1,8 @@
 """Finds mistakes in the source of a workflow that no run would notice. Tests fail on them, and `check` reports them.
 
-For any handler, `check` also reports the mistakes that a run would notice only after the deploy.
-
 Always true: a worker never asks. A name is reported as unknown only if all code that gets the `Job` could be read.
+
+Elsewhere: what a run would notice only after the deploy (risks.py).
 """
 
 import ast
@@ -15,31 +15,24 @@ from fnmatch import fnmatchcase
 from functools import cache, partial
 from glob import escape
 from itertools import chain, islice, starmap
-from types import FunctionType, MethodType, UnionType
+from types import FunctionType, MethodType
 from typing import Final
 
 from supervisor.core.model.annotations import inspect_signature
 from supervisor.core.model.codec import Unstorable, why_unusable
-from supervisor.core.model.handler import Handler, registry
+from supervisor.core.model.handler import Handler
 from supervisor.core.model.return_values import ReturnCodec
-from supervisor.core.model.sources import JOB_TYPES, name_of, resolve_global, sources_of
+from supervisor.core.model.sources import name_of, sources_of
 from supervisor.core.model.steps import USE_RUN_AGENT
+from supervisor.service.inline.source import STEP_METHODS, Source
 lazy from supervisor.workflows.values.forms import form_of
 
-_STEP_METHODS: Final = ("step", "step_transaction")
-_WAIT_METHODS: Final = ("sleep", "sleep_until", "wait_for", "wait_for_first", "receive", "receive_until", "gather")
-_EFFECTS: Final = ("enqueue", "signal", "send", "publish")
-_ENQUEUE_METHODS: Final = {
-    "celery": ("delay", "apply_async"),
-    **dict.fromkeys(("supervisor", "django", "django_tasks"), ("enqueue", "aenqueue")),
-}
 _CONTAINER_NODES: Final = (ast.List, ast.Dict, ast.Set, ast.ListComp, ast.DictComp, ast.SetComp)
 _CONTAINER_TYPES: Final = ("list", "dict", "set", "defaultdict", "Counter", "deque", "OrderedDict")
 _MUTATING_METHODS: Final = (
     *("append", "appendleft", "extend", "insert", "add", "update", "setdefault"),
     *("pop", "popleft", "popitem", "remove", "discard", "clear", "sort"),
 )
-_FUNCTION_NODES: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
 _CLOCKS: Final = ("datetime.now", "datetime.utcnow", "datetime.today", "date.today")
 _DJANGO_CLOCKS: Final = tuple(f"django.utils.timezone.{name}" for name in ("now", "localtime", "localdate"))
 _RANDOM: Final = (uuid.uuid1, uuid.uuid4, random.random, random.randint, random.uniform, random.choice, random.shuffle)
@@ -101,33 +94,8 @@ def warnings_in(handler: Handler[...]) -> list[tuple[str, int, str]]:
     ]
 
 
-def risks_in(handler: Handler[...]) -> Iterator[str]:
-    """The lines of *handler*, and of the functions of its steps, that probably make a job fail or repeat work."""
-    for own in starmap(_Source, islice(sources_of(handler.written), 1)):
-        if not handler.is_workflow:  # any enqueue outside a step is one of its mistakes
-            yield from (f"{own.path}:{line}: {advice}" for line, advice in own.enqueues_before_waits())
-        for source in (own, *own.steps()):
-            findings = chain(source.mishandled_stops(), source.waits_for_results())
-            yield from (f"{source.path}:{line}: {advice}" for line, advice in findings)
-
-
-class _Source:
-    """One function of a workflow, with its syntax tree."""
-
-    def __init__(self, function: FunctionType, tree: ast.AST) -> None:
-        self.path, self.module = function.__code__.co_filename, function.__module__
-        self._function, self._nodes = function, list(ast.walk(tree))
-        self._calls = [node for node in self._nodes if isinstance(node, ast.Call)]
-        job_parameters = [
-            node for node in self._nodes if isinstance(node, ast.arg) and name_of(node.annotation) in JOB_TYPES
-        ]
-        self._job_names = {"job", *(parameter.arg for parameter in job_parameters)}
-
-    def _has_job(self, nodes: Iterable[ast.AST]) -> bool:
-        return any(name_of(child) in self._job_names for node in nodes for child in ast.walk(node))
-
-    def _resolve_global(self, node: ast.AST) -> object:
-        return resolve_global(node, self._function)
+class _Source(Source):
+    """One function of a workflow."""
 
     def step_names(self, parsed_modules: set[str]) -> Iterator[str]:
         """The present and former names of its steps, as patterns. The steps of *parsed_modules* are known."""
@@ -140,7 +108,7 @@ class _Source:
             keywords = {keyword.arg: keyword.value for keyword in call.keywords}
             if name_of(callee) == "spawn" and len(args) > 1:
                 callee, args = args[1], args[2:]
-            if name_of(callee) in _STEP_METHODS or (name_of(callee) == "gather" and self._has_job([callee])):
+            if name_of(callee) in STEP_METHODS or (name_of(callee) == "gather" and self._has_job([callee])):
                 former_names = (
                     getattr(keywords["formerly"], "elts", [keywords["formerly"]]) if "formerly" in keywords else []
                 )
@@ -168,12 +136,6 @@ class _Source:
             for argument in call.args
         )
         return [str(argument.value) for argument in arguments if isinstance(argument, ast.Constant) and argument.value]
-
-    def _own_calls(self) -> list[ast.Call]:
-        """The calls that are not in a nested function, which may be a step."""
-        functions = [node for node in self._nodes if isinstance(node, _FUNCTION_NODES)]
-        inner = {node for function in functions[1:] for node in ast.walk(function)}
-        return [call for call in self._calls if call not in inner]
 
     def django_clock_calls(self) -> Iterator[tuple[int, str]]:
         """Where the workflow's own function asks Django for the current time."""
@@ -203,82 +165,11 @@ class _Source:
                 )
                 yield call.lineno, advice
 
-    def _is_effect(self, call: ast.Call) -> bool:
-        """Whether *call* is this package's `enqueue`, `signal`, `send` or `publish`, or enqueues a handler or task."""
-        if isinstance(call.func, ast.Attribute):
-            owner_type = type(self._resolve_global(call.func.value))  # it may be a lazy object
-            library = "supervisor" if owner_type is Handler else owner_type.__module__.partition(".")[0]
-            if call.func.attr in _ENQUEUE_METHODS.get(library, ()):
-                return True
-        callee = self._resolve_global(call.func)
-        is_ours = type(callee) is FunctionType and callee.__module__.startswith("supervisor.core.client.")
-        return is_ours and name_of(call.func).startswith(_EFFECTS)
-
     def _depends_on_version(self, call: ast.Call) -> bool:
         """Whether *call* is under a test of `job.version`. Jobs of an earlier release may still need it."""
         return any(
             isinstance(node, ast.If) and "version" in map(name_of, ast.walk(node.test)) and call in ast.walk(node)
             for node in self._nodes
-        )
-
-    def steps(self) -> Iterator[_Source]:
-        """The global functions that it gives to `step` and `step_transaction`."""
-        calls = (call for call in self._calls if name_of(call.func) in _STEP_METHODS and self._has_job([call.func]))
-        callees = (self._resolve_global(argument) for call in calls for argument in call.args[1:2])
-        for function in dict.fromkeys(callee for callee in callees if type(callee) is FunctionType):
-            yield from starmap(_Source, islice(sources_of(function), 1))
-
-    def mishandled_stops(self) -> Iterator[tuple[int, str]]:
-        """Where it carries on after a request to stop. A function that cancels tasks expects their `CancelledError`."""
-        if not any(name_of(call.func) in ("cancel", "uncancel", "restart") for call in self._calls):
-            remedy = "raise it again, or call asyncio.current_task().uncancel() once the work is finished"
-            for line in chain.from_iterable(map(_lines_that_swallow_cancellation, self._nodes)):
-                yield line, f"code that catches CancelledError counts as interrupted: {remedy}"
-        for block in (node for node in self._nodes if isinstance(node, ast.Try)):
-            unguarded = (node for node in block.finalbody if "cancelled" not in map(name_of, ast.walk(node)))
-            remedy = "move it out, unless it hands on exactly the remaining work"
-            for call in self._job_calls(unguarded, ["restart"]):
-                yield call.lineno, f"job.restart in `finally` also takes effect if the work was interrupted: {remedy}"
-
-    def waits_for_results(self) -> Iterator[tuple[int, str]]:
-        """Where it waits for a result after it has enqueued a job."""
-        enqueues = [call.lineno for call in self._calls if self._is_enqueue(call)]
-        for call in filter(self._is_result_call, self._calls):
-            if any(line <= call.lineno for line in enqueues) and "timeout=0" not in map(ast.unparse, call.keywords):
-                yield call.lineno, "a job that waits for the result of another job would become dead: use job.gather"
-
-    def _is_result_call(self, call: ast.Call) -> bool:
-        if isinstance(call.func, ast.Attribute) and call.func.attr in ("of", "wait"):
-            return type(self._resolve_global(call.func.value)).__name__ == "Results"
-        return name_of(call.func) in ("result", "result_of") and bool(call.args)
-
-    def enqueues_before_waits(self) -> Iterator[tuple[int, str]]:
-        """Where its own function enqueues a job without a unique key, and a later statement of the block waits."""
-        parts = (getattr(node, name, None) for node in self._nodes for name in ("body", "orelse"))
-        before_waits: set[ast.AST] = set()
-        for block in (part for part in parts if isinstance(part, list)):  # outer blocks come first
-            for index, statement in enumerate(block, 1):
-                if self._job_calls(block[index:], _WAIT_METHODS):
-                    before_waits.update(ast.walk(statement))
-                elif isinstance(block[-1], ast.Return | ast.Raise):
-                    before_waits.difference_update(ast.walk(statement))
-        for call in self._own_calls():
-            if call in before_waits and self._is_enqueue(call) and not self._may_have_unique_key(call):
-                yield call.lineno, "a job that enqueues and then waits would become dead: enqueue in a job.step"
-
-    def _job_calls(self, statements: Iterable[ast.AST], methods: Sequence[str]) -> list[ast.Call]:
-        calls = (node for statement in statements for node in ast.walk(statement) if isinstance(node, ast.Call))
-        return [call for call in calls if name_of(call.func) in methods and self._has_job([call.func])]
-
-    def _is_enqueue(self, call: ast.Call) -> bool:
-        return name_of(call.func) in ("enqueue", "aenqueue") and self._is_effect(call)
-
-    def _may_have_unique_key(self, call: ast.Call) -> bool:
-        """Whether *call* passes a unique key, or names a handler or task that declares one."""
-        names = {node.value if isinstance(node, ast.Constant) else name_of(node) for node in ast.walk(call)}
-        keyed = (handler for handler in registry().values() if handler.unique_key is not None)
-        return any(keyword.arg in ("unique_key", None) for keyword in call.keywords) or any(
-            names & {handler.kind, getattr(handler.written, "__name__", handler.kind)} for handler in keyed
         )
 
     def in_nested_steps(self) -> Iterator[tuple[int, str]]:
@@ -287,7 +178,7 @@ class _Source:
             node.name: node for node in self._nodes[1:] if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
         }
         for call in self._calls:
-            if name_of(call.func) not in _STEP_METHODS or len(call.args) < 2 or not self._has_job([call.func]):
+            if name_of(call.func) not in STEP_METHODS or len(call.args) < 2 or not self._has_job([call.func]):
                 continue
             for function in (nested[name] for name in map(name_of, ast.walk(call.args[1])) if name in nested):
                 inside = set(ast.walk(function))
@@ -302,7 +193,7 @@ class _Source:
         code = self._function.__code__
         local_names = {*code.co_varnames, *code.co_cellvars, *code.co_freevars}
         for call in (call for call in self._calls if len(call.args) > 1 and self._has_job([call.func])):
-            functions: list[ast.AST] = [call.args[1]] if name_of(call.func) in _STEP_METHODS else []
+            functions: list[ast.AST] = [call.args[1]] if name_of(call.func) in STEP_METHODS else []
             if name_of(call.func) == "gather":
                 functions = [node for node in ast.walk(call.args[1]) if type(self._resolve_global(node)) is Handler]
             for node in functions:
@@ -377,31 +268,6 @@ class _Source:
                     yield call.lineno, f"a replay would miss how {name} changes {parameter!r}: return the new value"
 
 
-def _lines_that_swallow_cancellation(block: ast.AST) -> Iterator[int]:
-    """The `except` clauses and `suppress` calls of *block* that catch `CancelledError` and do not raise again."""
-    if not isinstance(block, ast.Try | ast.With):
-        return
-    awaits = any(_contains(statement, ast.Await | ast.AsyncFor | ast.AsyncWith) for statement in block.body)
-    catching = {"CancelledError", "BaseException"} if awaits else {"CancelledError"}
-    if isinstance(block, ast.With):
-        for call in (item.context_expr for item in block.items):
-            if (
-                isinstance(call, ast.Call)
-                and name_of(call.func) == "suppress"
-                and catching & {*map(name_of, call.args)}
-            ):
-                yield call.lineno
-        return
-    for clause in block.handlers:
-        if catching & {*map(name_of, ast.walk(clause.type or ast.Name("BaseException")))}:
-            yield from () if _contains(clause, ast.Raise) else (clause.lineno,)
-            return  # later clauses do not get it
-
-
-def _contains(tree: ast.AST, node_type: type | UnionType) -> bool:
-    return any(isinstance(node, node_type) for node in ast.walk(tree))
-
-
 def _step_advice(text: str, function: object) -> str:
     """How to make a call a step. A method or a library's function may return what cannot be stored, such as a row."""
     if callable(function) and any(sources_of(function)):
@@ -417,7 +283,7 @@ def _has_known_steps(function: object, parsed_modules: set[str]) -> bool:
 def _mentions_job(function: object) -> bool:
     trees = [tree for _, tree in sources_of(function)] if callable(function) else []
     return any(
-        name_of(node) in ("job", *_STEP_METHODS, "wait_for", "receive") for tree in trees for node in ast.walk(tree)
+        name_of(node) in ("job", *STEP_METHODS, "wait_for", "receive") for tree in trees for node in ast.walk(tree)
     )
 
 

@@ -31,7 +31,8 @@ from supervisor.core.model.handler import registry
 from supervisor.core.runtime import encryption, hash_seed, log
 from supervisor.core.runtime.platform import has_proc, loops
 from supervisor.errors import CannotDecrypt, HandlersFailed, PayloadInvalid, SupervisorError
-from supervisor.service.inline.mistakes import mistakes_in, risks_in, unreadable_types_in, warnings_in
+from supervisor.service.inline.mistakes import mistakes_in, unreadable_types_in, warnings_in
+from supervisor.service.inline.risks import risks_in
 from supervisor.service.worker.starting.fork_hazards import PreImportSnapshot, describe_hazards
 from supervisor.service.worker.starting.handler_import import import_handlers
 from supervisor.service.worker.starting.sharing import ForkSafetyCheck, has_celery
