@@ -283,19 +283,18 @@ def test_an_endless_message_does_not_fill_the_memory(run: Run) -> None:
     run(main())
 
 
-def test_iterating_pauses_the_sender_instead_of_hoarding(run: Run) -> None:
+def test_more_messages_than_the_socket_holds_arrive_in_order_before_the_eof(run: Run) -> None:
     async def main() -> None:
         parent, worker = open_pair()
-        sender, receiver = Channel(parent), Channel(worker)
+        got: list[Message] = []
+        ended = asyncio.Event()
+        sender = Channel(parent, on_message=got.append)
+        receiver = Channel(worker, on_message=got.append, on_eof=ended.set)
         for number in range(3_000):
             sender.send(CancelJob(number, 1))
-        await asyncio.sleep(0)
-        got = []
-        async for message in receiver:
-            assert len(receiver._inbox) < 500
-            got.append(message)
-            if len(got) == 3_000:
-                sender.close()
+        assert await sender.flush(20)
+        sender.close()
+        await asyncio.wait_for(ended.wait(), 20)
         assert got == [CancelJob(number, 1) for number in range(3_000)]
         assert receiver.eof
         receiver.close()
@@ -357,7 +356,10 @@ def echo(sock: socket.socket) -> None:
 
     async def main() -> None:
         wakes = 0
-        async for message in (channel := Channel(sock)):
+        inbox: asyncio.Queue[Message] = asyncio.Queue()
+        channel = Channel(sock, on_message=inbox.put_nowait, on_eof=inbox.shutdown)
+        while True:
+            message = await inbox.get()
             if isinstance(message, Wake):
                 wakes += 1
                 channel.send(Hungry(None, False))
@@ -411,8 +413,9 @@ def test_a_socket_travels_to_a_process_of_the_fork_server() -> None:
     heard: list[Message] = []
 
     async def main() -> None:
-        async for message in (channel := Channel(parent_socket)):
-            heard.append(message)
+        ended = asyncio.Event()
+        channel = Channel(parent_socket, on_message=heard.append, on_eof=ended.set)
+        await ended.wait()
         channel.close()
 
     asyncio.run(asyncio.wait_for(main(), 20))

@@ -15,14 +15,7 @@ import pytest
 
 from supervisor.core.model.transitions import JobEvent
 from supervisor.service.wire.scoreboard import Phase, Scoreboard, ScoreboardFull, WorkerState
-from supervisor.service.wire.scoreboard_layout import (
-    ENTRY_BYTES,
-    EVENT_INDEX,
-    EVENTS,
-    HEADER_BYTES,
-    SPARE,
-    TRACEBACK_BYTES,
-)
+from supervisor.service.wire.scoreboard_layout import ENTRY_BYTES, EVENT_INDEX, EVENTS, HEADER_BYTES, TRACEBACK_BYTES
 from tests.support.executors import claimed
 from tests.support.forking import in_new_interpreter
 from tests.support.sizes import FULL
@@ -139,12 +132,11 @@ def test_header_fields_round_trip(board: Scoreboard) -> None:
     board.set_header(pid=812, session=-5, state=WorkerState.DRAINING, running=2, next_session=2**62, ended=9)
     board.tick()
     board.set_lease_until(2**63)
-    board._words[SPARE] = 5
     seen = board.read()
     assert (seen.pid, seen.session, seen.state, seen.running) == (812, -5, WorkerState.DRAINING, 2)
     assert (seen.next_session, seen.ended) == (2**62, 9)
     assert seen.tick_ns <= time.monotonic_ns()
-    assert (board.lease_until_ns, board._words[SPARE]) == (2**63, 5)
+    assert board.lease_until_ns == 2**63
 
 
 def test_the_pending_time_is_that_of_the_first_unanswered_request(board: Scoreboard) -> None:
