@@ -51,9 +51,13 @@ def hidden_from_hooks() -> Iterator[None]:
         yield
 
 
-def with_inherited_headers(jobs: Sequence[NewJob]) -> Sequence[NewJob]:
-    """Return *jobs* with their inherited headers. Raises InvalidJob, InvalidHook, or a hook's own exception."""
-    parent_json = parent_headers.get()
+def with_inherited_headers(jobs: Sequence[NewJob], parent_json: str | None = None) -> Sequence[NewJob]:
+    """Return *jobs* with their inherited headers. Raises InvalidJob, InvalidHook, or a hook's own exception.
+
+    Args:
+        parent_json: The headers of the enqueueing job, for callers where `parent_headers` may not be set.
+    """
+    parent_json = parent_json or parent_headers.get()
     if not (_HOOKS or parent_json) or not jobs:
         return jobs
     headers = _headers_to_inherit(parent_json)
