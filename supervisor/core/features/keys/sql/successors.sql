@@ -61,7 +61,8 @@ $fn$;
 -- mark_superseded: record that the successor p_id supersedes the jobs of its kind that it waits for. Internal; called by
 -- add_keyed. If a job has made the call itself, mark_own_successors corrects that in the same statement.
 --
--- A batch in a worker of release 0.11 does not say that it is the caller, so the caller stays unknown.
+-- In a worker of release 0.11, neither a batch nor a job's thread says that it is the caller. So for the jobs of such a
+-- worker, the caller stays unknown.
 create or replace function {schema}.mark_superseded(p_id bigint, p_kind text) returns void
 language plpgsql {pinned_joins} as $fn$
 begin
@@ -70,9 +71,7 @@ begin
            select from {schema}.job j
             where j.id = l.parent and (j.kind = p_kind or {schema}.are_aliases(p_kind, j.kind))
               and not exists (select from {schema}.session s join {schema}.parent p on p.id = s.parent
-                               where s.id = j.lease and p.version ^@ '0.11.' and exists (
-                                     select from {schema}.handler_version v where v.kinds -> j.kind -> 'diagnostics' ? 'batch')
-                              offset 0) offset 0);
+                               where s.id = j.lease and p.version ^@ '0.11.' offset 0) offset 0);
 end
 $fn$;
 
