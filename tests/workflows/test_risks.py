@@ -6,8 +6,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import pytest
+from celery import Celery
 
-from supervisor import AsyncJob, Results, SyncJob, enqueue, handler, result_of
+from supervisor import AsyncJob, Results, SyncJob, enqueue, enqueue_many, handler, result_of
 from supervisor.service.inline.risks import risks_in
 from tests.support.checked_application import shop  # noqa: F401
 from tests.support.cli import cli  # noqa: F401
@@ -25,6 +26,10 @@ def mail() -> None: ...
 
 @handler("risks.digest", unique_key="digest")
 def digest() -> None: ...
+
+
+@Celery("risks", set_as_current=False).task(shared=False)
+def remind() -> None: ...
 
 
 async def swallows() -> None:
@@ -69,6 +74,24 @@ def waits_by_id() -> None:
 
 def enqueues_and_waits(job: SyncJob, is_new: bool) -> None:
     if is_new:
+        mail.enqueue(conn)
+    job.wait_for("confirmed")
+
+
+def enqueues_many_and_waits(job: SyncJob) -> None:
+    enqueue_many(conn, [mail.new_job()])
+    job.sleep(60)
+
+
+def sends_a_celery_task_and_waits(job: SyncJob) -> None:
+    remind.delay()
+    job.wait_for("confirmed")
+
+
+def keeps_the_old_code_for_old_jobs(job: SyncJob) -> None:
+    if job.version >= 2:
+        job.step("mail", mail.enqueue, conn)
+    else:
         mail.enqueue(conn)
     job.wait_for("confirmed")
 
@@ -169,7 +192,9 @@ def enqueues_once(job: SyncJob, is_new: bool) -> None:
         (waits_by_id, "use job.gather"),
         (waits_on_a_shared_connection, "use job.gather"),
         (enqueues_in_a_block_that_may_raise, "enqueue in a job.step"),
-        (enqueues_and_waits, "enqueue in a job.step"),
+        (enqueues_and_waits, "enqueue in a job.step. If jobs are unfinished, keep the old code"),
+        (enqueues_many_and_waits, "enqueue in a job.step"),
+        (sends_a_celery_task_and_waits, "enqueue in a job.step"),
     ],
 )
 def test_a_risk_is_reported_once_with_its_remedy(stage, function, remedy):
@@ -189,6 +214,7 @@ def test_a_risk_is_reported_once_with_its_remedy(stage, function, remedy):
         cancels_its_own_task,
         reads_results,
         enqueues_once,
+        keeps_the_old_code_for_old_jobs,
     ],
 )
 def test_right_code_is_not_reported(stage, function):

@@ -165,13 +165,6 @@ class _Source(Source):
                 )
                 yield call.lineno, advice
 
-    def _depends_on_version(self, call: ast.Call) -> bool:
-        """Whether *call* is under a test of `job.version`. Jobs of an earlier release may still need it."""
-        return any(
-            isinstance(node, ast.If) and "version" in map(name_of, ast.walk(node.test)) and call in ast.walk(node)
-            for node in self._nodes
-        )
-
     def in_nested_steps(self) -> Iterator[tuple[int, str]]:
         """The variables of this function that the function of a step, which it defines, changes for other code."""
         nested = {

@@ -7,11 +7,14 @@ import ast
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice, starmap
 from types import FunctionType, UnionType
+from typing import Final
 
 from supervisor.core.model.handler import Handler, registry
 from supervisor.core.model.sources import name_of, sources_of
 from supervisor.core.model.steps import WAIT_METHODS
 from supervisor.service.inline.source import STEP_METHODS, Source
+
+_ENQUEUE_NAMES: Final = ("enqueue", "aenqueue", "enqueue_many", "enqueue_batch", "delay", "apply_async")
 
 
 def risks_in(handler: Handler[...]) -> Iterator[str]:
@@ -66,16 +69,17 @@ class _Source(Source):
                     before_waits.update(ast.walk(statement))
                 elif isinstance(block[-1], ast.Return | ast.Raise):
                     before_waits.difference_update(ast.walk(statement))
-        for call in self._own_calls():
-            if call in before_waits and self._is_enqueue(call) and not self._may_have_unique_key(call):
-                yield call.lineno, "a job that enqueues and then waits would become dead: enqueue in a job.step"
+        remedy = "enqueue in a job.step. If jobs are unfinished, keep the old code for them under a test of job.version"
+        for call in filter(self._is_enqueue, self._own_calls()):
+            if call in before_waits and not (self._may_have_unique_key(call) or self._depends_on_version(call)):
+                yield call.lineno, f"a job that enqueues and then waits would become dead: {remedy}"
 
     def _job_calls(self, statements: Iterable[ast.AST], methods: Sequence[str]) -> list[ast.Call]:
         calls = (node for statement in statements for node in ast.walk(statement) if isinstance(node, ast.Call))
         return [call for call in calls if name_of(call.func) in methods and self._has_job([call.func])]
 
     def _is_enqueue(self, call: ast.Call) -> bool:
-        return name_of(call.func) in ("enqueue", "aenqueue") and self._is_effect(call)
+        return name_of(call.func) in _ENQUEUE_NAMES and self._is_effect(call)
 
     def _may_have_unique_key(self, call: ast.Call) -> bool:
         """Whether *call* passes a unique key, or names a handler or task that declares one."""

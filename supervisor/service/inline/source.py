@@ -51,3 +51,10 @@ class Source:
         callee = self._resolve_global(call.func)
         is_ours = type(callee) is FunctionType and callee.__module__.startswith("supervisor.core.client.")
         return is_ours and name_of(call.func).startswith(_EFFECTS)
+
+    def _depends_on_version(self, call: ast.Call) -> bool:
+        """Whether *call* is under a test of `job.version`. Jobs of an earlier release may still need it."""
+        return any(
+            isinstance(node, ast.If) and "version" in map(name_of, ast.walk(node.test)) and call in ast.walk(node)
+            for node in self._nodes
+        )
