@@ -64,6 +64,23 @@ def test_code_that_catches_its_cancellation_runs_again_unless_it_uncancels(stage
     assert (stage.events, len(stage.effects)) == (events, len(events))
 
 
+@pytest.mark.parametrize("place", ["handler", "step"])
+def test_code_that_uncancels_and_then_leaves_because_of_the_flag_runs_again(stage, place):
+    async def work(job: Job):
+        for item in range(2):
+            if job.cancelled:
+                return
+            await swallow_stop(job, uncancel=True)
+            stage.do(f"sent {item}")
+
+    async def in_step(job: Job):
+        await job.step("work", work, job)
+
+    stage.play(work if place == "handler" else in_step)
+
+    assert (stage.events, stage.effects) == (["interrupted", "done"], ["sent 0", "sent 0", "sent 1"])
+
+
 def test_a_step_that_catches_the_cancellation_of_its_own_timeout_has_timed_out(stage):
     async def send():
         with suppress(asyncio.CancelledError):
