@@ -74,6 +74,19 @@ def test_a_job_whose_open_transaction_has_only_read_is_done(db, start, kind):
     assert db.statuses() == {"done": 1}
 
 
+def test_a_middleware_or_receiver_may_turn_autocommit_off_and_commit_after_the_job(db, service):
+    module = "tests.django.wrapped_handlers"
+    for kind in (f"{module}.in_middleware", f"{module}.between_receivers"):
+        enqueue(db, kind, {"args": [], "kwargs": {}}, max_attempts=1)
+    enqueue(db, "batch_in_middleware", max_attempts=1)
+
+    service(handlers=module, processes=1, env={"DJANGO_SETTINGS_MODULE": "tests.support.project.settings"})
+    db.wait_for(FINISHED, 3)
+
+    assert db.statuses() == {"done": 3}
+    assert db.rows("select note from effects order by 1") == [("batch",), ("receivers",), ("task",)]
+
+
 def begin_to_hold(db, kind, how, gate):
     [job_id] = enqueue(db, kind, {"how": how, "gate": str(gate)})
     wait_until(gate.with_suffix(".in").exists)
