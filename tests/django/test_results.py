@@ -3,6 +3,7 @@
 import copy
 import pickle
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from unittest import mock
 
 import django
@@ -295,10 +296,12 @@ def test_a_result_is_copied_and_pickled_as_djangos_own(django_conn, shop):
         assert pickle.loads(pickle.dumps(result)) == result
 
 
-def test_the_error_of_a_receiver_is_not_in_the_result(site):
-    def receiver(**_):
-        raise KeyError("metrics")
+def failing_receiver(**_):
+    raise KeyError("metrics")
 
+
+@pytest.mark.parametrize("receiver", [failing_receiver, partial(failing_receiver)], ids=["function", "object"])
+def test_the_error_of_a_receiver_is_not_in_the_result(site, receiver):
     interface.task_finished.connect(receiver)
     try:
         results = [add.enqueue(1), report.enqueue("async"), fail.using(max_attempts=1).enqueue("no route")]
