@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+from concurrent import futures
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
@@ -44,6 +45,27 @@ async def swallows_everything() -> None:
         await asyncio.sleep(1)
     except:  # noqa: E722
         print("stopped")
+
+
+async def swallows_in_a_group() -> None:
+    try:
+        await asyncio.sleep(1)
+    except* asyncio.CancelledError:
+        print("stopped")
+
+
+async def raises_through_the_job(job: AsyncJob) -> None:
+    try:
+        await asyncio.sleep(1)
+    except asyncio.CancelledError:
+        job.raise_if_cancelled()
+
+
+def waits_for_a_future() -> None:
+    mail.enqueue(conn)
+    future = ThreadPoolExecutor().submit(print)
+    with suppress(futures.CancelledError):
+        future.result(5)
 
 
 async def suppresses() -> None:
@@ -186,6 +208,7 @@ def enqueues_once(job: SyncJob, is_new: bool) -> None:
         (swallows, "uncancel()"),
         (swallows_everything, "uncancel()"),
         (suppresses, "uncancel()"),
+        (swallows_in_a_group, "uncancel()"),
         (swallows_in_a_step, "uncancel()"),
         (restarts_in_finally, "job.restart in `finally`"),
         (waits_for_a_result, "use job.gather"),
@@ -207,6 +230,8 @@ def test_a_risk_is_reported_once_with_its_remedy(stage, function, remedy):
     "function",
     [
         raises_again,
+        raises_through_the_job,
+        waits_for_a_future,
         restarts_unless_stopped,
         catches_everything_without_awaiting,
         finishes_its_work,

@@ -57,7 +57,7 @@ class _Source(Source):
     def _is_result_call(self, call: ast.Call) -> bool:
         if isinstance(call.func, ast.Attribute) and call.func.attr in ("of", "wait"):
             return type(self._resolve_global(call.func.value)).__name__ == "Results"
-        return name_of(call.func) in ("result", "result_of") and bool(call.args)
+        return name_of(call.func) in ("result", "result_of") and any(map(_may_be_connection, call.args[:1]))
 
     def enqueues_before_waits(self) -> Iterator[tuple[int, str]]:
         """Where its own function enqueues a job without a unique key, and a later statement of the block waits."""
@@ -90,24 +90,29 @@ class _Source(Source):
         )
 
 
+def _may_be_connection(argument: ast.AST) -> bool:
+    """False for a number, which is the timeout of a future."""
+    return not isinstance(argument, ast.Constant) or isinstance(argument.value, str)
+
+
 def _lines_that_swallow_cancellation(block: ast.AST) -> Iterator[int]:
     """The `except` clauses and `suppress` calls of *block* that catch `CancelledError` and do not raise again."""
-    if not isinstance(block, ast.Try | ast.With):
+    if not isinstance(block, ast.Try | ast.TryStar | ast.With):
         return
     awaits = any(_contains(statement, ast.Await | ast.AsyncFor | ast.AsyncWith) for statement in block.body)
     catching = {"CancelledError", "BaseException"} if awaits else {"CancelledError"}
+
+    def catches(classes: Iterable[ast.AST]) -> bool:
+        return any(name_of(node) in catching and name_of(getattr(node, "value", None)) != "futures" for node in classes)
+
     if isinstance(block, ast.With):
-        for call in (item.context_expr for item in block.items):
-            if (
-                isinstance(call, ast.Call)
-                and name_of(call.func) == "suppress"
-                and catching & {*map(name_of, call.args)}
-            ):
-                yield call.lineno
+        calls = (item.context_expr for item in block.items if isinstance(item.context_expr, ast.Call))
+        yield from (call.lineno for call in calls if name_of(call.func) == "suppress" and catches(call.args))
         return
     for clause in block.handlers:
-        if catching & {*map(name_of, ast.walk(clause.type or ast.Name("BaseException")))}:
-            yield from () if _contains(clause, ast.Raise) else (clause.lineno,)
+        if catches(ast.walk(clause.type or ast.Name("BaseException"))):
+            if not (_contains(clause, ast.Raise) or "raise_if_cancelled" in map(name_of, ast.walk(clause))):
+                yield clause.lineno
             return  # later clauses do not get it
 
 
