@@ -87,3 +87,13 @@ def busy_sync(job: Job, gate: str) -> None:
         time.sleep(0.05)
     job.wait_for("go")
     report(job, 11)
+
+
+@workflow("state.heartbeat")
+def heartbeat(job: Job, gate: str) -> None:
+    def export() -> None:
+        while not os.path.exists(gate):
+            job.progress()
+            time.sleep(0.05)
+
+    job.step("export", export)

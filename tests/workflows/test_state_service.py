@@ -29,6 +29,17 @@ def test_a_replay_after_a_kill_shows_no_older_state_or_progress(db, service, tmp
         gate.unlink()
 
 
+def test_a_step_that_repeats_its_progress_does_not_look_stuck(db, service, tmp_path):
+    enqueue(db.connect(), "state.heartbeat", {"gate": str(tmp_path / "gate")})
+    service(handlers=HANDLERS, processes=1)
+    db.wait_for("select progress_at is not null from supervisor.job", True, 30)
+
+    first = db.value("select progress_at from supervisor.job")
+
+    db.wait_for("select progress_at > %s from supervisor.job", True, 30, params=[first])
+    (tmp_path / "gate").touch()
+
+
 def test_the_published_release_finishes_a_waiting_workflow_that_has_a_state(db, service):
     conn = db.connect()
     job_id = enqueue(conn, "state.order").id

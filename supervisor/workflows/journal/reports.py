@@ -106,8 +106,8 @@ class Reports:
                 fits = subject == "progress" or other_chars + len(text) <= _MAX_RECORDED_CHARS
                 identity[subject] = (conductor.step_clock, time.time(), text if fits else None, note)
                 self._recorded_chars = other_chars + _state_chars(identity)
-            latest = self._latest.get(subject)
-            if latest is not None and (latest.text, latest.note) == (text, note) and not latest.is_held:
+            latest = self._latest.get(subject)  # a repeated progress is stored: it shows that the job is not stuck
+            if subject == "state" and latest is not None and latest.text == text and not latest.is_held:
                 return
             self._latest[subject] = _Report(text, note, is_held)
             self._schedule()
