@@ -47,7 +47,7 @@ class FunctionSteps(StepCaller):
             self._checked(name, check_int, "attempts", attempts, 1, MAX_ATTEMPTS_LIMIT)
         try:
             mocked = self.host.steps.in_test and wrap_mock(function, name, in_workflow=self.in_workflow)
-            step_function, codec = mocked or (function, form_of(function))
+            step_function, codec = mocked or (function, form_of(function, self._forms))
         except Unstorable as error:
             self.refuse(name, f"{error}. {PLAIN_DATA_HINT}")
         limit_s = None if timeout is None else self._checked(name, check_timeout, "timeout", timeout, MAX_TIMEOUT_S)

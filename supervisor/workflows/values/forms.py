@@ -4,7 +4,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache, partial
 from inspect import isfunction, ismethod
-from types import FunctionType
+from types import FunctionType, MethodType
 from typing import Any, Final
 
 from supervisor.core.model.annotations import inspect_signature, raw_return_annotation
@@ -38,14 +38,24 @@ def _form(function: Callable[..., Any]) -> Codec:
 _cached_form: Final = lru_cache(1024)(_form)
 
 
-def form_of(function: Callable[..., Any]) -> Codec:
-    """Return the codec for the results of *function*. Raises Unstorable."""
+def form_of(function: Callable[..., Any], forms_of_run: dict[object, Codec] | None = None) -> Codec:
+    """Return the codec for the results of *function*. Raises Unstorable.
+
+    A nested function or a callable object may refer to a job's data, so its codec is cached only in *forms_of_run*.
+    """
     while type(function) is partial:  # each call has a new one
         function = function.func
     if type(function) is FunctionType and function.__annotate__ is None and "return" not in function.__annotations__:
         return ANYTHING
-    try:
+    plain = function
+    if type(function) is MethodType:  # all instances of a class share the codec, and the cache keeps none of them
+        plain, owner = function.__func__, function.__self__
+        function = MethodType(plain, owner if issubclass(type(owner), type) else type(owner))
+    if type(plain) is FunctionType and "<locals>" not in plain.__qualname__:
         return _cached_form(function)
+    forms = {} if forms_of_run is None else forms_of_run
+    try:
+        return forms.get(function) or forms.setdefault(function, _form(function))
     except TypeError:  # an object that cannot be hashed
         return _form(function)
 
