@@ -1,15 +1,18 @@
 """Each form of type works, or is refused by its name before a job depends on it."""
 
+import gc
+import weakref
 from collections import deque
 from functools import partial
-from typing import TYPE_CHECKING, Annotated, Any, LiteralString, Never, Self, TypedDict, TypeIs, get_type_hints
+from operator import attrgetter
+from typing import TYPE_CHECKING, Annotated, Any, Literal, LiteralString, Never, Self, TypedDict, TypeIs, get_type_hints
 
 import pytest
-from pydantic import AfterValidator, BaseModel, Field
+from pydantic import AfterValidator, BaseModel, Field, SecretStr
 
 from supervisor import Handler, SyncJob, enqueue, handler, result_of, workflow
 from supervisor.core.model.changes import WORKFLOW_STEP
-from supervisor.core.model.codec import Unstorable
+from supervisor.core.model.codec import Unstorable, encode_untyped
 from supervisor.core.model.signature import read_signature
 from supervisor.dashboard import dashboard_app
 from supervisor.errors import InvalidHandler, InvalidJob
@@ -178,3 +181,43 @@ def test_the_check_finds_each_step_whose_return_type_cannot_be_read():
     problems = [*unreadable_types_in(fulfil), *unreadable_types_in(load)]
     assert len(problems) == 4
     assert all("names 'Sequence'" in problem for problem in problems)
+
+
+def test_a_word_in_a_literal_is_no_lazy_import():
+    namespace = {"Literal": Literal}
+    exec("lazy import absent\ndef step() -> Literal['absent', 'other']: ...", namespace)
+    assert form_of(namespace["step"]).decode('"absent"') == "absent"
+
+
+def test_a_signal_may_have_a_secret_in_an_excluded_field():
+    class Approval(BaseModel):
+        by: str
+        token: SecretStr = Field(exclude=True)
+
+    text, _ = encode_untyped(Approval(by="ada", token="s3cret"), field="value", max_bytes=99)
+    assert text == '{"by":"ada"}'
+
+
+class Report:
+    def upload(self): ...
+    def size(self) -> int: ...
+    def __call__(self) -> int: ...
+
+
+def capturing(report):
+    def size(unit: str) -> int:
+        return report.size()
+
+    return size
+
+
+@pytest.mark.parametrize("step_of", [attrgetter("upload"), attrgetter("size"), capturing, lambda report: report])
+def test_the_data_of_a_steps_function_is_freed_with_its_run(step_of):
+    report, forms_of_run = Report(), {}
+    step, alive = step_of(report), weakref.ref(report)
+    assert form_of(step, forms_of_run) is form_of(step, forms_of_run)
+
+    del report, step, forms_of_run
+    gc.collect()
+
+    assert alive() is None

@@ -12,6 +12,7 @@ from contextlib import suppress
 from types import FunctionType, LazyImportType, SimpleNamespace
 from typing import (
     Any,
+    Final,
     Literal,
     LiteralString,
     Self,
@@ -22,6 +23,8 @@ from typing import (
     get_origin,
     get_type_hints,
 )
+
+_NAME_OUTSIDE_QUOTES: Final = re.compile(r"""'[^']*'|"[^"]*"|(\w+)""")
 
 
 def inspect_signature(fn: Callable[..., object], *, follow_wrapped: bool = True) -> inspect.Signature:
@@ -43,7 +46,7 @@ def raw_return_annotation(fn: Callable[..., object], default: Any = Any) -> Any:
             without_imports = FunctionType(annotate.__code__, loaded, None, annotate.__defaults__, annotate.__closure__)
             source = call_annotate_function(without_imports, Format.STRING).get("return", "")
             if "<lambda>" not in source:  # it would keep these incomplete globals
-                for name in (namespace.keys() - loaded.keys()) & {*re.findall(r"\w+", source)}:
+                for name in (namespace.keys() - loaded.keys()) & {*_NAME_OUTSIDE_QUOTES.findall(source)}:
                     loaded[name] = namespace[name].resolve()  # in metadata, a forward reference is never evaluated
                 return call_annotate_function(without_imports, Format.FORWARDREF).get("return", default)
     return raw_annotations_of(fn).get("return", default)

@@ -86,13 +86,14 @@ def first_change(sent: object, received: object, rule: Rule, declared: object = 
 
 
 def find_part(value: Any, is_wanted: Callable[[Any], bool], seen: dict[int, Any], depth: int = 0) -> Any:
-    """Return the path and the first part of *value* that *is_wanted*, or None. Models are searched by their fields."""
+    """Return the path and the first part of *value* that *is_wanted*, or None. Excluded fields are skipped."""
     if type(value) in SCALARS or id(value) in seen or depth > 200:
         return None
     seen[id(value)] = value
     parts: Iterable[tuple[Any, Any]] = ()
-    if (fields := shape_of(value.__class__).fields) is not None:
-        parts = ({name: getattr(value, name, None) for name in fields} | _extras(value)).items()
+    if (fields := (shape := shape_of(value.__class__)).fields) is not None:
+        stored = [name for name in fields if name not in shape.excluded] if isinstance(value, BaseModel) else fields
+        parts = ({name: getattr(value, name, None) for name in stored} | _extras(value)).items()
     elif is_wanted(value):
         return "", value
     elif isinstance(value, Mapping):
