@@ -3,7 +3,7 @@
 import gc
 import weakref
 from collections import deque
-from functools import partial
+from functools import partial, wraps
 from operator import attrgetter
 from typing import TYPE_CHECKING, Annotated, Any, Literal, LiteralString, Never, Self, TypedDict, TypeIs, get_type_hints
 
@@ -211,7 +211,11 @@ def capturing(report):
     return size
 
 
-@pytest.mark.parametrize("step_of", [attrgetter("upload"), attrgetter("size"), capturing, lambda report: report])
+def decorated(report):
+    return wraps(report.size)(lambda: report.size() + 1)
+
+
+@pytest.mark.parametrize("step_of", [attrgetter("upload"), attrgetter("size"), capturing, decorated, lambda it: it])
 def test_the_data_of_a_steps_function_is_freed_with_its_run(step_of):
     report, forms_of_run = Report(), {}
     step, alive = step_of(report), weakref.ref(report)

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache, partial
-from inspect import isfunction, ismethod
+from inspect import isfunction, ismethod, unwrap
 from types import FunctionType, MethodType
 from typing import Any, Final
 
@@ -51,7 +51,7 @@ def form_of(function: Callable[..., Any], forms_of_run: dict[object, Codec] | No
     if type(function) is MethodType:  # all instances of a class share the codec, and the cache keeps none of them
         plain, owner = function.__func__, function.__self__
         function = MethodType(plain, owner if issubclass(type(owner), type) else type(owner))
-    if type(plain) is FunctionType and "<locals>" not in plain.__qualname__:
+    if _is_module_level(plain) or (type(plain) is FunctionType and _is_module_level(unwrap(plain))):
         return _cached_form(function)
     forms = {} if forms_of_run is None else forms_of_run
     try:
