@@ -33,7 +33,7 @@ async def swallow_stop(job, reason="drain", *, uncancel=False):
     try:
         await asyncio.sleep(0)
     except asyncio.CancelledError:
-        if uncancel and job.cancelled:
+        if uncancel:
             asyncio.current_task().uncancel()
 
 
@@ -79,6 +79,23 @@ def test_code_that_uncancels_and_then_leaves_because_of_the_flag_runs_again(stag
     stage.play(work if place == "handler" else in_step)
 
     assert (stage.events, stage.effects) == (["interrupted", "done"], ["sent 0", "sent 0", "sent 1"])
+
+
+@pytest.mark.parametrize("place", ["handler", "step"])
+def test_code_that_has_read_the_flag_runs_again_even_if_it_uncancels(stage, place):
+    async def work(job: Job):
+        await swallow_stop(job)
+        if job.cancelled:
+            asyncio.current_task().uncancel()
+            return
+        stage.do("sent")
+
+    async def in_step(job: Job):
+        await job.step("work", work, job)
+
+    stage.play(work if place == "handler" else in_step)
+
+    assert (stage.events, stage.effects) == (["interrupted", "done"], ["sent"])
 
 
 def test_a_step_that_catches_the_cancellation_of_its_own_timeout_has_timed_out(stage):

@@ -7,8 +7,8 @@
     restarted     restarts                  restarts, except after a cancellation or a lost lease, or
                                             with unchanged arguments after a timeout
 
-A handler was *told* if it has read `job.cancelled` as true or its task was cancelled, unless it has called
-`Task.uncancel()` since. It was also told if its subprocesses were terminated. Only what precedes its return counts.
+A handler was *told* if it has read `job.cancelled` as true, if its task was cancelled and it has not called
+`Task.uncancel()`, or if its subprocesses were terminated. Only what happened before it returned counts.
 
 Always true: a job is done only if its handler has returned without having been told. If the handler's own transaction
 has finished the job, the job never runs again: any other end makes it dead, except for a rejection.

@@ -51,8 +51,6 @@ class WorkerRunServices:
         if run.stop_reason is None and not is_out_of_time():
             return False
         run.has_seen_stop = run.has_seen_stop or run.stop_reason is not None
-        if (task := run.cancelled_task) is not None and not task.cancelling():
-            run.cancelled_task = None  # its `uncancel()` came before this answer, and so no longer counts
         if (attempt := writes_of_caller(run)) is not None:
             attempt.has_seen_stop = True
         elif run.stop_reason is not None:

@@ -416,13 +416,13 @@ class Run:
 
     @property
     def was_told(self) -> bool:
-        """Whether the handler was told to stop, and has not called `Task.uncancel()` to say that it finished anyway."""
+        """Whether the handler was told to stop, as run_policy.py defines it."""
         if self.stop_reason is None:
             return False
         if self._has_lost_subprocesses:
             return True
         if self.batch_runs is None:
-            return self.has_seen_stop if self.cancelled_task is None else self.cancelled_task.cancelling() > 0
+            return self.has_seen_stop or (self.cancelled_task is not None and self.cancelled_task.cancelling() > 0)
         # The handler may have skipped this job before its task was cancelled, or have finished it by then.
         task = self.batch_runs[0].cancelled_task
         return self.has_seen_stop or (task is not None and task.cancelling() > 0 and self.reached_at != 0)
