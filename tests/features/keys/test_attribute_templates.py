@@ -16,6 +16,7 @@ from supervisor.errors import InvalidHandler, InvalidJob
 from tests.db.shared import shares_db
 from tests.support.declarations import declare
 from tests.support.key_templates import IN_PYTHON, IN_SQL, stored_as  # noqa: F401
+from tests.support.registry import own_registry  # noqa: F401
 
 pytestmark = shares_db
 

@@ -22,6 +22,7 @@ from tests.support.key_templates import (
     PAYLOADS,
     stored_as,  # noqa: F401
 )
+from tests.support.registry import own_registry  # noqa: F401
 
 pytestmark = shares_db
 
