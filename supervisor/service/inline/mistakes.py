@@ -24,7 +24,7 @@ from supervisor.core.model.handler import Handler
 from supervisor.core.model.return_values import ReturnCodec
 from supervisor.core.model.sources import name_of, sources_of
 from supervisor.core.model.steps import USE_RUN_AGENT
-from supervisor.service.inline.source import STEP_METHODS, Source
+from supervisor.service.inline.source import STEP_METHODS, FunctionSource
 lazy from supervisor.workflows.values.forms import form_of
 
 _CONTAINER_NODES: Final = (ast.List, ast.Dict, ast.Set, ast.ListComp, ast.DictComp, ast.SetComp)
@@ -94,7 +94,7 @@ def warnings_in(handler: Handler[...]) -> list[tuple[str, int, str]]:
     ]
 
 
-class _Source(Source):
+class _Source(FunctionSource):
     """One function of a workflow."""
 
     def step_names(self, parsed_modules: set[str]) -> Iterator[str]:

@@ -12,7 +12,7 @@ from typing import Final
 from supervisor.core.model.handler import Handler, registry
 from supervisor.core.model.sources import name_of, sources_of
 from supervisor.core.model.steps import WAIT_METHODS
-from supervisor.service.inline.source import STEP_METHODS, Source
+from supervisor.service.inline.source import STEP_METHODS, FunctionSource
 
 _ENQUEUE_NAMES: Final = ("enqueue", "aenqueue", "enqueue_many", "enqueue_batch", "delay", "apply_async")
 
@@ -27,7 +27,7 @@ def risks_in(handler: Handler[...]) -> Iterator[str]:
             yield from (f"{source.path}:{line}: {advice}" for line, advice in findings)
 
 
-class _Source(Source):
+class _Source(FunctionSource):
     def steps(self) -> Iterator[_Source]:
         """The global functions that it gives to `step` and `step_transaction`."""
         calls = (call for call in self._calls if name_of(call.func) in STEP_METHODS and self._has_job([call.func]))

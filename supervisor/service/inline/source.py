@@ -17,7 +17,7 @@ _ENQUEUE_METHODS: Final = {
 _FUNCTION_NODES: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
 
 
-class Source:
+class FunctionSource:
     """One function, with its syntax tree."""
 
     def __init__(self, function: FunctionType, tree: ast.AST) -> None:

@@ -5,7 +5,7 @@ Elsewhere: which job a key stands for (workflows/sql/job_with_key.sql).
 
 from collections.abc import Callable
 from inspect import Parameter, Signature, signature
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -13,7 +13,9 @@ from supervisor.tools.cli.error_report import CommandFailed
 lazy from supervisor.core.adapters.psycopg import PsycopgAdapter
 lazy from supervisor.core.db.queries.lookups import job_with_key
 lazy from supervisor.core.model.job_options import id_or_key
-lazy from supervisor.tools.cli.database_options import DatabaseOptions
+
+if TYPE_CHECKING:
+    from supervisor.tools.cli.database_options import DatabaseOptions
 
 UniqueKey = Annotated[
     str | None,
