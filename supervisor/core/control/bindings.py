@@ -20,13 +20,15 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import accumulate, pairwise
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from supervisor.core.adapters.operation import Operation, Row, Rows, RunAtomically
 from supervisor.core.control import consequences, paging
 from supervisor.core.db.queries import job_commands
 from supervisor.core.db.queries.job_commands import JobProgress
-lazy from supervisor.core.control.commands import JobCommand, JobCommandResult
+
+if TYPE_CHECKING:
+    from supervisor.core.control.commands import JobCommand, JobCommandResult
 
 FINISHED: Final = "it has finished"
 LEFT_THE_FILTER: Final = "it no longer matches the filter"

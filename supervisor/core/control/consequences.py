@@ -10,13 +10,15 @@ Elsewhere: the effects (features/failure_handlers/sql/previews.sql); each step o
 
 import json
 from collections import defaultdict
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from supervisor.core.adapters.operation import Operation, Row, Rows
 from supervisor.core.control import paging
 from supervisor.core.runtime.formatting import first_few
 from supervisor.core.runtime.suggestions import retry_preview_command
-lazy from supervisor.core.control.commands import JobCommand
+
+if TYPE_CHECKING:
+    from supervisor.core.control.commands import JobCommand
 
 _MAX_LINES: Final = 100
 _URGENT: Final = {
