@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from supervisor import enqueue, result_of, signal
+from supervisor import enqueue, result_of
 from supervisor.core.runtime import exit_codes
 from tests.support.database import EFFECTS
 from tests.support.service import ROOT, Service
@@ -32,7 +32,8 @@ def tokens(db, job_id):
 
 def approve(db, conn, job_id):
     for token in tokens(db, job_id):
-        signal(conn, token, {"approvals": {"r": True}})
+        # This release's client needs its own schema, and the first approval comes before the migration.
+        conn.execute("select supervisor.signal(%s, %s)", [token, '{"approvals": {"r": true}}'])
 
 
 @pytest.mark.timeout(120)
