@@ -27,6 +27,7 @@ from tests.django.admin_site import (
     browser,  # noqa: F401
     told,
 )
+from tests.features.failure_handlers.previews import press
 from tests.support.cli import (
     Cli,
     cli,  # noqa: F401
@@ -188,8 +189,10 @@ def test_each_front_end_deletes_only_after_confirmation(
     assert f"skipped: job {running}: still running" in ran.err
 
     with Dashboard(db) as dashboard:
-        assert "This cannot be undone" in dashboard.get(f"/jobs/{ids[3]}").text
-        after = dashboard.order(order="delete", id=ids[3], back="").headers["location"]
+        asked = press(dashboard, dashboard.get(f"/jobs/{ids[3]}").text, "Delete…").text
+        assert ("This cannot be undone" in asked, left()) == (True, ids[3:])
+        [label] = re.findall(r'<button class="danger">(.*?)</button>', asked)
+        after = press(dashboard, asked, label).headers["location"]
         assert "1 job deleted." in dashboard.get(after).text
         question = dashboard.json("/jobs/all?order=delete&kind=k")
         assert (question["matching"], left()) == (3, ids[4:])
