@@ -52,7 +52,7 @@ def test_a_dry_run_changes_no_table_whatever_handlers_do(db: Database) -> None:
     ends = {one.kind: one.end for one in list(found.values())[:-1]}
     assert ends == {
         "r.dies": "killed", "r.connects": "outside", "r.commits": ends["r.commits"], "r.allowed": "done",
-        "r.hangs": "stuck", "r.unknown": "fails", "r.lacks": "lacks", "r.sync": "done",
+        "r.hangs": "stuck", "r.unknown": "no_handler", "r.lacks": "lacks", "r.sync": "done",
     }  # fmt: skip
     assert ends["r.commits"] in ("fails", "refused")
     assert found[10**9].end == "gone"
