@@ -15,7 +15,7 @@ import psycopg
 import structlog
 from opentelemetry import trace
 from opentelemetry.sdk.resources import Resource
-from opentelemetry.sdk.trace import ReadableSpan, SpanProcessor, TracerProvider
+from opentelemetry.sdk.trace import ReadableSpan, SynchronousMultiSpanProcessor, TracerProvider
 from opentelemetry.sdk.trace.export import BatchSpanProcessor, SpanExporter, SpanExportResult
 
 from supervisor import Cancel, Ended, Job, SyncJob, handler, workflow
@@ -43,17 +43,17 @@ class HangingExporter(SpanExporter):
         threading.Event().wait()
 
 
-class BrokenProcessor(SpanProcessor):
+class BrokenProcessor(SynchronousMultiSpanProcessor):
     def on_start(self, span: object, parent_context: object = None) -> None:
         raise RuntimeError("broken on start")
 
 
-class BrokenLater(SpanProcessor):
+class BrokenLater(SynchronousMultiSpanProcessor):
     def on_end(self, span: ReadableSpan) -> None:
         raise RuntimeError("broken on end")
 
 
-class BrokenAtTheEnd(SpanProcessor):
+class BrokenAtTheEnd(SynchronousMultiSpanProcessor):
     def force_flush(self, timeout_millis: int = 30000) -> bool:
         raise RuntimeError("broken at the last flush")
 
