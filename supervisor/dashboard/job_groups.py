@@ -40,8 +40,7 @@ async def read(answers: SharedAnswers, matches: paging.MatchCount) -> JobGroups:
     """Group the jobs whose ids *matches* has."""
     kinds: dict[str, Counter[tuple[str, str]]] = {}
     not_due = 0
-    for offset in range(0, len(matches.ids), paging.BATCH):
-        batch = matches.ids[offset : offset + paging.BATCH]
+    for batch in paging.split_ids(matches.ids):
         for kind, status, error, jobs, early in await answers.pool.run_read_only(dashboard_sql.job_groups, batch):
             shown_error = without_numbers(error) if matches.total > 1 else error
             kinds.setdefault(kind, Counter())[status, shown_error] += jobs

@@ -629,12 +629,7 @@ class Worker:
         return link
 
     def _new_link(self, name: str) -> Link:
-        link = Link(
-            self._config.database_url,
-            name=name,
-            statement_timeout_s=self._settings.statement_timeout_s,
-            connect_timeout_s=self._settings.connect_timeout_s,
-        )
+        link = Link.from_settings(self._config.database_url, self._settings, name=name)
         self._links.append(link)
         return link
 
