@@ -246,6 +246,14 @@ def test_right_code_is_not_reported(stage, function):
     assert list(risks_in(handler("right")(function))) == []
 
 
+def test_the_unique_key_of_another_function_with_the_same_name_hides_no_risk(stage):
+    @handler("risks.other_mail", unique_key="mail")
+    def mail() -> None: ...
+
+    [risk] = risks_in(handler("risky")(enqueues_and_waits))
+    assert "enqueue in a job.step" in risk
+
+
 def test_the_check_warns_without_stopping_the_deploy(shop):
     shop.write(f"import asyncio\nfrom supervisor import handler\n@handler('risky')\n{inspect.getsource(swallows)}")
     [found] = shop.found(code=0)["findings"]

@@ -38,7 +38,7 @@ class _Source(FunctionSource):
     def mishandled_stops(self) -> Iterator[tuple[int, str]]:
         """Where it carries on after a request to stop. A function that cancels tasks expects their `CancelledError`."""
         if not any(name_of(call.func) in ("cancel", "uncancel", "restart") for call in self._calls):
-            remedy = "raise it again, or call asyncio.current_task().uncancel() once the work is finished"
+            remedy = "raise it again, or finish, call asyncio.current_task().uncancel() and do not read job.cancelled"
             for line in chain.from_iterable(map(_lines_that_swallow_cancellation, self._nodes)):
                 yield line, f"code that catches CancelledError counts as interrupted: {remedy}"
         for block in (node for node in self._nodes if isinstance(node, ast.Try)):
@@ -83,11 +83,17 @@ class _Source(FunctionSource):
 
     def _may_have_unique_key(self, call: ast.Call) -> bool:
         """Whether *call* passes a unique key, or names a handler or task that declares one."""
-        names = {node.value if isinstance(node, ast.Constant) else name_of(node) for node in ast.walk(call)}
-        keyed = (handler for handler in registry().values() if handler.unique_key is not None)
+        named = chain.from_iterable(map(self._handlers_named_by, ast.walk(call)))
         return any(keyword.arg in ("unique_key", None) for keyword in call.keywords) or any(
-            names & {handler.kind, getattr(handler.written, "__name__", handler.kind)} for handler in keyed
+            handler.unique_key is not None for handler in named
         )
+
+    def _handlers_named_by(self, node: ast.AST) -> list[Handler[...]]:
+        """The handler that *node* is, or else all whose kind or function has that name."""
+        if type(found := self._resolve_global(node)) is Handler:
+            return [found]
+        name = node.value if isinstance(node, ast.Constant) else name_of(node)
+        return [one for one in registry().values() if name in (one.kind, getattr(one.written, "__name__", one.kind))]
 
 
 def _may_be_connection(argument: ast.AST) -> bool:
