@@ -215,7 +215,17 @@ def decorated(report):
     return wraps(report.size)(lambda: report.size() + 1)
 
 
-@pytest.mark.parametrize("step_of", [attrgetter("upload"), attrgetter("size"), capturing, decorated, lambda it: it])
+def one() -> int:
+    return 1
+
+
+def decorated_global(report):
+    return wraps(one)(lambda: report.size() + one())
+
+
+@pytest.mark.parametrize(
+    "step_of", [attrgetter("upload"), attrgetter("size"), capturing, decorated, decorated_global, lambda it: it]
+)
 def test_the_data_of_a_steps_function_is_freed_with_its_run(step_of):
     report, forms_of_run = Report(), {}
     step, alive = step_of(report), weakref.ref(report)

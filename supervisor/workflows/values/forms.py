@@ -1,9 +1,11 @@
 """Chooses the codec ("form") for a step's result from the return annotation of its function."""
 
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache, partial
-from inspect import isfunction, ismethod, unwrap
+from inspect import isfunction, ismethod
+from operator import attrgetter
 from types import FunctionType, MethodType
 from typing import Any, Final
 
@@ -51,7 +53,7 @@ def form_of(function: Callable[..., Any], forms_of_run: dict[object, Codec] | No
     if type(function) is MethodType:  # all instances of a class share the codec, and the cache keeps none of them
         plain, owner = function.__func__, function.__self__
         function = MethodType(plain, owner if issubclass(type(owner), type) else type(owner))
-    if _is_module_level(plain) or (type(plain) is FunctionType and _is_module_level(unwrap(plain))):
+    if _is_module_level(plain) or _is_decorated_in_its_module(plain):
         return _cached_form(function)
     forms = {} if forms_of_run is None else forms_of_run
     try:
@@ -70,6 +72,16 @@ _cached_takes_session: Final = lru_cache(1024)(_takes_session)
 def _is_module_level(function: Callable[..., Any]) -> bool:
     """Whether *function* is defined outside any function. Others may be new in each job, and refer to its data."""
     return type(function) is FunctionType and "<locals>" not in function.__code__.co_qualname
+
+
+def _is_decorated_in_its_module(function: Callable[..., Any]) -> bool:
+    """Whether *function* is what its module or class has under its name. A wrapper that a job has made is not."""
+    if type(function) is not FunctionType or "<" in function.__qualname__:
+        return False
+    with suppress(AttributeError):
+        found = attrgetter(function.__qualname__)(sys.modules.get(function.__module__))
+        return (found.__func__ if type(found) is MethodType else found) is function
+    return False
 
 
 def advice_for_uncallable(value: object, name: str) -> str:
