@@ -25,6 +25,15 @@ def shares(db, notes: Path) -> list[int]:
     return sorted(Counter(notes.read_text().split()).values())
 
 
+def slow_down_claims(db) -> None:
+    """A kind is seen to compute only if its job gets a processor before further claims, even on a busy machine."""
+    db.execute(
+        "create function slow() returns trigger language plpgsql as 'begin perform pg_sleep(0.1); return null; end';"
+        "create trigger slow after update on supervisor.job for each row when (new.claims > old.claims)"
+        " execute function slow()"
+    )
+
+
 def running(db, kind: str) -> int:
     return db.value("select count(*) from supervisor.jobs where status = 'running' and kind = %s", [kind])
 
@@ -85,6 +94,7 @@ def test_later_bursts_are_spread_over_supervisors_however_they_become_due(db, se
     found["by a prerequisite"] = shares(db, open_dir / "by a prerequisite")
     enqueue(db, kind, count=500)
     db.wait_for("select count(*) from supervisor.job", 0, 100)
+    slow_down_claims(db)
     enqueue_all(db, burst("after short jobs of the same kind", delay=0.2))
     found["same kind"] = shares(db, open_dir / "after short jobs of the same kind")
     assert all(max(one) <= 4 for one in found.values()), found
