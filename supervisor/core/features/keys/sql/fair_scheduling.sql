@@ -267,7 +267,8 @@ begin
                  union all
                 select null, l.fair_key, l.low, l.turn from last_turns l) x)
     update {schema}.gated g set turn = d.turn from new_turns d
-     where g.job_id = d.id and g.gate + 0 = p_gate and g.due_at <= p_now;
+     cross join lateral (select x.ctid as tid from {schema}.gated x where x.job_id = d.id offset 0) old_row
+     where g.ctid = old_row.tid and g.gate + 0 = p_gate and g.due_at <= p_now;
     get diagnostics v_assigned = row_count;
     if v_assigned < cardinality(v_ids) or v_assigned = c_max_jobs then
         {core.add_timer_at(clock_timestamp() + case when v_assigned = c_max_jobs then interval '0' else '100 ms' end, p_gate, p_key)};
