@@ -4,6 +4,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+import django
+
 from supervisor import NewEvent, SyncJob, signal, workflow
 from supervisor.core.features.needs.api import close_need
 from supervisor.schedules import add_schedule, pause_schedule
@@ -188,7 +190,8 @@ TABLE = {
                        "The state of event 1 was", "Selected: event 1.", {"id": [1]}, {"id": []}),
 }
 
-_RUN, _YES = ("Run",), ("Run", "Yes")
+RUN_ACTION = "Run" if django.VERSION >= (6, 0) else "Go"
+_RUN, _YES = (RUN_ACTION,), (RUN_ACTION, "Yes")
 _DUE_TIME = "update supervisor.job set run_at = '2040-01-01Z'"
 _PAUSED_BY_BOB = "select supervisor.pause_queue('mail'); update supervisor.queue set paused_by = 'bob'"
 _JOB_ACTIONS = {

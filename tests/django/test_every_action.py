@@ -17,7 +17,7 @@ from django.test import Client, RequestFactory
 from starlette.routing import Route
 
 from supervisor.dashboard import dashboard_app
-from tests.dashboard.action_table import ADMIN_TABLE, TABLE
+from tests.dashboard.action_table import ADMIN_TABLE, RUN_ACTION, TABLE
 from tests.django.admin_site import serving
 from tests.support.dashboard import Dashboard
 from tests.support.dashboard_forms import FORM_TYPE, Operator, form, forms, requests_of, words
@@ -266,7 +266,7 @@ def test_select_all_in_the_admin_reaches_no_job_that_is_newer_than_its_page(in_a
     shown = enqueue(db, "k", count=2)
     page = in_admin.open("/job/")
     enqueue(db, "k")
-    in_admin.press(page, "Run", action="cancel", _selected_action=shown, select_across=1)
+    in_admin.press(page, RUN_ACTION, action="cancel", _selected_action=shown, select_across=1)
     assert cancelled(db) == shown
 
 

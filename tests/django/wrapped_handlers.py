@@ -1,10 +1,9 @@
 """A middleware and receivers that turn autocommit off before a job, and commit after it."""
 
 from django.db import transaction
-from django.tasks.signals import task_finished, task_started
 
 from supervisor import Batch, Job, handler, middleware
-from supervisor.django import task
+from supervisor.django import interface, task
 from tests.django.autocommit_handlers import restore
 from tests.django.connection_handlers import write
 
@@ -29,8 +28,8 @@ def commit(task_result, **_):
         restore()
 
 
-task_started.connect(begin)
-task_finished.connect(commit)
+interface.task_started.connect(begin)
+interface.task_finished.connect(commit)
 
 
 @task
