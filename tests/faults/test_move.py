@@ -64,7 +64,7 @@ def test_a_move_loses_no_effect_and_repeats_none(db, logical_servers, broker_url
             outbox_url=broker_url, consume_url=broker_url, consume="shipped=invoice", consumer="billing", **settings,
         )  # fmt: skip
 
-    old, new = db, Database.create(logical_servers.get("18"), migrated=False)
+    old, new = db, Database.create(logical_servers.get(max("18", db.server.version)), migrated=False)
     new.execute("drop table if exists effects")
     old.execute("create table ledger (id uuid primary key default gen_random_uuid(), effect text)")
     begin_a_day_without_partitions(old)

@@ -38,7 +38,8 @@ ENTRIES = {"tick": [{"cron": "* * * * * *", "missed": 10}]}
 
 def default_to(db: Database, values: dict[str, str]) -> None:
     for name, value in values.items():
-        db.server.execute(f"alter database {db.name} set {name} = {value}")
+        if name != "standard_conforming_strings" or int(db.server.version) < 19:  # later, it is always on
+            db.server.execute(f"alter database {db.name} set {name} = {value}")
 
 
 @pytest.mark.pg("15", "18")
