@@ -78,8 +78,9 @@ def test_partitions_are_made_ahead_once_whatever_the_time_zone(db: Database) -> 
     conn.execute("set timezone = 'Pacific/Kiritimati'")
     today = db.value("select (clock_timestamp() at time zone 'UTC')::date")
     wanted = [f"history_{today + timedelta(days=n):%Y%m%d}" for n in range(6)]
+    earlier = [name for name in partitions(db) if name < wanted[0]]  # if the database was made before midnight
     make_partitions(conn, 5)
-    assert partitions(db) == [*wanted, "history_default"]
+    assert partitions(db) == [*earlier, *wanted, "history_default"]
     assert make_partitions(conn, 5) == 0
     conn.execute("set timezone = 'America/Adak'")
     assert make_partitions(conn, 5) == 0

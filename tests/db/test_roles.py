@@ -321,6 +321,7 @@ def test_without_the_right_to_create_roles_the_sql_for_a_dba_is_in_the_error(bla
 @pytest.mark.pg("15", "18")
 def test_the_printed_script_grants_the_same_rights(db: Database) -> None:
     """Run twice by a superuser, as a DBA might."""
+    migrate(db.conninfo)  # adds a day's partitions if the database was made before midnight
     made = Roles(db)
     try:
         for _ in range(2):
