@@ -64,7 +64,8 @@ EXPOSE 9090 9180
 HEALTHCHECK --interval=10s --timeout=5s --start-period=120s --start-interval=2s --retries=3 \
     CMD ["/opt/supervisor/bin/python", "-IS", "/opt/supervisor/livez.py"]
 # No shell in between: the parent is process 1, gets SIGTERM itself and reaps processes that handlers leave behind.
-ENTRYPOINT ["supervisor"]
+# The kernel would drop a SIGTERM that reaches process 1 while Python starts. Blocked, it waits for the handler.
+ENTRYPOINT ["env", "--block-signal=TERM", "supervisor"]
 CMD ["run"]
 
 # The folder with your jobs. Choose another one with --build-context, or with PROJECT in compose.yaml's .env.

@@ -434,7 +434,7 @@ def test_a_job_that_does_not_stop_is_given_up_at_the_drain_limit(stack: Stack, r
 
 def test_a_stop_during_startup_is_handled(stack: Stack) -> None:
     """Process 1 has no default for SIGTERM; without a handler from the start it would wait for the kill."""
-    for pause in (0.3, 0.6, 1.0):
+    for pause in (0, 0.3, 0.6, 1.0):
         container = stack.docker("run", "--detach", "--env", "SUPERVISOR_DATABASE_URL=host=127.0.0.1", IMAGE).strip()
         try:
             time.sleep(pause)  # the moment of the stop is what differs

@@ -1,6 +1,8 @@
 """The files that people read and copy agree with each other and with the service."""
 
+import os
 import re
+import signal
 import subprocess
 import sys
 import tomllib
@@ -80,7 +82,24 @@ def test_the_dockerfile_needs_no_external_frontend_and_has_a_numeric_user() -> N
     texts = dict(zip(stages[::2], stages[1::2], strict=True))
     last = {name: re.findall(r"^USER (.*)$", text, re.MULTILINE)[-1:] for name, text in texts.items()}
     assert last["runtime"] == last["service"] == ["10001:10001"]
-    assert re.findall(r"^(?:ENTRYPOINT|CMD) (.*)$", DOCKERFILE, re.MULTILINE) == ['["supervisor"]', '["run"]']
+    assert re.findall(r"^(?:ENTRYPOINT|CMD) (.*)$", DOCKERFILE, re.MULTILINE) == [
+        '["env", "--block-signal=TERM", "supervisor"]',
+        '["run"]',
+    ]
+
+
+@pytest.mark.parametrize("words", [["run"], ["status", "--database-url", "postgresql://u:secret@127.0.0.1:1/d"]])
+def test_a_sigterm_that_the_image_has_held_back_ends_the_command(words: list[str], tmp_path: Path) -> None:
+    """A password among the arguments makes the command start itself again."""
+
+    def hold_back() -> None:
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+        os.kill(os.getpid(), signal.SIGTERM)
+
+    env = os.environ | {"SUPERVISOR_DATABASE_URL": "postgresql://127.0.0.1:1/d", "PYTHONPATH": str(ROOT)}
+    command = [sys.executable, "-m", "supervisor", *words]
+    done = subprocess.run(command, cwd=tmp_path, env=env, preexec_fn=hold_back, capture_output=True, timeout=60)
+    assert done.returncode == -signal.SIGTERM, done.stderr
 
 
 @pytest.mark.parametrize("extras", ["", "webhook", "dashboard,webhook"])
