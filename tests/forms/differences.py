@@ -24,4 +24,9 @@ class Listed:
 LISTED: Final[tuple[Listed, ...]] = (
     Listed("argument Json = |LiteralString", "refused check run result jobs calls", "0.11.0 refused these types"),
     Listed(r"result (Iterator|Collection)\[int\] = ", "check", "these have no JSON form, which only a run reported"),
+    Listed(
+        r"^compensation of a child: passing note\(__name__, 'headers', job\(\)\.headers\) ",
+        "calls",
+        "an added header names the root job",
+    ),
 )
