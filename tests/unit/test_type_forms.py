@@ -235,3 +235,23 @@ def test_the_data_of_a_steps_function_is_freed_with_its_run(step_of):
     gc.collect()
 
     assert alive() is None
+
+
+def passing_on(function):
+    @wraps(function)
+    def wrapper(*args):
+        return function(*args)
+
+    return wrapper
+
+
+class Shelf(BaseModel):
+    def _copies(self) -> list[Self]: ...
+
+    copies = passing_on(_copies)
+
+
+def test_runs_share_the_codec_of_a_function_that_is_wrapped_under_another_name():
+    assert form_of(passing_on(one), {}) is form_of(passing_on(one), {})
+    assert form_of(Shelf().copies, {}) is form_of(Shelf().copies, {})
+    assert form_of(Shelf().copies).annotation == list[Shelf]

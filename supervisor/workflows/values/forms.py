@@ -4,7 +4,7 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache, partial
-from inspect import isfunction, ismethod
+from inspect import isfunction, ismethod, unwrap
 from operator import attrgetter
 from types import FunctionType, MethodType
 from typing import Any, Final
@@ -49,10 +49,11 @@ def form_of(function: Callable[..., Any], forms_of_run: dict[object, Codec] | No
         function = function.func
     if type(function) is FunctionType and function.__annotate__ is None and "return" not in function.__annotations__:
         return ANYTHING
-    plain = function
     if type(function) is MethodType:  # all instances of a class share the codec, and the cache keeps none of them
-        plain, owner = function.__func__, function.__self__
+        plain, owner = _without_wrappers(function.__func__), function.__self__
         function = MethodType(plain, owner if issubclass(type(owner), type) else type(owner))
+    else:
+        plain = function = _without_wrappers(function)
     if _is_module_level(plain) or _is_decorated_in_its_module(plain):
         return _cached_form(function)
     forms = {} if forms_of_run is None else forms_of_run
@@ -72,6 +73,14 @@ _cached_takes_session: Final = lru_cache(1024)(_takes_session)
 def _is_module_level(function: Callable[..., Any]) -> bool:
     """Whether *function* is defined outside any function. Others may be new in each job, and refer to its data."""
     return type(function) is FunctionType and "<locals>" not in function.__code__.co_qualname
+
+
+def _without_wrappers(function: Callable[..., Any]) -> Callable[..., Any]:
+    """The global function that *function* wraps, if both have the same annotations and thus the same codec."""
+    if type(function) is not FunctionType or not hasattr(function, "__wrapped__"):
+        return function
+    inner: Callable[..., Any] = unwrap(function, stop=ismethod)
+    return inner if _is_module_level(inner) and function.__annotate__ is inner.__annotate__ is not None else function
 
 
 def _is_decorated_in_its_module(function: Callable[..., Any]) -> bool:
