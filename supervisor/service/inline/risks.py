@@ -38,7 +38,10 @@ class _Source(FunctionSource):
     def mishandled_stops(self) -> Iterator[tuple[int, str]]:
         """Where it carries on after a request to stop. A function that cancels tasks expects their `CancelledError`."""
         if not any(name_of(call.func) in ("cancel", "uncancel", "restart") for call in self._calls):
-            remedy = "raise it again, or finish, call asyncio.current_task().uncancel() and do not read job.cancelled"
+            remedy = (
+                "raise it again. Async code that finishes its work can call asyncio.current_task().uncancel() instead,"
+                " but must not read job.cancelled"
+            )
             for line in chain.from_iterable(map(_lines_that_swallow_cancellation, self._nodes)):
                 yield line, f"code that catches CancelledError counts as interrupted: {remedy}"
         for block in (node for node in self._nodes if isinstance(node, ast.Try)):
@@ -69,7 +72,10 @@ class _Source(FunctionSource):
                     before_waits.update(ast.walk(statement))
                 elif isinstance(block[-1], ast.Return | ast.Raise):
                     before_waits.difference_update(ast.walk(statement))
-        remedy = "enqueue in a job.step. If jobs are unfinished, keep the old code for them under a test of job.version"
+        remedy = (
+            "enqueue in a job.step. If jobs are unfinished, keep the old code for them under a test of job.version,"
+            " and increase the handler's version="
+        )
         for call in filter(self._is_enqueue, self._own_calls()):
             if call in before_waits and not (self._may_have_unique_key(call) or self._depends_on_version(call)):
                 yield call.lineno, f"a job that enqueues and then waits would become dead: {remedy}"
